@@ -66,10 +66,12 @@ fn read_change<R: Read>(reader: &mut R) -> io::Result<Option<ConfigurationChange
     let fault = |message: String| Err(io::Error::new(io::ErrorKind::InvalidData, message));
     let (tag, newest) = (u8::deserialize_reader(reader)?, Protocol::NEWEST);
     if tag > newest.number() {
-        return fault(format!("a batch of protocol {tag}; this program knows protocol {newest}: start a newer one"));
+        return fault(format!(
+            "the batch uses protocol {tag}, but this binary supports up to protocol {newest}: start a newer binary"
+        ));
     }
     let change = (tag > 0).then(|| ConfigurationChange::deserialize_reader(reader)).transpose()?;
-    if tag == change_tag(change.as_ref()) { Ok(change) } else { fault(format!("no such change has the tag {tag}")) }
+    if tag == change_tag(change.as_ref()) { Ok(change) } else { fault(format!("unknown change tag {tag}")) }
 }
 
 fn change_tag(change: Option<&ConfigurationChange>) -> u8 {

@@ -222,13 +222,13 @@ impl Cursor<'_> {
     fn skip(&mut self, length: usize) -> Result<Range<usize>, BundleFault> {
         let start = self.position;
         let end = start.checked_add(length).filter(|end| *end <= self.bytes.len());
-        self.position = end.ok_or(BundleFault::Malformed("the bytes end early"))?;
+        self.position = end.ok_or(BundleFault::Malformed("unexpected end of data"))?;
         Ok(start..self.position)
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], BundleFault> {
         let range = self.skip(N)?;
         let taken = self.bytes.get(range).and_then(|bytes| bytes.try_into().ok());
-        taken.ok_or(BundleFault::Malformed("the bytes end early"))
+        taken.ok_or(BundleFault::Malformed("unexpected end of data"))
     }
 }

@@ -145,7 +145,7 @@ pub enum CertificateFault {
     #[error("a certificate is for another bundle")]
     OtherBundle,
     /// A certificate was made under another validator set.
-    #[error("a certificate is of epoch {found}, but the validator set is of epoch {current}")]
+    #[error("a certificate is for epoch {found}, but the validator set is in epoch {current}")]
     OtherEpoch {
         /// The certificate's epoch.
         found: u64,
@@ -156,7 +156,7 @@ pub enum CertificateFault {
     #[error("{0} is not a validator")]
     NotAValidator(Party),
     /// The signature is not the validator's.
-    #[error("a certificate of {0} has a false signature")]
+    #[error("a certificate from {0} has an invalid signature")]
     FalseSignature(Party),
     /// The certificates have different verdicts.
     #[error("certificates disagree on the verdicts")]

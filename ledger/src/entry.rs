@@ -209,11 +209,13 @@ impl LogEntry {
         let fault = |message: String| Err(io::Error::new(io::ErrorKind::InvalidData, message));
         let Some((version, rest)) = bytes.split_first() else { return fault("empty log entry".to_owned()) };
         if *version > newest.number() {
-            return fault(format!("log entry of version {version}; this program knows version {newest}"));
+            return fault(format!(
+                "the log entry has version {version}, but this binary supports up to version {newest}"
+            ));
         }
         let entry = Self::try_from_slice(rest)?;
         if entry.protocol().number() != *version {
-            return fault(format!("log entry of version {version}, which is not the version of such an entry"));
+            return fault(format!("the log entry has version {version}, which is invalid for its type"));
         }
         Ok(entry)
     }

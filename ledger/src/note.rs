@@ -41,7 +41,7 @@ pub enum ShortTextSyntax {
     #[error("is empty")]
     Empty,
     /// It is too long.
-    #[error("has {bytes} bytes, and may have {bytes_max}")]
+    #[error("has {bytes} bytes, but the limit is {bytes_max}")]
     TooLong {
         /// Its length in bytes.
         bytes: usize,
@@ -49,7 +49,7 @@ pub enum ShortTextSyntax {
         bytes_max: usize,
     },
     /// It has a character of the Unicode category Cc.
-    #[error("has a control character, such as a tab or a line end")]
+    #[error("has a control character, such as a tab or a line break")]
     Control,
     /// People could not tell it from the same text without the space.
     #[error("begins or ends with a space")]

@@ -26,7 +26,7 @@ impl FromStr for Party {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
         let bytes = if text.get(..6).is_some_and(|begins| begins.eq_ignore_ascii_case("party1")) {
-            let wrong = || IdentifierSyntax::new("a party's address, in which nothing is mistyped", text);
+            let wrong = || IdentifierSyntax::new("a valid party address (check for typing errors)", text);
             let checked = CheckedHrpstring::new::<Bech32m>(text).map_err(|_fault| wrong())?;
             let bytes: Vec<u8> = checked.byte_iter().collect();
             bytes.try_into().map_err(|_other| wrong())?
@@ -38,7 +38,7 @@ impl FromStr for Party {
         // About half of all 32-byte values are not keys, and payments to them would be lost. With a key of small order, such as
         // 0, anybody can sign.
         if CompressedEdwardsY(bytes).decompress().is_none_or(|key| key.is_small_order()) {
-            return Err(IdentifierSyntax::new("a party, which is a public key: is a digit wrong?", text));
+            return Err(IdentifierSyntax::new("a party's public key (check for a mistyped digit)", text));
         }
         Ok(Self::from_bytes(bytes))
     }

@@ -47,19 +47,22 @@ pub struct Pass {
 #[non_exhaustive]
 pub enum PassFault {
     /// The text or the bytes are no pass.
-    #[error("this is no pass, which has 304 hexadecimal digits: `seriatim wallet pass` makes one")]
+    #[error("a read credential must be 304 hexadecimal digits: create one with `seriatim wallet pass`")]
     Malformed,
     /// It names another ledger or incarnation.
-    #[error("the pass is for another ledger, or for this one before a restore: make a new one")]
+    #[error("the read credential is for another ledger or predates a restore: create a new one")]
     OtherLedger,
     /// Its time has passed.
-    #[error("the pass has expired: make a new one")]
+    #[error("the read credential has expired: create a new one")]
     Expired,
     /// It would be valid for too long.
-    #[error("the pass is valid for more than 24 hours: make a shorter one, and check the signer's clock")]
+    #[error(
+        "the read credential is valid for more than 24 hours: create one with a shorter validity, and check the \
+         signer's clock"
+    )]
     ValidTooLong,
     /// Its signature is not its party's.
-    #[error("the pass is not signed by its party: make a new one with the party's key")]
+    #[error("the read credential is not signed by its party: create a new one with the party's key")]
     FalseSignature,
 }
 

@@ -87,7 +87,7 @@ macro_rules! rejections {
                 match u16::deserialize_reader(reader)? {
                     $($code => Ok(Self::$name { $($field: <$type>::deserialize_reader(reader)?),* }),)+
                     unknown => {
-                        let message = format!("no reason has the number {unknown}");
+                        let message = format!("unknown rejection number {unknown}");
                         Err(io::Error::new(io::ErrorKind::InvalidData, message))
                     }
                 }
@@ -121,7 +121,7 @@ pub struct RejectionEntry {
 
 rejections! {
     /// The bytes are not the canonical encoding of one transaction.
-    100 Malformed {} => "Encode the transaction with a client library of this protocol version. No bytes may follow it.";
+    100 Malformed {} => "Encode the transaction with a client library for this protocol version, without trailing bytes.";
     /// The encoded transaction is larger than the limit.
     101 TooLarge {
         /// Its size in bytes.
@@ -130,13 +130,13 @@ rejections! {
         bytes_max: u64,
     } => "Split it into several transactions, or put fewer settlements into each.";
     /// The transaction is for another ledger.
-    102 WrongCluster {} => "Connect to the ledger that it was signed for, or build and sign it for this one.";
-    /// The transaction names a Raft group that this ledger does not have.
+    102 WrongCluster {} => "Connect to the ledger that the transaction was signed for, or build and sign it for this one.";
+    /// The transaction specifies a Raft group that this ledger does not have.
     103 WrongGroup {
         /// The group it names.
         group: u16,
     } => "Use group 0.";
-    /// The transaction or its group has too many parts of one kind, such as signers, inputs or outputs.
+    /// The transaction or its group has too many items of one kind, such as signers, inputs or outputs.
     104 TooMany {
         /// The kind of part.
         counted: Counted,
@@ -158,7 +158,7 @@ rejections! {
         signatures: u64,
         /// The number of signers that the body names.
         signers: u64,
-    } => "Collect one signature from every signer, in the order of the signers.";
+    } => "Provide one signature per signer, in signer order.";
     /// An output appears twice among the inputs and references.
     108 DuplicateInput {
         /// The output that is named twice.
@@ -170,8 +170,8 @@ rejections! {
         part: Part,
         /// Its index in that part.
         index: u16,
-    } => "Leave out outputs of quantity zero. The quantities of legs and allocations must be positive.";
-    /// Terms have fewer than two legs, or a leg pays its own payer.
+    } => "Omit zero-quantity outputs. Leg and allocation quantities must be positive.";
+    /// Terms have fewer than two legs, or a leg's payer is also its receiver.
     110 TermsMalformed {
         /// The terms that are malformed.
         terms: TermsId,
@@ -180,30 +180,30 @@ rejections! {
     111 DuplicateTerms {
         /// The terms that are listed twice.
         terms: TermsId,
-    } => "List the same terms once. If they are two trades with equal legs, give them different nonces.";
+    } => "Remove the duplicate. Give separate trades with identical legs different nonces.";
     /// An input is unlocked in a way that its contract does not allow.
     112 WrongUnlock {
         /// Index of the input.
         input: u16,
     } => "Unlock a position or a grant as its owner, and an allocation by settle, withdraw, reject or expire.";
-    /// A reference names an output that is not a grant.
+    /// A referenced output is not a grant.
     113 WrongReference {
         /// Index of the reference.
         reference: u16,
     } => "Reference only grants. Consume everything else as an input.";
-    /// An allocation does not match a leg of the terms that the transaction contains for this use.
+    /// An allocation does not match a leg of the terms included for this action.
     114 AllocationMismatch {
         /// Which part of the transaction holds it.
         part: Part,
         /// Its index in that part.
         index: u16,
     } => "Include the terms with the matching action. The allocation must have its leg's number, payer, asset and quantity.";
-    /// The transaction contains terms that nothing in it uses.
+    /// The transaction contains unused terms.
     115 TermsUnused {
         /// The terms that nothing refers to.
         terms: TermsId,
-    } => "Leave out terms that this transaction does not propose, settle or reject.";
-    /// A party that has to sign is not among the signers.
+    } => "Omit terms that this transaction does not propose, settle or reject.";
+    /// A required signer is missing.
     116 MissingSigner {
         /// The party that has to sign.
         party: Party,
@@ -241,7 +241,7 @@ rejections! {
     120 Overflow {
         /// The asset that the quantities refer to.
         asset: AssetType,
-    } => "Use smaller quantities: their sums have to fit, too.";
+    } => "Use smaller quantities.";
     /// The inputs and supply changes of an asset do not add up to its outputs.
     121 NotConserved {
         /// The asset whose inputs and outputs differ.
@@ -250,7 +250,7 @@ rejections! {
         inflow: Quantity,
         /// The sum that leaves the transaction.
         outflow: Quantity,
-    } => "Return what is left over as change, or add a supply change that the issuer signs.";
+    } => "Return the remainder as change, or add a supply change that the issuer signs.";
     /// The transaction creates a negative position without referencing a grant for it.
     122 GrantMissing {
         /// Index of the output.
@@ -260,25 +260,25 @@ rejections! {
     123 SupplyMalformed {
         /// Index of the supply change.
         index: u16,
-    } => "List each asset once, in ascending order, with a quantity other than zero.";
+    } => "List each asset once, in ascending order, with a non-zero quantity.";
     /// A command's parties or terms are invalid.
     124 CommandMalformed {} => "A command must pay between two different parties, or settle valid terms.";
-    /// The transaction belongs to an atomic group that was not submitted whole and in order.
+    /// The transaction belongs to an atomic group that is incomplete or out of order.
     125 GroupIncomplete {} => "Submit all members of the group together, in the order in which they were grouped.";
     /// A signature is not valid for its signer and this transaction.
     126 SignatureInvalid {
         /// Index of the signer.
         signer: u16,
-    } => "Sign the 48 bytes of `Body::signed_message` with the signer's key: a tag of 16 bytes, then the \
-          transaction's identifier (in a group: the hash that binds the identifier to the group). \
-          After any change of the body, sign again.";
-    /// A note is not signed by its party, refers to nothing that this party pays or agrees to, repeats an earlier one, or is
-    /// beyond a limit.
+    } => "Sign the 48 bytes of `Body::signed_message` with the signer's key: a 16-byte tag, then the transaction \
+         id (in a group, the hash that binds the id to the group). Sign again after any change to the body.";
+    /// A note lacks its party's signature, matches none of the party's payments or terms, is a duplicate, or exceeds a
+    /// limit.
     127 NoteInvalid {
         /// Index of the note.
         note: u16,
-    } => "Let the note's party sign. Refer to an output that is a position above zero, or to terms that name the party and \
-          are proposed or settled. Give at most 38 decimals, 1,024 notes to a transaction, and one to a transfer command.";
+    } => "Have the note's party sign. Attach references to a positive position, or to proposed or settled terms \
+         that include the party. The limits are 38 decimals, 1,024 notes per transaction and one note per \
+         transfer command.";
     /// The transaction came too late: log time had reached its `valid_until`.
     200 Expired {
         /// The log time of its batch.

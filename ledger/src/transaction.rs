@@ -230,7 +230,7 @@ impl BorshDeserialize for Body {
         if tag == NOTES_TAG {
             notes = read_list(reader)?;
             if notes.is_empty() {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "an empty list of notes is left out"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "an empty list of notes must be omitted"));
             }
             tag = u8::deserialize_reader(reader)?;
         }

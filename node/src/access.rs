@@ -78,7 +78,8 @@ pub(crate) fn permit(peer: Peer, method: Method, body: &[u8]) -> Result<(), Prob
         (_, Method::AnnounceValidator) => Err(refused(peer, "announcing a validator", "a validator")),
         (Peer::Known(Role::Node(number)), _) => match peers::senders(method, body).find(|sender| *sender != number) {
             Some(sender) => {
-                let message = format!("the message is from node {sender}, and the certificate of node {number}");
+                let message =
+                    format!("the message is from node {sender}, but the certificate belongs to node {number}");
                 Err(Problem::new(ProblemKind::Forbidden, message))
             }
             None => Ok(()),

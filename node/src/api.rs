@@ -266,7 +266,7 @@ impl Api {
     pub(crate) async fn admin_of(&self, node: NodeId) -> Result<MemberAdmin, Problem> {
         let unreachable = |why: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {why}"));
         let peers = self.replica()?.peers();
-        let address = peers.address_of(node).ok_or_else(|| unreachable("it is no member".to_owned()))?;
+        let address = peers.address_of(node).ok_or_else(|| unreachable("not a member".to_owned()))?;
         let connection = self.channels().get(&address, ExpectedRole::Member(node), TrafficClass::Control).await;
         let channel = connection.map_err(|why| unreachable(why.to_string()))?.channel;
         Ok(AdminClient::with_interceptor(channel, Addressed(MetadataValue::from_bytes(&peers.seal(node, &[])))))
@@ -281,7 +281,10 @@ impl Api {
         let status = answer.map_err(|status| Problem::from(&status))?.into_inner();
         // an older program answers whomever a request is for
         if status.node != node {
-            return Err(Problem::new(ProblemKind::Unreachable, format!("node {} is at its address", status.node)));
+            return Err(Problem::new(
+                ProblemKind::Unreachable,
+                format!("node {} responded at its address", status.node),
+            ));
         }
         Ok(status)
     }

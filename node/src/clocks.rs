@@ -35,8 +35,8 @@ const LEAP_MS_MAX: u64 = 28 * DAY_MS;
 /// A lone voter's clock is too far ahead of log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the clock of the only voter says {day}, which is {days} days after the ledger's last batch, and log time can never go back: \
-     correct the clock, or if it is right, start the node with --accept-clock {day}",
+    "the only voter's clock shows {day}, which is {days} days after the ledger's last batch, and log time can never \
+     move backwards. Correct the clock or, if it is right, start the node with --accept-clock {day}",
     day = day(*.unix_millis)
 )]
 pub struct ClockLeap {
@@ -156,7 +156,7 @@ impl Clocks {
     fn record_time(&self, from: NodeId, asked: Instant, mut answer: Bytes) -> Result<Bytes, CallError> {
         let time = answer.len().checked_sub(TIME_BYTES).map(|end| answer.split_off(end));
         let time = time.and_then(|time| <[u8; TIME_BYTES]>::try_from(time.as_ref()).ok());
-        let time = time.ok_or_else(|| CallError::Lost(format!("node {from} does not tell its time")))?;
+        let time = time.ok_or_else(|| CallError::Lost(format!("node {from} did not report its time")))?;
         // half of the round trip is taken as the way back
         let transit_ms = u64::try_from(asked.elapsed().as_millis() / 2).unwrap_or_default();
         let unix_millis = u64::from_be_bytes(time).saturating_add(transit_ms);

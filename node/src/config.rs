@@ -26,11 +26,11 @@ use crate::integrity::ScrubOptions;
 service::settings! {
     /// Settings of a node, as far as they are given.
     NodeSettings {
-        /// This node's number, from 1. Never reuse a number, not even after the node has lost its disk
+        /// Node id, 1 or higher. Never reuse an id, even after the node has lost its disk
         #[arg(long, env = "SERIATIM_ID", value_name = "NUMBER")]
         id: u64,
-        /// The ledger's name. It is part of every transaction and can never change. Make it unique: two ledgers of one name accept
-        /// each other's transactions
+        /// Ledger name, which is part of every transaction and cannot be changed. It must be unique, because ledgers
+        /// with the same name accept each other's transactions
         #[arg(long, env = "SERIATIM_CLUSTER", value_name = "NAME")]
         cluster: String,
         /// Directory for this node's data [default: data/node-<ID>]
@@ -42,59 +42,58 @@ service::settings! {
         /// Address to serve HTTP on (JSON, health, metrics); port 0 picks a free port [default: 127.0.0.1:7480]
         #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
         http_listen: SocketAddr,
-        /// Address at which others reach --listen; {hostname} stands for this machine's name [default: this node's address in
-        /// --members, or --listen itself]
+        /// gRPC address advertised to clients and peers; {hostname} expands to the host name [default: this node's
+        /// address in --members, or --listen]
         #[arg(long, env = "SERIATIM_ADVERTISE", value_name = "HOST:PORT")]
         advertise: String,
-        /// Address at which others reach --http-listen; {hostname} stands for this machine's name [default: --http-listen
-        /// itself]
+        /// HTTP address advertised to clients; {hostname} expands to the host name [default: --http-listen]
         #[arg(long, env = "SERIATIM_HTTP_ADVERTISE", value_name = "HOST:PORT")]
         http_advertise: String,
-        /// The first members of the cluster. A node that joins later asks them whether it is a member, and needs --advertise
+        /// Initial cluster members. A node that joins later contacts them to check its membership, and also needs
+        /// --advertise
         #[arg(long, env = "SERIATIM_MEMBERS", value_name = "1=HOST:PORT,2=HOST:PORT,…")]
         members: MemberList,
-        /// Form the cluster of --members if it does not exist yet. With --members, it may be set on every node and at every start.
-        /// Without, the node forms a ledger of its own whenever its disk is empty: leave it out once the cluster has grown
+        /// Form the cluster if it does not exist. With --members, this is safe on every node and at every start.
+        /// Without --members, a node with an empty disk forms a new ledger, so remove this flag once you add nodes
         /// [default: false]
         #[arg(long, env = "SERIATIM_INITIALIZE", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
         initialize: bool,
         /// Addresses of validators that do not announce themselves to the nodes
         #[arg(long, env = "SERIATIM_VALIDATORS", value_name = "HOST:PORT,…")]
         validators: AddressList,
-        /// Bundles up to this size are mostly checked by this node, which is quicker than asking a validator. 0 sends all to validators
-        /// [default: 32768]
+        /// The node usually validates bundles up to this size itself, which is faster than calling a validator. 0 sends
+        /// all bundles to validators [default: 32768]
         #[arg(long, env = "SERIATIM_LOCAL_VALIDATION_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
         #[serde(deserialize_with = "byte_count_in_file")]
         local_validation_bytes: usize,
         /// File with this node's private key, created at the first start [default: <DATA_DIR>/node.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
         key_file: PathBuf,
-        /// Set to `key` for one start to create a new key although the previous key file was lost [default: refuse to start]
+        /// Set to `key` for one start to replace a lost key file with a new key [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
         accept_lost: String,
-        /// PEM file with the certificate of the cluster's CA, which this process trusts. Together with --tls-certificate and
-        /// --tls-key it secures every connection; without all three, connections are not secured
+        /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
+        /// TLS on all connections. TLS is off by default
         #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE")]
         tls_ca: PathBuf,
-        /// PEM file with this process's certificate, which names its role. Reloaded when the file changes
+        /// PEM file with this process's TLS certificate, which specifies its role. Reloaded when the file changes
         #[arg(long, env = "SERIATIM_TLS_CERTIFICATE", value_name = "FILE")]
         tls_certificate: PathBuf,
-        /// PEM file with the private key of that certificate
+        /// PEM file with the private key of the TLS certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
-        /// The longest round trip that you expect between two nodes, up to 500. Heartbeats and elections slow down in proportion above
-        /// the default [default: 100]
+        /// Maximum expected round-trip time between nodes, up to 500. Values above the default lengthen the heartbeat
+        /// interval and election timeout proportionally [default: 100]
         #[arg(long, env = "SERIATIM_MAX_RTT_MS", value_name = "MILLISECONDS")]
         max_rtt_ms: u64,
-        /// The nodes that should lead, best first. Give every node the same list [default: any node may lead]
+        /// Preferred leaders, highest priority first. Use the same list on every node [default: any node may lead]
         #[arg(long, env = "SERIATIM_PREFERRED_LEADERS", value_name = "ID,…")]
         preferred_leaders: String,
-        /// A follower starts an election after hearing nothing from a leader for this long, or up to 1.23 times as long. It overrides
-        /// --max-rtt-ms
-        /// [default: 650]
+        /// Time without leader contact before a follower starts an election, randomised up to 1.23 times this value.
+        /// Overrides --max-rtt-ms [default: 650]
         #[arg(long, env = "SERIATIM_ELECTION_TIMEOUT_MS", value_name = "MILLISECONDS")]
         election_timeout_ms: u64,
-        /// The log is compacted when it exceeds this size [default: 1073741824, a GiB]
+        /// Raft log size that triggers compaction [default: 1073741824, 1 GiB]
         #[arg(long, env = "SERIATIM_LOG_BYTES_MAX", value_name = "BYTES", value_parser = byte_count::<u64>)]
         #[serde(deserialize_with = "byte_count_in_file")]
         log_bytes_max: u64,
@@ -105,53 +104,54 @@ service::settings! {
         /// Threads that flush and compact the tables, from 2 to 64 [default: one per two cores, from 3 to 8]
         #[arg(long, env = "SERIATIM_BACKGROUND_THREADS", value_name = "COUNT")]
         background_threads: i32,
-        /// Limit of the rate at which flushes and compaction write. Keep it below the disk's rate, which the log needs too [default:
-        /// 128 MiB per four cores, from 128 to 512 MiB]
+        /// Write rate limit for flushes and compaction. Leave some disk bandwidth for the Raft log [default: 128 MiB
+        /// per four cores, from 128 to 512 MiB]
         #[arg(long, env = "SERIATIM_WRITE_BYTES_PER_SECOND", value_name = "BYTES", value_parser = byte_count::<i64>)]
         #[serde(deserialize_with = "byte_count_in_file")]
         write_bytes_per_second: i64,
-        /// Changed rows that are kept in memory before a flush, from 1000 to 1000000. Fewer need less memory and more compaction [default: 200000]
+        /// Changed rows buffered in memory before a flush, from 1000 to 1000000. Lower values save memory but cause
+        /// more compaction [default: 200000]
         #[arg(long, env = "SERIATIM_FLUSH_ROWS", value_name = "COUNT")]
         flush_rows: usize,
-        /// Limit of the rate at which the scrubber reads the tables and the log [default: 16777216, 16 MiB]
+        /// Read rate limit for scrubbing the tables and the log [default: 16777216, 16 MiB]
         #[arg(long, env = "SERIATIM_SCRUB_BYTES_PER_SECOND", value_name = "BYTES", value_parser = byte_count::<u64>)]
         #[serde(deserialize_with = "byte_count_in_file")]
         scrub_bytes_per_second: u64,
-        /// Longest time between the starts of two scrub passes, such as 6h; small ledgers are scrubbed more often. With `off`, only
-        /// `seriatim admin scrub` starts a pass [default: 24h]
+        /// Maximum interval between the starts of scrub passes, such as 6h; small ledgers are scrubbed more often. With
+        /// `off`, only `seriatim admin scrub` starts a pass [default: 24h]
         #[arg(long, env = "SERIATIM_SCRUB_INTERVAL", value_name = "TIME")]
         scrub_interval: String,
-        /// Limit of transactions that are admitted and not yet answered. Above it, clients are asked to retry later [default:
-        /// 16384]
+        /// Maximum admitted transactions awaiting an outcome. Above this limit, clients are asked to retry later
+        /// [default: 16384]
         #[arg(long, env = "SERIATIM_QUEUED_TRANSACTIONS_MAX", value_name = "COUNT")]
         queued_transactions_max: usize,
-        /// Transactions per second that one client may submit to this node. Above this rate, submissions are delayed, or
-        /// refused with a time to retry after. A client is identified by the subject of its certificate, or without one by its
-        /// address [default: as many as there is room for]
+        /// Transactions per second that one client may submit to this node. Excess submissions are delayed, or refused
+        /// with a retry delay. Clients are identified by their TLS certificate's subject, or otherwise by address
+        /// [default: no limit]
         #[arg(long, env = "SERIATIM_CLIENT_RATE_MAX", value_name = "COUNT")]
         client_rate_max: u32,
-        /// Transactions that one client may submit at once after a quiet time [default: --client-rate-max]
+        /// Transactions that one client may submit in a burst after being idle [default: --client-rate-max]
         #[arg(long, env = "SERIATIM_CLIENT_BURST_MAX", value_name = "COUNT")]
         client_burst_max: u32,
         /// Threads for parallel work [default: one per core]
         #[arg(long, env = "SERIATIM_COMPUTE_THREADS", value_name = "COUNT")]
         compute_threads: usize,
-        /// Today's date in UTC, to confirm that the clock is right. The only voter of a cluster needs it if its clock is more than
-        /// 28 days after the last batch [default: such a node orders nothing]
+        /// Today's date in UTC, to confirm that the clock is right. Required in a single-voter cluster if the clock is
+        /// more than 28 days past the last batch [default: refuse transactions in that case]
         #[arg(long, env = "SERIATIM_ACCEPT_CLOCK", value_name = "YYYY-MM-DD")]
         accept_clock: String,
-        /// The ledger has governors, whatever its members say. For a node that joins: it then takes no state on one member's word, even
-        /// if it cannot reach the others [default: true if any of --members says so]
+        /// Assume that the ledger has governors. A joining node then never trusts state from a single member, even if
+        /// the others are unreachable [default: true if any of --members reports governors]
         #[arg(long, env = "SERIATIM_GOVERNED", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
         governed: bool,
-        /// The hash of a state that this node takes from the leader alone, as `verify backup` prints it. A ledger with governors needs it
-        /// for its second node [default: two members have to vouch for a state]
+        /// Accept the state with this hash, as printed by `verify backup`, from the leader alone. Required for the
+        /// second node of a ledger with governors [default: two members must co-sign the state]
         #[arg(long, env = "SERIATIM_ACCEPT_STATE", value_name = "HASH")]
         accept_state: String,
-        /// Shift this node's clock. Only for tests of wrong clocks
+        /// Shift this node's clock. Only for clock skew tests
         #[arg(long, env = "SERIATIM_CLOCK_OFFSET_MS", value_name = "MILLISECONDS", allow_hyphen_values = true, hide = true)]
         clock_offset_ms: i64,
-        /// Support no protocol version newer than this, like an older program. Only for tests of upgrades
+        /// Newest protocol version to support, to imitate an older binary. Only for upgrade tests
         #[arg(long, env = "SERIATIM_PROTOCOL_NEWEST", value_name = "VERSION", hide = true)]
         protocol_newest: u8,
         /// For benchmarks only: delay every submission by the time that this cost model predicts, "slow-ledger" (250 ms per transaction) or
@@ -176,7 +176,7 @@ service::settings! {
         /// Address to serve health and metrics on; port 0 picks a free port [default: 127.0.0.1:7580]
         #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
         http_listen: SocketAddr,
-        /// Address at which nodes reach --listen; {hostname} stands for this machine's name [default: --listen itself]
+        /// gRPC address advertised to nodes; {hostname} expands to the host name [default: --listen]
         #[arg(long, env = "SERIATIM_ADVERTISE", value_name = "HOST:PORT")]
         advertise: String,
         /// Addresses of the nodes to which this validator announces itself
@@ -185,27 +185,27 @@ service::settings! {
         /// File with this validator's private key, created at the first start [default: data/validator.key]
         #[arg(long, env = "SERIATIM_KEY_FILE", value_name = "FILE")]
         key_file: PathBuf,
-        /// Set to `key` for one start to create a new key although the previous key file was lost [default: refuse to start]
+        /// Set to `key` for one start to replace a lost key file with a new key [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
         accept_lost: String,
-        /// PEM file with the certificate of the cluster's CA, which this process trusts. Together with --tls-certificate and
-        /// --tls-key it secures every connection; without all three, connections are not secured
+        /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
+        /// TLS on all connections. TLS is off by default
         #[arg(long, env = "SERIATIM_TLS_CA", value_name = "FILE")]
         tls_ca: PathBuf,
-        /// PEM file with this process's certificate, which names its role. Reloaded when the file changes
+        /// PEM file with this process's TLS certificate, which specifies its role. Reloaded when the file changes
         #[arg(long, env = "SERIATIM_TLS_CERTIFICATE", value_name = "FILE")]
         tls_certificate: PathBuf,
-        /// PEM file with the private key of that certificate
+        /// PEM file with the private key of the TLS certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
-        /// Limit of bundles that are checked at the same time. Above it, nodes are asked to retry later [default: 16]
+        /// Maximum bundles validated concurrently. Above this limit, nodes are asked to retry later [default: 16]
         #[arg(long, env = "SERIATIM_CONCURRENT_BUNDLES_MAX", value_name = "COUNT")]
         concurrent_bundles_max: usize,
         /// Threads for parallel work [default: one per core]
         #[arg(long, env = "SERIATIM_COMPUTE_THREADS", value_name = "COUNT")]
         compute_threads: usize,
-        /// For benchmarks only: delay every answer by this time per transaction, one bundle after another, as if one core
-        /// needed that time to check them [default: no delay]
+        /// For benchmarks only: simulate a single-core validator that needs this much time per transaction [default: no
+        /// delay]
         #[arg(long, env = "SERIATIM_WAIT_PER_TRANSACTION_US", value_name = "MICROSECONDS")]
         wait_per_transaction_us: u64,
         /// Format of log lines [default: text]
@@ -316,14 +316,14 @@ impl TryFrom<NodeSettings> for NodeConfig {
     fn try_from(settings: NodeSettings) -> Result<Self, ConfigFault> {
         let id = settings.id.unwrap_or(1);
         if id == 0 {
-            return Err(ConfigFault::Settings("--id 0 is invalid: node numbers are counted from 1".to_owned()));
+            return Err(ConfigFault::Settings("--id 0 is invalid: node ids start at 1".to_owned()));
         }
         let members = settings.members.unwrap_or_default();
         let own = members.get(id).map(|address| address.as_str().to_owned());
         if !members.is_empty() && own.is_none() && settings.advertise.is_none() {
             let message = format!(
-                "--members does not list this node ({id}). Add it to the list, or correct --id. If it joins a cluster that \
-                 exists already, set --advertise HOST:PORT, the address at which the members reach it"
+                "--members does not list this node ({id}). Add it to the list, or correct --id. If the node is \
+                 joining an existing cluster, set --advertise HOST:PORT, the address at which the members reach it"
             );
             return Err(ConfigFault::Settings(message));
         }
@@ -382,7 +382,7 @@ fn preferred_leaders(text: &str) -> Result<Vec<u64>, ConfigFault> {
     let ids = text.trim().trim_matches(['"', '\'']).split([',', ' ']).filter(|id| !id.is_empty());
     ids.map(|id| id.parse().ok().map(NonZeroU64::get)).collect::<Option<_>>().ok_or_else(|| {
         ConfigFault::Settings(format!(
-            "--preferred-leaders {text:?} is invalid: give node ids separated by commas, such as 1,2"
+            "--preferred-leaders {text:?} is invalid: specify node ids separated by commas, such as 1,2"
         ))
     })
 }
@@ -407,7 +407,7 @@ fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptio
         Some(text) if text.eq_ignore_ascii_case("off") => None,
         Some(text) => Some(humantime::parse_duration(text).ok().filter(|it| it.as_secs() > 0).ok_or_else(|| {
             ConfigFault::Settings(format!(
-                "--scrub-interval {text:?} is invalid: give a time of at least 1s, such as 6h, or off"
+                "--scrub-interval {text:?} is invalid: specify a duration of at least 1s, such as 6h, or off"
             ))
         })?),
     };
@@ -418,8 +418,8 @@ fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptio
 
 fn state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
     text.trim().to_ascii_lowercase().parse().map_err(|_reason| {
-        let advice = "give the 64 hexadecimal digits that `seriatim verify backup` prints as the state";
-        ConfigFault::Settings(format!("--accept-state {text:?} is no hash: {advice}"))
+        let advice = "specify the 64 hexadecimal digits that `seriatim verify backup` prints as the state";
+        ConfigFault::Settings(format!("--accept-state {text:?} is not a hash: {advice}"))
     })
 }
 
@@ -427,7 +427,8 @@ fn state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
 fn day_ms(day: &str) -> Result<u64, ConfigFault> {
     let time = humantime::parse_rfc3339(&format!("{}T00:00:00Z", day.trim())).ok();
     let millis = time.and_then(|time| u64::try_from(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok());
-    millis.ok_or_else(|| ConfigFault::Settings(format!("--accept-clock {day} is no date: write it as 2027-03-31")))
+    millis
+        .ok_or_else(|| ConfigFault::Settings(format!("--accept-clock {day} is not a date: use the format 2027-03-31")))
 }
 
 impl TryFrom<ValidatorSettings> for ValidatorConfig {
@@ -464,7 +465,7 @@ fn client_rate(per_second: Option<u32>, burst: Option<u32>) -> Result<Option<Cli
     };
     match (NonZeroU32::new(per_second), NonZeroU32::new(burst.unwrap_or(per_second))) {
         (Some(per_second_max), Some(burst_max)) => Ok(Some(ClientRate { per_second_max, burst_max })),
-        _ => refused("--client-rate-max and --client-burst-max are numbers from 1: for no limit, leave them out"),
+        _ => refused("--client-rate-max and --client-burst-max must be at least 1: omit them for no limit"),
     }
 }
 
@@ -472,7 +473,7 @@ fn client_rate(per_second: Option<u32>, burst: Option<u32>) -> Result<Option<Cli
 fn require_advertise(listen: SocketAddr, advertise: Option<&str>) -> Result<(), ConfigFault> {
     if listen.ip().is_unspecified() && advertise.is_none() {
         let message = format!(
-            "--listen {listen} means every interface, which is no address to connect to: set --advertise HOST:PORT, the \
+            "--listen {listen} is a wildcard address, which others cannot connect to: set --advertise HOST:PORT, the \
              address at which others reach this process"
         );
         return Err(ConfigFault::Settings(message));
@@ -519,16 +520,16 @@ mod tests {
     #[test]
     fn settings_that_contradict_one_another_are_refused_with_advice() {
         let table = [
-            ("id = 0", "from 1"),
+            ("id = 0", "start at 1"),
             ("id = 3\nmembers = \"1=a:1,2=b:2\"", "does not list this node"),
             ("listen = \"0.0.0.0:7400\"", "--advertise"),
             ("cluster = \"\"", "is empty"),
             ("cluster = \"ven\\tue\"", "control characters"),
-            ("client-rate-max = 0", "numbers from 1"),
-            ("client-rate-max = 5\nclient-burst-max = 0", "numbers from 1"),
+            ("client-rate-max = 0", "must be at least 1"),
+            ("client-rate-max = 5\nclient-burst-max = 0", "must be at least 1"),
             ("client-burst-max = 5", "set both"),
-            ("tls-ca = \"ca.crt\"", "go together"),
-            ("tls-certificate = \"a.crt\"\ntls-key = \"a.key\"", "go together"),
+            ("tls-ca = \"ca.crt\"", "must be used together"),
+            ("tls-certificate = \"a.crt\"\ntls-key = \"a.key\"", "must be used together"),
         ];
         for (text, advice) in table {
             let refused = NodeConfig::try_from(file(text)).unwrap_err().to_string();

@@ -23,7 +23,7 @@ pub(crate) fn data_owner(data_dir: &Path) -> anyhow::Result<(String, u64)> {
         let (cluster, node) = str::from_utf8(&identity).ok()?.rsplit_once(" node ")?;
         Some((cluster.to_owned(), node.parse().ok()?))
     });
-    owner.with_context(|| format!("{} holds no node's data: give the --data-dir of the node", data_dir.display()))
+    owner.with_context(|| format!("{} contains no node data: specify the node's --data-dir", data_dir.display()))
 }
 
 /// The place of a node's tables.

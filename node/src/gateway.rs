@@ -323,11 +323,11 @@ impl Gateway {
     ) -> Result<oneshot::Receiver<Vec<Decision>>, Refusal> {
         let limits = self.0.dependencies.state.limits();
         if members.is_empty() {
-            return Err(Refusal::Malformed("a submission has at least one transaction".to_owned()));
+            return Err(Refusal::Malformed("a submission must contain at least one transaction".to_owned()));
         }
         if members.len() > limits.group_members_max {
             let (found, max) = (members.len(), limits.group_members_max);
-            return Err(Refusal::Malformed(format!("a group of {found} transactions; the limit is {max}")));
+            return Err(Refusal::Malformed(format!("the group has {found} transactions; the limit is {max}")));
         }
         if let Some(long) = members.iter().find(|member| member.len() > limits.transaction_bytes_max) {
             return Ok(self.answer_too_large(&members, long.len()));

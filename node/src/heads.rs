@@ -321,10 +321,11 @@ impl Heads {
             |nodes: &[u64]| nodes.iter().filter(|node| voters.contains_key(node)).count() > voters.len() / 2;
         let difference = differences.values().next().map(|first| HeadDifference {
             message: format!(
-                "the ledger of node {own} differs from that of nodes {nodes:?}: {first}. Keep every node's data directory: after \
-                 a disk was put back, a single one may hold what was acknowledged"
+                "the ledger of node {own} differs from that of nodes {nodes:?}: {first}. Keep every node's data \
+                 directory, because after a disk rollback only one node may still hold the acknowledged transactions"
             ),
-            is_undecided: nodes.iter().any(|node| voters.contains_key(node)) && !are_majority(&[agreeing.as_slice(), &[own]].concat()),
+            is_undecided: nodes.iter().any(|node| voters.contains_key(node))
+                && !are_majority(&[agreeing.as_slice(), &[own]].concat()),
         });
         let before = std::mem::replace(&mut *self.difference.lock().expect("no holder panics"), difference.clone());
         let Some(HeadDifference { message, .. }) = difference else { return };
@@ -333,8 +334,8 @@ impl Heads {
         }
         if are_majority(&nodes) {
             self.diverged.send_replace(Some(format!(
-                "{message}. The majority prevails, and this node stops. Compare the ledgers with clients' receipts; then let it \
-                 join again as a new node, or restore a backup of the right one"
+                "{message}. The majority prevails, and this node stops. Compare the ledgers with clients' receipts. \
+                 Then add this node again as a new node, or restore a backup of the correct ledger"
             )));
         }
     }
@@ -364,7 +365,8 @@ impl Heads {
         let (newest, progress) = self.own_progress();
         let progress = theirs.map(|_| progress).filter(|_| !is_planted(Flaw::HeadsComparedAtOneBatch));
         let same_batch = self.state.batch(batch).ok().flatten().map(|record| record.head);
-        let head = same_batch.or(progress.map(|_| newest)).ok_or_else(|| refused("that batch is not here"))?;
+        let head =
+            same_batch.or(progress.map(|_| newest)).ok_or_else(|| refused("this node does not have that batch"))?;
         Ok(HeadStatement { node: self.sequencer.id(), head, signature: head.sign(&self.key) }.encode(progress))
     }
 }

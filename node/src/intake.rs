@@ -137,7 +137,7 @@ impl<B> Metered<B> {
         let more = charge - self.charged;
         if self.intake.held.fetch_add(more, Ordering::AcqRel) + more > INCOMPLETE_BYTES_MAX {
             self.intake.release(more);
-            let message = "too many large messages are on their way in".to_owned();
+            let message = "too many large requests are being received at once".to_owned();
             return Err(Problem { message, ..Problem::overloaded(RETRY_AFTER) }.into());
         }
         self.charged = charge;
@@ -184,7 +184,7 @@ impl<B: Body<Data = Bytes, Error: fmt::Display> + Unpin> Body for Metered<B> {
 }
 
 fn too_slow() -> Status {
-    Problem::bad_request("message", format!("was not complete {MESSAGE_TIMEOUT:?} after it had begun")).into()
+    Problem::bad_request("message", format!("was not received completely within {MESSAGE_TIMEOUT:?}")).into()
 }
 
 /// The problem behind a failure to collect a message, found anywhere in the error's source chain.

@@ -39,7 +39,7 @@ pub fn of_transactions() -> Vec<Limit> {
         Limit {
             name: "transaction_bytes_max",
             value: Bytes(limits.transaction_bytes_max),
-            meaning: "Size of a transaction",
+            meaning: "Transaction size",
         },
         Limit { name: "signers_max", value: Count(limits.signers_max), meaning: "Signers" },
         Limit { name: "inputs_max", value: Count(limits.inputs_max), meaning: "Inputs" },
@@ -47,19 +47,23 @@ pub fn of_transactions() -> Vec<Limit> {
         Limit { name: "outputs_max", value: Count(limits.outputs_max), meaning: "Outputs" },
         Limit { name: "supply_max", value: Count(limits.supply_max), meaning: "Supply changes" },
         Limit { name: "terms_max", value: Count(limits.terms_max), meaning: "Terms proposed, settled or rejected" },
-        Limit { name: "legs_max", value: Count(limits.legs_max), meaning: "Legs of one set of terms" },
+        Limit { name: "legs_max", value: Count(limits.legs_max), meaning: "Legs per set of terms" },
         Limit {
             name: "notes_max",
             value: Count(NOTES_MAX),
-            meaning: "Notes: references of settlements, and descriptions of assets",
+            meaning: "Notes (settlement references and asset descriptions)",
         },
         Limit {
             name: "reference_bytes_max",
             value: Count(REFERENCE_BYTES_MAX),
-            meaning: "Bytes of a settlement's reference",
+            meaning: "Settlement reference length, in bytes",
         },
-        Limit { name: "asset_name_bytes_max", value: Count(ASSET_NAME_BYTES_MAX), meaning: "Bytes of an asset's name" },
-        Limit { name: "decimals_max", value: Count(usize::from(DECIMALS_MAX)), meaning: "Decimals of an asset" },
+        Limit {
+            name: "asset_name_bytes_max",
+            value: Count(ASSET_NAME_BYTES_MAX),
+            meaning: "Asset name length, in bytes",
+        },
+        Limit { name: "decimals_max", value: Count(usize::from(DECIMALS_MAX)), meaning: "Asset decimals" },
         Limit {
             name: "command_inputs_max",
             value: Count(limits.command_inputs_max),
@@ -68,22 +72,22 @@ pub fn of_transactions() -> Vec<Limit> {
         Limit {
             name: "group_members_max",
             value: Count(limits.group_members_max),
-            meaning: "Members of an atomic group",
+            meaning: "Transactions per atomic group",
         },
         Limit {
             name: "bundle_bytes_max",
             value: Bytes(limits.bundle_bytes_max),
-            meaning: "Size of a bundle, and so of an atomic group",
+            meaning: "Bundle or atomic group size",
         },
         Limit {
             name: "validity_ms_max",
             value: Time(Duration::from_millis(limits.validity_ms_max)),
-            meaning: "Validity, or the time for which history is kept if that is shorter",
+            meaning: "Validity period (also capped by the history retention period)",
         },
         Limit {
             name: "symbol_bytes_max",
             value: Count(ledger::asset::SYMBOL_BYTES_MAX),
-            meaning: "Characters of an asset's symbol",
+            meaning: "Asset symbol length, in characters",
         },
     ]
 }
@@ -92,31 +96,35 @@ pub fn of_transactions() -> Vec<Limit> {
 #[must_use]
 pub fn of_requests() -> Vec<Limit> {
     vec![
-        Limit { name: "request_bytes_max", value: Bytes(intake::REQUEST_BYTES_MAX), meaning: "Size of a request" },
+        Limit { name: "request_bytes_max", value: Bytes(intake::REQUEST_BYTES_MAX), meaning: "Request size" },
         Limit { name: "request_ms_max", value: Time(intake::MESSAGE_TIMEOUT), meaning: "Time to send a request" },
         Limit {
             name: "incomplete_bytes_max",
             value: Bytes(intake::INCOMPLETE_BYTES_MAX),
-            meaning: "Incomplete requests of all clients together",
+            meaning: "Total size of partially received requests",
         },
         Limit {
             name: "connections_max",
             value: Count(connections::CONNECTIONS_MAX),
-            meaning: "Connections to one port, if the limit on open files permits",
+            meaning: "Connections per port, if the open file limit permits",
         },
         Limit {
             name: "calls_max",
             value: Count(usize::try_from(grpc::STREAMS_MAX).unwrap_or(usize::MAX)),
-            meaning: "Concurrent gRPC calls on one connection",
+            meaning: "Concurrent gRPC calls per connection",
         },
         Limit {
             name: "opening_ms_max",
             value: Time(connections::OPENING_TIMEOUT),
-            meaning: "Silence of a new connection",
+            meaning: "Idle time on a new connection",
         },
-        Limit { name: "idle_ms_max", value: Time(http::IDLE_TIMEOUT), meaning: "Silence between two HTTP requests" },
-        Limit { name: "read_ms_max", value: Time(api::READ_TIMEOUT), meaning: "Wait for a read's consistency" },
-        Limit { name: "holdings_page_max", value: Count(api::reads::PAGE_MAX), meaning: "Holdings on one page" },
-        Limit { name: "proposals_page_max", value: Count(state::PROPOSALS_MAX), meaning: "Proposals on one page" },
+        Limit { name: "idle_ms_max", value: Time(http::IDLE_TIMEOUT), meaning: "Idle time between HTTP requests" },
+        Limit {
+            name: "read_ms_max",
+            value: Time(api::READ_TIMEOUT),
+            meaning: "Time that a read waits for its consistency level",
+        },
+        Limit { name: "holdings_page_max", value: Count(api::reads::PAGE_MAX), meaning: "Holdings per page" },
+        Limit { name: "proposals_page_max", value: Count(state::PROPOSALS_MAX), meaning: "Proposals per page" },
     ]
 }

@@ -174,12 +174,12 @@ impl LedgerMachine {
         let Some(settings) = self.state.governed_settings().filter(|_| !is_planted(Flaw::VotersUnchecked)) else {
             return Ok(());
         };
-        let after = next.members().ok_or_else(|| MachineFault::new("the members in a log entry cannot be read"))?;
+        let after = next.members().ok_or_else(|| MachineFault::new("the membership in a log entry cannot be read"))?;
         let before = &self.cluster.borrow().members;
         let Some(what) = unsigned_difference(before, &after, &settings.voters) else { return Ok(()) };
         Err(MachineFault::new(format!(
-            "log entry {} {what}, which the governors have not signed. Take the key of node {} as stolen, keep every data \
-             directory as evidence, and restore the ledger from a backup",
+            "log entry {} {what}, which the governors have not signed. Treat the key of node {} as stolen, keep every \
+             data directory as evidence, and restore the ledger from a backup",
             next.last, next.last.node
         )))
     }
@@ -347,7 +347,7 @@ fn unsigned_difference(before: &Members, after: &Members, signed: &BTreeMap<Node
     };
     let admitted = after.all().map(|(node, _)| node).find(|node| gains(node) && !signed.contains_key(node));
     let removed = before.voters.keys().find(|node| !after.voters.contains_key(node) && signed.contains_key(node));
-    admitted.map(|node| format!("admits node {node}")).or_else(|| Some(format!("takes the vote of node {}", removed?)))
+    admitted.map(|node| format!("admits node {node}")).or_else(|| Some(format!("removes voter {}", removed?)))
 }
 
 /// Checks the head after an entry before anybody sees it.
@@ -377,7 +377,8 @@ fn machine_fault(fault: StateFault) -> MachineFault {
 }
 
 fn applied_cluster(state: &LedgerState) -> Result<AppliedCluster, MachineFault> {
-    AppliedCluster::of(state).ok_or_else(|| MachineFault::new("the members in the ledger's position cannot be read"))
+    AppliedCluster::of(state)
+        .ok_or_else(|| MachineFault::new("the membership stored with the ledger's log position cannot be read"))
 }
 
 fn read_position(position: Option<Bytes>) -> Result<Option<Applied>, MachineFault> {
@@ -433,7 +434,7 @@ impl Machine for LedgerMachine {
     fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
         let position = self.state.finish_restore(sink).map_err(machine_fault)?;
         let applied = read_position(position)?;
-        let applied = applied.ok_or_else(|| MachineFault::new("the snapshot carries no position"))?;
+        let applied = applied.ok_or_else(|| MachineFault::new("the snapshot has no log position"))?;
         *self.membership.lock().expect("no holder panics") = applied.membership.clone();
         self.publish_cluster()?;
         self.heads.send_replace(self.state.head());

@@ -246,7 +246,7 @@ impl Peers {
         let state = self.state();
         let members = state.peers.iter().filter(|(node, _)| self.membership_address(**node).is_some());
         let refused = members.filter_map(|(node, peer)| Some((*node, peer.excluded?.1)));
-        let refused = refused.map(|(node, exclusion)| format!("a process was refused: {}", exclusion.advice(node)));
+        let refused = refused.map(|(node, exclusion)| format!("a peer was refused: {}", exclusion.advice(node)));
         let claims = state.peers.iter().filter_map(|(node, peer)| {
             let (claim, _) = peer.claim.filter(|(_, at)| at.elapsed() < CLAIM_SHOWN_FOR)?;
             Some(claim.unconfirmed(*node, self.id()))
@@ -334,7 +334,7 @@ impl Peers {
             let ending = match (written.await, excluded) {
                 (Err(fault), None) => format!("log: {fault}"),
                 (Err(fault), Some(exclusion)) => {
-                    format!("{}. Its disk cannot record that: {fault}", exclusion.advice(peers.id()))
+                    format!("{}. This could not be recorded on disk: {fault}", exclusion.advice(peers.id()))
                 }
                 (Ok(()), Some(exclusion)) => exclusion.advice(peers.id()),
                 (Ok(()), None) => return,

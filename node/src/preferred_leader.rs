@@ -40,7 +40,7 @@ pub(crate) fn warning(replica: &Replica) -> Option<String> {
     let members = replica.sequencer().status().members;
     let unknown = replica.preferred_leaders().iter().find(|node| members.address(**node).is_none())?;
     (!members.voters.is_empty()).then(|| {
-        format!("--preferred-leaders names node {unknown}, which is not a member and is ignored. Correct the list on every node")
+        format!("--preferred-leaders lists node {unknown}, which is not a member and is ignored. Correct the list on every node")
     })
 }
 

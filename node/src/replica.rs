@@ -311,8 +311,8 @@ impl Replica {
             }
             if let Some(other) = registered {
                 tracing::error!(
-                    "the key file of node {node} is the wrong one: the cluster has registered key {other}, and the file holds \
-                     {key}. Restore the original key file. Until then, this node's signatures are ignored"
+                    "the key file of node {node} is the wrong one: the cluster has registered key {other}, but the \
+                     file holds {key}. Restore the original key file. Until then, this node's signatures are ignored"
                 );
                 return;
             }
@@ -322,8 +322,9 @@ impl Replica {
                 && reported.replace(signed) != Some(signed)
             {
                 tracing::error!(
-                    "node {node} has the key {key}, and the governors have signed {signed} for it. Give it that key file, or have \
-                     them replace it (`seriatim admin replace-node`). Until then it gets no vote"
+                    "node {node} has the key {key}, but the governors have signed {signed} for it. Install the \
+                     matching key file, or have the governors replace the node (`seriatim admin replace-node`). Until \
+                     then, the node cannot become a voter"
                 );
             }
             if is_member && admitted.is_none_or(|admitted| admitted == Some(key)) {
@@ -510,8 +511,8 @@ impl Replica {
     pub fn warnings(&self) -> Vec<String> {
         let unapproved = self.state().governance([]).restored.map(|restored| {
             format!(
-                "the ledger was restored to batch {} with the state {}, and orders nothing until its governors have approved \
-                 that: `seriatim admin approve-restore --prepare FILE`",
+                "the ledger was restored to batch {} with the state {}, and accepts no transactions until its \
+                 governors approve the restore: run `seriatim admin approve-restore --prepare FILE`",
                 restored.head.batch, restored.state
             )
         });
@@ -631,7 +632,7 @@ impl Replica {
             reason = diverged.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
             reason = self.0.integrity.repair_planned() => Some(reason),
         };
-        reason.unwrap_or_else(|| "the replica ended".to_owned())
+        reason.unwrap_or_else(|| "the replica stopped".to_owned())
     }
 
     /// Whether this node has learned that it was removed from the cluster.

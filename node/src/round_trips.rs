@@ -80,8 +80,9 @@ impl RoundTrips {
         // a probe also includes the time to handle it
         (rtt > tolerated + NEARBY).then(|| {
             format!(
-                "the round trip to node {node} takes {} ms, but the timers allow for {} ms, so elections may be needless or fail. Set \
-                 --max-rtt-ms {} on every node, and remove --election-timeout-ms if it is set",
+                "the round trip to node {node} takes {} ms, but the timers allow for {} ms, so elections may start \
+                 unnecessarily or fail. Set --max-rtt-ms {} on every node, and remove --election-timeout-ms if it is \
+                 set",
                 rtt.as_millis(),
                 tolerated.as_millis(),
                 rtt.as_millis().next_multiple_of(50)

@@ -86,7 +86,10 @@ impl Vouching {
     pub(crate) fn warning(&self) -> Option<String> {
         self.needed_offer()?;
         let obstacle = lock(&self.dependencies.fetcher.activity).clone()?;
-        Some(format!("node {} waits for a state that it can trust: {obstacle}", self.dependencies.sequencer.id()))
+        Some(format!(
+            "node {} is waiting for a trusted copy of the state: {obstacle}",
+            self.dependencies.sequencer.id()
+        ))
     }
 
     /// Watches the reason why this node cannot go on.

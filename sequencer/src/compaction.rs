@@ -90,7 +90,7 @@ impl Compaction {
             }
             if Instant::now() >= warning_due {
                 warning_due += WARNING_INTERVAL;
-                tracing::warn!("a snapshot is taking long; the log grows until it is finished");
+                tracing::warn!("a snapshot is taking a long time; the log grows until it is finished");
             }
         }
     }

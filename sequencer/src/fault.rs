@@ -19,10 +19,10 @@ pub enum StartFault {
     #[error("log: {0}")]
     Log(#[from] StorageFault),
     /// The log contains data that this version cannot read.
-    #[error("log: {0} is not in a format that this version of the program can read: start the version that wrote it")]
+    #[error("log: {0} is not in a format that this binary can read: start the version that wrote it")]
     Encoding(&'static str),
     /// Entries are missing at the beginning of the log.
-    #[error("log: begins at {first} although it was purged through {purged:?}: restore this node as a new one")]
+    #[error("log: begins at {first} although it was purged through {purged:?}: replace this node, using a new node id")]
     Hole {
         /// First index present.
         first: u64,
@@ -30,7 +30,9 @@ pub enum StartFault {
         purged: Option<u64>,
     },
     /// Entries are missing at the end of the log.
-    #[error("log: ends before {end} although {committed} is known to be committed: restore this node as a new one")]
+    #[error(
+        "log: ends before {end} although {committed} is known to be committed: replace this node, using a new node id"
+    )]
     CommittedMissing {
         /// The newest entry that is known to be committed.
         committed: u64,
@@ -66,13 +68,13 @@ pub enum ProposeFault {
         leader: Option<Leader>,
     },
     /// Too many proposals are pending. The entry was not appended.
-    #[error("the queue of proposals is full")]
+    #[error("the Raft proposal queue is full")]
     Overloaded {
         /// Time to wait before a retry.
         retry_after: Duration,
     },
     /// The entry exceeds the size limit. It was not appended.
-    #[error("an entry of {bytes} bytes; the limit is {bytes_max}")]
+    #[error("the entry has {bytes} bytes; the limit is {bytes_max}")]
     TooLarge {
         /// Size of the entry, in bytes.
         bytes: usize,
@@ -105,13 +107,13 @@ pub enum ReadFault {
         leader: Option<Leader>,
     },
     /// The leader could not confirm with a majority that it leads.
-    #[error("no majority answered: {0}")]
+    #[error("no majority responded: {0}")]
     NoMajority(String),
     /// The call to the leader failed.
     #[error("leader: {0}")]
     Call(#[from] CallError),
     /// The read timed out.
-    #[error("no answer in time")]
+    #[error("no response in time")]
     Timeout,
     /// The node has stopped.
     #[error("stopped: {0}")]
@@ -128,7 +130,7 @@ pub enum MemberFault {
         leader: Option<Leader>,
     },
     /// Another change is in progress.
-    #[error("another change of the members is still in progress")]
+    #[error("another membership change is still in progress")]
     InProgress,
     /// The change would be unsafe or invalid.
     #[error("refused: {0}")]
@@ -158,7 +160,7 @@ impl FatalSwitch {
                 return false;
             }
             let reason = reason();
-            tracing::error!(%reason, "the node cannot continue and stops");
+            tracing::error!(%reason, "the node cannot continue and is stopping");
             *first = Some(reason);
             true
         });

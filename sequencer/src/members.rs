@@ -114,7 +114,7 @@ impl Sequencer {
         let _one_at_a_time = self.member_changes().lock().await;
         let status = self.committed_members().await?;
         if id == self.id() {
-            return Err(MemberFault::Refused("the leader hands over before it is removed".to_owned()));
+            return Err(MemberFault::Refused("the leader must transfer leadership before it is removed".to_owned()));
         }
         let members = &status.members;
         if members.learners.contains_key(&id) {
@@ -126,7 +126,7 @@ impl Sequencer {
         let remaining: BTreeSet<NodeId> = members.voters.keys().copied().filter(|voter| *voter != id).collect();
         let answering = self.await_majority(&remaining).await;
         if answering * 2 <= remaining.len() {
-            let why = format!("only {answering} of the {} voters that would stay answer", remaining.len());
+            let why = format!("only {answering} of the {} remaining voters are reachable", remaining.len());
             return Err(MemberFault::Refused(why));
         }
         self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), since).await
@@ -145,7 +145,7 @@ impl Sequencer {
             return Ok(to);
         }
         if !status.members.voters.contains_key(&to) {
-            return Err(MemberFault::Refused(format!("node {to} has no vote")));
+            return Err(MemberFault::Refused(format!("node {to} is not a voter")));
         }
         self.require_caught_up(&status, to)?;
         let deadline = Instant::now() + timeout;
@@ -161,7 +161,9 @@ impl Sequencer {
         }
         // once a transfer has begun, openraft's leader accepts no proposals until there is a new election
         self.raft().trigger().elect(false).await.map_err(unknown)?;
-        Err(MemberFault::Unknown(format!("node {to} did not take over in time; a new election decides")))
+        Err(MemberFault::Unknown(format!(
+            "node {to} did not take over in time; a new election will choose the leader"
+        )))
     }
 
     fn leading(&self) -> Result<Status, MemberFault> {

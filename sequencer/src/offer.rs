@@ -38,7 +38,7 @@ impl StateOffer {
     /// The answer that defers an offer.
     #[must_use]
     pub fn deferral() -> CallError {
-        refused(DEFERRED, "this node fetches a state that other members vouch for")
+        refused(DEFERRED, "this node is fetching a state co-signed by other members")
     }
 
     /// Whether a message of [`seams::Method::RaftSnapshotChunk`] belongs to a transfer that has begun.
@@ -95,7 +95,7 @@ impl Sequencer {
         if !is_led || committed.is_some_and(|committed| last.index <= committed.index) {
             return Err(format!("entry {last} does not continue this node's log under its leader"));
         }
-        let meta = state_machine::meta(position).ok_or("its members cannot be read")?;
+        let meta = state_machine::meta(position).ok_or("its membership cannot be read")?;
         let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };
         self.raft().install_full_snapshot(vote, snapshot).await.map_err(|_stopped| self.stop_reason())?;
         let is_installed = *self.watch_applied().borrow() >= Some(last.index);

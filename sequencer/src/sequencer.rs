@@ -202,7 +202,7 @@ impl Sequencer {
         let _permits = self.acquire_permits(entry.len())?;
         let written = timeout_at(deadline, self.0.raft.client_write(Payload(entry))).await;
         let Ok(written) = written else {
-            return Err(ProposeFault::Unknown("no answer before the deadline".to_owned()));
+            return Err(ProposeFault::Unknown("no response before the deadline".to_owned()));
         };
         match written {
             Ok(written) => {
@@ -393,7 +393,7 @@ impl Sequencer {
                 Ok(encoding::encode(&answer))
             }
             Method::Forward | Method::ExchangeHead | Method::Status | Method::Validate | Method::AnnounceValidator => {
-                Err(refused(NOT_SERVED, format!("{method:?} is not the sequencer's")))
+                Err(refused(NOT_SERVED, format!("the sequencer does not support {method:?}")))
             }
         }
     }
@@ -478,7 +478,7 @@ fn log_for_operators(reported: &mut Status, status: &Status) {
     if is_known && !Arc::ptr_eq(&reported.members, &status.members) {
         reported.members = Arc::clone(&status.members);
         let (voters, learners) = (status.members.voters.keys(), status.members.learners.keys());
-        tracing::info!(voters = ?voters.collect::<Vec<_>>(), learners = ?learners.collect::<Vec<_>>(), "the members of the cluster");
+        tracing::info!(voters = ?voters.collect::<Vec<_>>(), learners = ?learners.collect::<Vec<_>>(), "cluster membership");
     }
 }
 

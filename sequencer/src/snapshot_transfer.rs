@@ -58,7 +58,7 @@ pub(crate) async fn send(
             Ok(vote) => return Ok(SnapshotResponse::new(vote)),
             Err(CallError::Refused { code: DEFERRED, .. }) => tokio::time::sleep(DEFERRED_PAUSE).await,
             Err(error @ CallError::Refused { code: CORRUPT, .. }) => {
-                tracing::warn!(node = peer.id, %error, "a peer rejected this node's snapshot; making a new one");
+                tracing::warn!(node = peer.id, %error, "a peer rejected this node's snapshot; taking a new one");
                 source.discard();
                 return Err(failed(&error));
             }
@@ -86,7 +86,7 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
                 tracing::info!(
                     node = peer.id,
                     seconds = began.elapsed().as_secs_f64(),
-                    "sent a snapshot; the node installs it"
+                    "sent a snapshot; the peer is installing it"
                 );
                 ask(peer, &TransferRequest::Finish { transfer, vote }).await?
             }
@@ -146,7 +146,7 @@ async fn piece(
     let (source, name, length) = (Arc::clone(source), name.to_owned(), peer.options.snapshot_piece_bytes);
     let read = seams::offload(peer.state_machine.compute(), move || source.read(&name, offset, length)).await;
     // not `Lost`, which openraft retries without a pause
-    read.map_err(|fault| CallError::Unreachable(format!("our snapshot cannot be read: {fault}")))
+    read.map_err(|fault| CallError::Unreachable(format!("this node's snapshot cannot be read: {fault}")))
 }
 
 async fn ask(peer: &PeerConnection, request: &TransferRequest) -> Result<TransferAnswer, CallError> {

@@ -144,7 +144,7 @@ impl StateMachine {
 
     /// Stops the node.
     pub(crate) fn fatal(&self, why: &str) -> io::Error {
-        self.0.fatal.raise(|| format!("machine: {why}"));
+        self.0.fatal.raise(|| format!("state machine: {why}"));
         io::Error::other(why.to_owned())
     }
 
@@ -163,7 +163,7 @@ impl StateMachine {
             None => self.call_or_stop(move |machine| machine.apply(entries)).await?,
         };
         if answers.len() != count {
-            return Err(self.fatal(&format!("{} answers to {count} entries", answers.len())));
+            return Err(self.fatal(&format!("{} responses to {count} entries", answers.len())));
         }
         self.0.applied.send_replace(Some(last));
         for (answer, responder) in answers.into_iter().zip(batch.responders) {

@@ -19,13 +19,13 @@ use crate::{NodeId, encoding};
 #[derive(Debug, thiserror::Error)]
 pub enum SuccessionFault {
     /// The node id was used in the old order.
-    #[error("node {0} was a member before: choose a number that was never used")]
+    #[error("node {0} was a member before: choose an id that was never used")]
     NumberUsed(NodeId),
     /// The log is not empty.
     #[error("the log is not empty")]
     LogInUse,
     /// The membership in the state cannot be decoded.
-    #[error("the membership in the state is not in a format that this version of the program can read")]
+    #[error("the membership in the state is not in a format that this binary can read")]
     Unreadable,
     /// The disk failed.
     #[error(transparent)]

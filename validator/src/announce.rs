@@ -33,7 +33,7 @@ impl AnnounceStatus {
     /// are configured with its address.
     #[must_use]
     pub fn among(nodes: &[Address]) -> Self {
-        let silent = |node: &Address| (node.clone(), Err("has not answered yet".to_owned()));
+        let silent = |node: &Address| (node.clone(), Err("has not responded yet".to_owned()));
         Self { answers: Arc::new(Mutex::new(nodes.iter().map(silent).collect())) }
     }
 
@@ -97,10 +97,10 @@ impl Announcer {
             let answer = called.map_err(|error| error.to_string()).and_then(|answer| self.read_reply(&answer));
             if self.announce_status.record(node, &answer) {
                 match &answer {
-                    Ok(()) => tracing::info!(%node, "a node uses this validator"),
-                    Err(why) if reached => tracing::warn!(%node, why, "a node refuses this validator"),
+                    Ok(()) => tracing::info!(%node, "a node accepted this validator"),
+                    Err(why) if reached => tracing::warn!(%node, why, "a node refused this validator"),
                     Err(why) => {
-                        tracing::info!(%node, why, "a node cannot be reached with this validator's announcement")
+                        tracing::info!(%node, why, "cannot announce this validator to an unreachable node")
                     }
                 }
             }
@@ -111,7 +111,7 @@ impl Announcer {
     fn read_reply(&self, answer: &[u8]) -> AnnounceResult {
         let reply = AnnounceReply::decode(answer).map_err(|fault| fault.to_string())?;
         let key = self.key.party();
-        let unknown = || format!("key {key} is not configured: seriatim admin add-validator {key}");
+        let unknown = || format!("key {key} is not configured: run seriatim admin add-validator {key}");
         reply.counts.then_some(()).ok_or_else(unknown)
     }
 }

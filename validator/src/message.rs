@@ -52,7 +52,7 @@ pub enum MessageFault {
     #[error("the message is empty")]
     Empty,
     /// It has another version.
-    #[error("message of version {0}; this program knows version {VERSION}")]
+    #[error("the message has version {0}, but this binary supports version {VERSION}")]
     Version(u8),
     /// Its content is invalid.
     #[error("not a message of version {VERSION}: {0}")]
@@ -201,7 +201,7 @@ pub enum AnnouncementFault {
     #[error("the announcement is for another ledger")]
     OtherLedger,
     /// Its signature was not made by the announced key.
-    #[error("the announcement of {0} has a false signature")]
+    #[error("the announcement from {0} has an invalid signature")]
     FalseSignature(Party),
     /// Its key is not in the validator set, and the pool already remembers enough such keys.
     #[error("{0} is not a validator, and too many other unknown keys have announced themselves")]
@@ -210,7 +210,7 @@ pub enum AnnouncementFault {
     #[error("too many instances of validator {0} have announced themselves")]
     TooManyInstances(Party),
     /// It is much older than announcements of other instances of this validator.
-    #[error("this announcement of validator {0} is too old: it was replayed, or the validator's clock is behind")]
+    #[error("this announcement from validator {0} is too old: it was replayed, or the validator's clock is behind")]
     Overtaken(Party),
 }
 

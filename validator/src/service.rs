@@ -124,7 +124,7 @@ impl ValidatorService {
             shared.metrics().refused += 1;
             return Err(CallError::Refused {
                 code: REFUSED_OVERLOADED,
-                message: format!("{} bundles are in work already", shared.options.concurrent_max),
+                message: format!("{} bundles are already being validated", shared.options.concurrent_max),
                 retry_after: Some(shared.options.retry_after),
             });
         };
@@ -132,7 +132,8 @@ impl ValidatorService {
         let span = Span::child("check", SpanKind::Internal, &Parent::current());
         span.set("seriatim.validator", || shared.key.party().to_string());
         if ValidateRequest::is_for_other_ledger(&body, &shared.identity) {
-            let message = "this validator checks transactions of another ledger: correct its --cluster, or the node's --validators";
+            let message =
+                "this validator is configured for another ledger: correct its --cluster, or the node's --validators";
             shared.metrics().malformed += 1;
             tracing::warn!("a bundle was refused: {message}");
             return Err(CallError::Refused {
@@ -205,7 +206,7 @@ impl Service for ValidatorService {
         let service = self.clone();
         async move {
             if method != Method::Validate {
-                let message = format!("a validator does not answer {method:?}");
+                let message = format!("a validator does not support {method:?}");
                 return Err(CallError::Refused { code: REFUSED_METHOD, message, retry_after: None });
             }
             service.validate(body).await

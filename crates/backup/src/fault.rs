@@ -11,7 +11,7 @@ use service::lost_state::LostStateFault;
 #[derive(Debug, thiserror::Error)]
 pub enum RepositoryFault {
     /// The location is invalid, or its folder cannot be created.
-    #[error("{0}. Give a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH")]
+    #[error("{0}. Specify a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH")]
     Location(String),
     /// The storage failed, and a retry would not help.
     #[error("the repository's storage failed: {0}. Check its address, the credentials and its free space")]
@@ -21,12 +21,14 @@ pub enum RepositoryFault {
     StoreUnavailable(String),
     /// Another process writes to the repository.
     #[error(
-        "another process backs up into this repository: {0}. Stop one of the two, or give each a repository of its own"
+        "another process is writing to this repository: {0}. Stop one of the two processes, or use a separate \
+         repository for each"
     )]
     SecondWriter(String),
     /// There is no repository at the location.
     #[error(
-        "{0} is not a repository of backups: it has no repository.json. `seriatim backups run` makes one in an empty place"
+        "{0} is not a backup repository: it has no repository.json. `seriatim backups run` creates a repository in an \
+         empty location"
     )]
     NoRepository(String),
     /// The repository is known to have existed, and is gone.
@@ -40,17 +42,19 @@ pub enum RepositoryFault {
     WrongKey(String),
     /// The object of this name is missing or damaged.
     #[error(
-        "{0} in the repository is missing or damaged. Try another snapshot with --snapshot, or else an earlier moment with --until"
+        "{0} in the repository is missing or corrupt. Try another snapshot with --snapshot, or an earlier point in \
+         time with --until"
     )]
     ObjectDamaged(String),
     /// A node's ledger does not continue the repository's.
     #[error(
-        "{0}. If the ledger was restored or made anew, back it up into a new repository. Otherwise correct --endpoint"
+        "{0}. If the ledger was restored or recreated, back it up into a new repository. Otherwise correct --endpoint"
     )]
     Forked(String),
     /// The ledger has pruned this batch, at which the log ends.
     #[error(
-        "the ledger has forgotten batch {0}, at which the repository's log ends. A new snapshot continues after the gap"
+        "the ledger has pruned batch {0}, at which the repository's log ends. Backups resume after the gap with a new \
+         snapshot"
     )]
     LogGap(u64),
     /// The moment that was asked for cannot be restored.
@@ -72,7 +76,7 @@ impl RepositoryFault {
     /// Turns a damaged object into a warning.
     pub(crate) fn unless_damaged<T>(read: Result<T, Self>) -> Result<Option<T>, Self> {
         if let Err(Self::ObjectDamaged(object)) = &read {
-            tracing::warn!(object, "a damaged object of the repository is skipped");
+            tracing::warn!(object, "skipping a corrupt object in the repository");
             return Ok(None);
         }
         read.map(Some)

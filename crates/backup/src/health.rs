@@ -15,7 +15,7 @@ impl BackupMetrics {
         let overdue = |part: &str, time: Duration, interval: Duration| {
             let age = now.saturating_sub(time);
             (!time.is_zero() && age > interval.saturating_mul(2).saturating_add(OVERDUE_MARGIN))
-                .then(|| format!("the last {part} began {} s ago. The process's log says why", age.as_secs()))
+                .then(|| format!("the last {part} began {} s ago. See the process's log for the cause", age.as_secs()))
         };
         report.not_ready("no_backup", self.log_time.is_zero().then(|| "no backup is complete yet".to_owned()));
         let rejected = "the repository's storage failed. Check its free space and the credentials; the process's log has the error";

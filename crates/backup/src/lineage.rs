@@ -38,7 +38,7 @@ impl Lineage {
         if Guard::Incarnation.is_enabled() && !known.incarnation.is_empty() && known.incarnation != found.incarnation {
             let found = if found.incarnation.is_empty() { "none".to_owned() } else { hex::encode(&found.incarnation) };
             return Err(RepositoryFault::Forked(format!(
-                "{address} is of another cluster: its incarnation is {found}, and the repository's is {}",
+                "{address} belongs to another cluster: its incarnation is {found}, but the repository's is {}",
                 hex::encode(known.incarnation)
             )));
         }
@@ -56,14 +56,15 @@ impl Lineage {
             tracing::warn!(
                 address,
                 batch = newest.batch,
-                "the ledger has forgotten the repository's last batch, and nothing shows whether it is the same one. If it was \
-                 restored or made anew, stop this process and use a new repository, or retention deletes the other's backups"
+                "cannot confirm that the repository belongs to this ledger, because the ledger has pruned the \
+                 repository's last batch. If the ledger was restored or recreated, stop this process and use a new \
+                 repository, or retention will delete the previous ledger's backups"
             );
             return Ok(());
         }
         Err(RepositoryFault::Forked(format!(
-            "the ledger at {address} has forgotten batch {}, at which this repository ends, and the repository knows neither \
-             its incarnation nor any of its members, so it cannot be continued",
+            "the ledger at {address} has pruned batch {}, at which this repository ends. The repository cannot be \
+             continued, because it has no record of this ledger's incarnation or members",
             newest.batch
         )))
     }

@@ -64,7 +64,7 @@ pub(crate) async fn records_after(
     let forked = || {
         let (address, batch) = (node.address(), known.batch);
         RepositoryFault::Forked(format!(
-            "the ledger at {address} does not contain batch {batch} as this repository has it"
+            "the ledger at {address} does not contain batch {batch} as stored in this repository"
         ))
     };
     if report.head.cluster != known.cluster || report.head.batch < known.batch {

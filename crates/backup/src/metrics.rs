@@ -31,14 +31,14 @@ impl Metrics for BackupMetrics {
         let parts = |snapshot, log| {
             [("snapshot", snapshot), ("log", log)].map(|(part, value)| (vec![("part", part.to_owned())], value))
         };
-        let help = "Start of the last good backup of the snapshot and of the log, in Unix time; 0 before the first";
+        let help = "Start of the last successful snapshot or log backup, in Unix time; 0 before the first";
         writer.seconds_gauges("backup_success_timestamp", help, &parts(self.snapshot_time, self.log_time))?;
         writer.seconds_gauges(
             "backup_interval",
-            "Planned time between two backups",
+            "Configured interval between backups",
             &parts(self.snapshot_interval, self.log_interval),
         )?;
         writer.gauge("backup_batch", "Last batch that can be restored", self.batch)?;
-        writer.counter("backup_failures", "Failed attempts; the log says why", self.failures)
+        writer.counter("backup_failures", "Failed backup attempts", self.failures)
     }
 }

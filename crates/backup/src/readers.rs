@@ -33,8 +33,9 @@ impl SnapshotPin {
         if let Err(fault) = repository.put(&name, Vec::new()).await {
             tracing::warn!(
                 %fault,
-                "reading goes on, but the snapshot is not pinned: once it is older than --keep, it stays for only half of that \
-                 time, and a day at most. If this may take longer, allow writing to readers/, or stop `seriatim backups run`"
+                "continuing, but the snapshot is not pinned. Once it is older than --keep, it is deleted after half \
+                 that period, or one day at most. If reading may take longer, grant write access to readers/ or stop \
+                 `seriatim backups run`"
             );
             if !matches!(fault, RepositoryFault::StoreUnavailable(_)) {
                 return Self(None);
@@ -79,7 +80,7 @@ impl Repository {
             pinned.insert(SnapshotName { batch, taken_ms });
         }
         if let Err(fault) = self.delete(expired).await {
-            tracing::warn!(%fault, "pins that have lapsed cannot be removed");
+            tracing::warn!(%fault, "expired pins cannot be removed");
         }
         Ok(pinned)
     }

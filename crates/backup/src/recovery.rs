@@ -38,9 +38,11 @@ impl FromStr for RecoveryTarget {
             let time: chrono::DateTime<chrono::FixedOffset> = text.parse().ok().or_else(to_the_minute)?;
             u64::try_from(time.timestamp_millis()).ok().map(Self::Time)
         };
-        text.parse().map(Self::Batch).ok().or_else(time).ok_or(
-            "give the number of a batch, or a time with its zone: 2026-12-24T17:30:00Z or 2026-12-24T18:30:00+01:00",
-        )
+        text.parse()
+            .map(Self::Batch)
+            .ok()
+            .or_else(time)
+            .ok_or("specify a batch number, or a time with its zone: 2026-12-24T17:30:00Z or 2026-12-24T18:30:00+01:00")
     }
 }
 
@@ -117,7 +119,7 @@ pub(crate) async fn plan(
         };
         if falls_short {
             return Err(RepositoryFault::NotCovered(format!(
-                "the log ends, or has a gap, after batch {reached}: give --until {reached} to restore that much"
+                "the log ends, or has a gap, after batch {reached}: use --until {reached} to restore up to that batch"
             )));
         }
         let pin = SnapshotPin::place(&repository, snapshot).await;
@@ -127,7 +129,7 @@ pub(crate) async fn plan(
         return Ok((recovery, pin));
     }
     Err(RepositoryFault::NotCovered(
-        "the repository has no intact snapshot to begin this restore with".to_owned(),
+        "the repository has no intact snapshot from which to start this restore".to_owned(),
     ))
 }
 
@@ -162,8 +164,8 @@ impl RecoveryPlan {
             return Ok(());
         }
         Err(RepositoryFault::NotCovered(format!(
-            "the snapshot of batch {} was older than --keep, and has just been deleted. Choose a later moment, and read with \
-             the right to write to readers/ in the repository, which keeps a snapshot for as long as it is read",
+            "the snapshot of batch {} was older than --keep and has just been deleted. Choose a later point in time. \
+             Grant write access to readers/ in the repository, so that snapshots can be pinned while they are read",
             self.snapshot.batch
         )))
     }

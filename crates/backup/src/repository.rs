@@ -90,10 +90,10 @@ impl Repository {
             hex::decode(found.key_check).is_ok_and(|check| repository.seal.open(DESCRIPTION, check).is_some());
         let why = match (found.encrypted, key_file) {
             _ if key_matches => return Ok(repository),
-            (true, None) => "the repository is encrypted: give its key with --key-file",
-            (true, Some(_)) => "the repository is encrypted with another key than that of --key-file",
+            (true, None) => "the repository is encrypted: specify its key with --key-file",
+            (true, Some(_)) => "the repository is encrypted with a different key from the one in --key-file",
             (false, Some(_)) => {
-                "the repository is not encrypted: leave out --key-file, or start a new repository with it"
+                "the repository is not encrypted: omit --key-file, or create a new, encrypted repository"
             }
             (false, None) => return Err(RepositoryFault::ObjectDamaged(DESCRIPTION.to_owned())),
         };
@@ -127,7 +127,7 @@ impl Repository {
         let description = RepositoryDescription { format: FORMAT.to_owned(), encrypted: key_file.is_some(), key_check };
         let description = Bytes::from(format!("{:#}\n", serde_json::json!(description)));
         with_retries(CONTACT_TIMEOUT, || store.store(DESCRIPTION, description.clone())).await?;
-        tracing::warn!(location, "there was no repository: made a new one");
+        tracing::warn!(location, "no repository found: created a new one");
         // another process may have made it at the same time, with another key
         Self::open(location, key_file).await
     }
@@ -139,7 +139,7 @@ impl Repository {
     /// Fails if the repository is gone, for example because its disk is no longer mounted, or has another writer now.
     pub(crate) async fn require_present(&self) -> Result<(), RepositoryFault> {
         if self.fetch(DESCRIPTION).await?.is_none() {
-            return Err(RepositoryFault::StoreFailed(format!("{DESCRIPTION} is gone")));
+            return Err(RepositoryFault::StoreFailed(format!("{DESCRIPTION} has disappeared")));
         }
         with_retries(self.retry_timeout, || self.require_claim().boxed()).await
     }

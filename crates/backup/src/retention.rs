@@ -93,7 +93,8 @@ impl Repository {
         if clocks.local_ms.abs_diff(clocks.ledger_ms) > SKEW_MAX_MS {
             tracing::warn!(
                 ?clocks,
-                "this machine's clock and the ledger's differ: retention follows the earlier one. Correct the wrong one"
+                "this machine's clock differs from the ledger's, so retention uses the earlier time. Correct the \
+                 clock that is wrong"
             );
         }
         let mut snapshots = Vec::new();
@@ -111,7 +112,7 @@ impl Repository {
         if expiring.len() < unneeded {
             tracing::info!(
                 snapshots = unneeded - expiring.len(),
-                "old snapshots are kept for a restore or a verification"
+                "retaining old snapshots for a running restore or verification"
             );
         }
         for (snapshot, _, manifest) in &expiring {
@@ -136,7 +137,7 @@ impl Repository {
     async fn sweep(&self) -> Result<(), RepositoryFault> {
         let readable = self.readable_snapshots().await?;
         if !self.pinned().await?.is_subset(&readable) {
-            tracing::info!("a reader has pinned a snapshot while it was deleted: its files stay for now");
+            tracing::info!("a reader pinned a snapshot during its deletion, so its files are retained for now");
             return Ok(());
         }
         let mut manifests = Vec::new();
@@ -181,7 +182,7 @@ impl Repository {
                 expired => {
                     tracing::warn!(
                         batch = snapshot.batch,
-                        "this snapshot is older than --keep, and is deleted soon unless it is pinned"
+                        "this snapshot is older than --keep and will be deleted soon unless it is pinned"
                     );
                     return expired.map(|(_, manifest)| Some(manifest));
                 }

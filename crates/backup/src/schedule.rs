@@ -190,7 +190,10 @@ impl<N: BackupNode> BackupJob<N> {
                 match attempt(node).await {
                     Ok(served) => {
                         for why in others {
-                            tracing::warn!(why, "a node of another cluster is skipped: remove it from --endpoint");
+                            tracing::warn!(
+                                why,
+                                "skipping a node that belongs to another cluster: remove it from --endpoint"
+                            );
                         }
                         return Ok((index, served));
                     }
@@ -280,7 +283,7 @@ impl<N: BackupNode> BackupJob<N> {
         // the next attempt decides whether any node is of the repository's ledger
         let (mut guard, report) = checked.await.map_err(|fault| {
             let RepositoryFault::Forked(why) = fault else { return fault };
-            Problem::new(ProblemKind::DoubtfulAnswer, format!("a snapshot is discarded: {why}")).into()
+            Problem::new(ProblemKind::DoubtfulAnswer, format!("discarded a snapshot: {why}")).into()
         })?;
         let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.time_ms };
         let mut lineage = guard.take().unwrap_or_default();
@@ -322,7 +325,8 @@ impl<N: BackupNode> BackupJob<N> {
             tracing::warn!(
                 from = batch,
                 to = end.head.batch,
-                "the ledger has forgotten batches that the log lacks: no moment between them can be restored"
+                "the ledger has pruned batches that were not backed up, so no point in time within that gap can be \
+                 restored"
             );
         }
         Ok(())

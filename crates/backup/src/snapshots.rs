@@ -135,7 +135,7 @@ impl Repository {
         // somebody may have deleted chunks meanwhile
         let is_stored = self.stored_files().await?;
         if let Some(missing) = manifest.snapshot().files().iter().find(|file| !is_stored(file)) {
-            return Err(RepositoryFault::StoreFailed(format!("{} was written, and is gone", missing.name())));
+            return Err(RepositoryFault::StoreFailed(format!("{} disappeared after it was written", missing.name())));
         }
         let name = SnapshotName { batch: manifest.head().batch, taken_ms };
         self.put(&name.path(), manifest.to_json().to_string().into_bytes()).await
@@ -159,7 +159,7 @@ impl Repository {
             if hasher.count() >= file.length() && hasher.finalize() != file.hash() {
                 self.delete(chunk_names(file).take_while(|written| *written != name).collect()).await?;
                 return Err(invalid_snapshot(&format!(
-                    "has a damaged file, {}: check its disk, and name another node first",
+                    "has a corrupt file, {}: check the node's disk, and list another node first in --endpoint",
                     file.name()
                 )));
             }
@@ -177,7 +177,9 @@ pub(crate) async fn announcement(parts: &mut Parts) -> Result<wire::BackupBegin,
 }
 
 async fn next_part(parts: &mut Parts) -> Result<Part, Problem> {
-    let broken = |why: &str| Problem::new(ProblemKind::Unreachable, format!("the node's snapshot broke off: {why}"));
+    let broken = |why: &str| {
+        Problem::new(ProblemKind::Unreachable, format!("the snapshot transfer from the node was interrupted: {why}"))
+    };
     let part = parts.next().await.transpose().map_err(|status| broken(status.message()))?;
-    part.and_then(|part| part.part).ok_or_else(|| broken("it sent no more"))
+    part.and_then(|part| part.part).ok_or_else(|| broken("the stream ended early"))
 }

@@ -116,7 +116,7 @@ pub(crate) fn at(location: &str) -> Result<Arc<dyn ObjectStore>, RepositoryFault
         ("az", false) => {
             Box::new(MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry).build()?)
         }
-        _ => return Err(RepositoryFault::Location(format!("{location} is not a known kind of location"))),
+        _ => return Err(RepositoryFault::Location(format!("{location} is not a supported location"))),
     };
     Ok(Arc::new(PrefixStore::new(store, path)))
 }

@@ -122,7 +122,7 @@ fn remove_unfinished_uploads(folder: &Path) {
                 match fs::remove_file(&file) {
                     Ok(()) => tracing::info!(file = %file.display(), "removed an unfinished upload"),
                     Err(fault) => {
-                        tracing::warn!(file = %file.display(), %fault, "an unfinished upload stays: remove it")
+                        tracing::warn!(file = %file.display(), %fault, "an unfinished upload could not be removed: remove it manually")
                     }
                 }
             }
@@ -141,7 +141,7 @@ impl Repository {
                 Err(RepositoryFault::SecondWriter(format!("{}, which has taken over", self.holder(highest).await)))
             }
             // the next renewal stores it again, unless the whole repository is gone
-            _ => Err(RepositoryFault::StoreUnavailable(format!("{} is gone", path(own)))),
+            _ => Err(RepositoryFault::StoreUnavailable(format!("{} has disappeared", path(own)))),
         }
     }
 
@@ -149,7 +149,7 @@ impl Repository {
     pub(crate) async fn storage_time_ms(&self) -> Result<i64, RepositoryFault> {
         let claims = self.list(WRITERS).await?;
         let own = claims.iter().find(|claim| numbers::<2>(claim).map(ClaimName::from) == self.claim);
-        let gone = || RepositoryFault::StoreFailed("the writer's claim is gone".to_owned());
+        let gone = || RepositoryFault::StoreFailed("the writer's claim has disappeared".to_owned());
         Ok(own.ok_or_else(gone)?.last_modified.timestamp_millis())
     }
 
@@ -192,7 +192,7 @@ impl Repository {
             let (seen, since) = watched.get_or_insert_with(|| {
                 tracing::info!(
                     writer = content.process,
-                    "waiting up to {CLAIM_EXPIRY:?} to see whether the last writer runs"
+                    "waiting up to {CLAIM_EXPIRY:?} to see whether the previous writer is still running"
                 );
                 ((highest, content.clone()), Instant::now())
             });

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use crate::outcomes::HeadView;
 use crate::{canonical, texts};
 
-/// Keys, and how many of them have to sign.
+/// A set of keys and the number of signatures required.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Quorum)]
 pub struct QuorumView {
@@ -27,29 +27,29 @@ impl From<&Quorum> for QuorumView {
 #[schema(as = Voter)]
 pub struct VoterView {
     node: u64,
-    /// The key that signs its heads.
+    /// The key with which the node signs heads.
     key: String,
 }
 
-/// Everything that governors decide.
+/// The settings that governors control.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = GovernedSettings)]
 pub struct GovernedSettingsView {
     /// The incarnation of the cluster that may continue the ledger.
     incarnation: String,
-    /// A ledger without governors has no keys here.
+    /// The governors' keys. Empty if the ledger has no governors.
     governors: QuorumView,
     voters: Vec<VoterView>,
     validators: QuorumView,
     provers: QuorumView,
-    /// Absent: for ever.
+    /// The history retention period. Absent if unlimited.
     keep_history_ms: Option<u64>,
-    /// How long references are remembered, unless history is kept for longer. Absent: for ever.
+    /// The reference retention period. References are retained at least as long as history. Absent if unlimited.
     keep_references_ms: Option<u64>,
     protocol: u8,
-    /// Whether a party reads only what concerns it.
+    /// Whether each party can read only its own data.
     private: bool,
-    /// The fewest keys with which a thief can move funds without their owner's key.
+    /// The minimum number of keys that an attacker must steal to move funds without the owner's key.
     stolen_keys_needed: u16,
 }
 
@@ -76,7 +76,7 @@ impl From<&GovernedSettings> for GovernedSettingsView {
 pub struct GovernanceView {
     head: HeadView,
     settings: GovernedSettingsView,
-    /// The ledger was restored, and orders nothing until its governors approve that.
+    /// Whether the ledger was restored and accepts no transactions until its governors approve the restore.
     restore_awaits_governors: bool,
     /// The number of signed changes that have taken effect.
     changes: u64,
@@ -93,23 +93,23 @@ impl From<&GovernanceStatus> for GovernanceView {
     }
 }
 
-/// A change of the settings, with the governors' signatures.
+/// A settings change, with the governors' signatures.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = SignedChange)]
 pub struct SignedChangeView {
-    /// What the governors sign.
+    /// The hash that the governors sign.
     hash: String,
-    /// The only epoch in which it can take effect.
+    /// The only epoch in which the change can take effect.
     epoch: u64,
     prepared_at_ms: u64,
-    /// What it does, in words.
+    /// A description of each effect of the change.
     effects: Vec<String>,
     before: GovernedSettingsView,
     after: GovernedSettingsView,
-    /// If it approves a restore: the last head that was restored.
+    /// The last restored head, if the change approves a restore.
     restored_head: Option<HeadView>,
     signers: Vec<String>,
-    /// The change with its signatures, as `POST /v1/governance/changes` takes it.
+    /// The change with its signatures, encoded for `POST /v1/governance/changes`.
     canonical: String,
 }
 
@@ -134,19 +134,19 @@ impl From<&SignedChange> for SignedChangeView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = SignedChanges)]
 pub struct SignedChangesView {
-    /// The number of the page's first change. A ledger's first has number 1.
+    /// The number of the first change on this page. Changes are numbered from 1.
     pub first: u64,
-    /// At most 64.
+    /// Up to 64 changes.
     pub changes: Vec<SignedChangeView>,
-    /// The first number of the next page; absent after the last.
+    /// The number of the first change on the next page. Absent on the last page.
     pub next: Option<u64>,
 }
 
-/// The answer to a signed change that has taken effect.
+/// The response to a signed change that has taken effect.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = SubmittedChange)]
 pub struct SubmittedChangeView {
-    /// Whether it took effect now or before, in words.
+    /// A message that states whether the change took effect now or earlier.
     pub done: String,
 }
 

@@ -17,7 +17,7 @@ pub struct MemberView {
     node: u64,
     address: String,
     voter: bool,
-    /// The key that signs its heads.
+    /// The key with which the node signs heads.
     key: Option<String>,
     http_address: Option<String>,
 }
@@ -34,7 +34,7 @@ impl From<&wire::Member> for MemberView {
     }
 }
 
-/// What a node knows about an instance of a validator.
+/// The status of a validator instance, as seen by one node.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Validator)]
 pub struct ValidatorView {
@@ -57,7 +57,7 @@ impl From<&wire::ValidatorStatus> for ValidatorView {
     }
 }
 
-/// The validators whose certificates count.
+/// The validators whose certificates are accepted.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ValidatorSet)]
 pub struct ValidatorSetView {
@@ -133,9 +133,9 @@ pub struct ClusterView {
     members: Vec<MemberView>,
     validators: Option<ValidatorSetView>,
     limits: LimitsView,
-    /// Whether a party reads only what concerns it.
+    /// Whether each party can read only its own data.
     private: bool,
-    /// Passes name it. Absent before protocol 6.
+    /// The cluster's incarnation, to which read credentials are bound. Absent before protocol 6.
     incarnation: Option<String>,
 }
 
@@ -159,7 +159,7 @@ impl From<&wire::ClusterInfo> for ClusterView {
     }
 }
 
-/// The role, the progress and the disks of a node.
+/// A node's role, progress and disk usage.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = NodeStatus)]
 pub struct NodeStatusView {
@@ -178,22 +178,22 @@ pub struct NodeStatusView {
     earliest_batch: u64,
     queued_transactions: u32,
     keep_history_ms: Option<u64>,
-    /// How long references are remembered, unless history is kept for longer. Absent: for ever.
+    /// The reference retention period. References are retained at least as long as history. Absent if unlimited.
     keep_references_ms: Option<u64>,
-    /// The references of earlier batches are forgotten, and can settle again. Absent if none is.
+    /// References from earlier batches have been pruned and can settle again. Absent if none has been pruned.
     references_forgotten_before_batch: Option<u64>,
-    /// No forgotten reference was used after this log time.
+    /// All references used after this log time are retained.
     references_forgotten_until_ms: Option<u64>,
     protocol: u32,
     protocol_newest: u32,
     software_version: String,
-    /// Random, made when the cluster was formed or restored. Absent before protocol 6.
+    /// A random id, generated when the cluster was formed or restored. Absent before protocol 6.
     incarnation: Option<String>,
-    /// The first batch of this incarnation. From it on, nodes refuse strangers and old copies of disks.
+    /// The first batch of this incarnation. From this batch on, nodes refuse unknown peers and rolled-back disks.
     incarnation_first_batch: Option<u64>,
-    /// Whether a party reads only what concerns it.
+    /// Whether each party can read only its own data.
     private: bool,
-    /// What an operator should mend.
+    /// Problems that need an operator's attention.
     warnings: Vec<String>,
     leader: Option<u64>,
     head: Option<HeadView>,
@@ -212,7 +212,7 @@ struct RoundTripView {
     micros: u64,
 }
 
-/// What a node knows about corruption on its disk.
+/// The corruption, repair and scrub status of a node's disk.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Integrity)]
 struct IntegrityView {
@@ -220,7 +220,7 @@ struct IntegrityView {
     findings: Vec<String>,
     /// The number of findings since the warning was last cleared, including those that are resolved.
     incidents: u64,
-    /// The number of repairs since then.
+    /// The number of repairs since the warning was last cleared.
     repairs: u64,
     last_finding: Option<String>,
     repairing: bool,

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 
 use crate::{canonical, texts, views};
 
-/// The ledger after a batch.
+/// A commitment to the ledger's state after a batch.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Head)]
 pub struct HeadView {
@@ -98,7 +98,7 @@ impl From<&Rejection> for RejectionView {
     }
 }
 
-/// A transaction's place in the order, and its outcome.
+/// A transaction's log position and outcome.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Record)]
 pub struct RecordView {
@@ -133,7 +133,7 @@ impl From<&OutcomeRecord> for RecordView {
     }
 }
 
-/// What became of a transaction.
+/// The status of a transaction.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = TransactionStatus)]
 pub struct TransactionView {
@@ -141,7 +141,7 @@ pub struct TransactionView {
     record: Option<RecordView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     batch: Option<u64>,
-    /// Without a record: transactions that had expired by then may have been forgotten.
+    /// Applies if there is no record. Transactions that expired by this time may have been pruned.
     #[serde(skip_serializing_if = "Option::is_none")]
     forgotten_until_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -167,7 +167,8 @@ pub struct AnswerView {
     transaction: String,
     /// `committed`, `rejected` or `unknown`.
     result: &'static str,
-    /// As `result`, but `refused` for a transaction that was rejected before ordering: the word of release 0.1.0.
+    /// The same as `result`, except that a rejection before ordering is `refused`, for compatibility with release
+    /// 0.1.0.
     outcome: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     batch: Option<u64>,
@@ -211,7 +212,7 @@ pub struct SubmissionView {
     tag: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     outcomes: Option<Vec<AnswerView>>,
-    /// Why the node did not accept it.
+    /// Why the node did not accept the submission.
     #[serde(skip_serializing_if = "Option::is_none")]
     refused: Option<ProblemDetails>,
 }
@@ -226,19 +227,19 @@ impl From<&SubmissionResult> for SubmissionView {
     }
 }
 
-/// The answer to a submission, or to several.
+/// The response to a submission, or to several.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Submitted)]
 pub struct SubmitView {
-    /// For `transactions`.
+    /// The outcomes, if the request used `transactions`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outcomes: Vec<AnswerView>,
-    /// For `submissions`.
+    /// The results, if the request used `submissions`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<SubmissionView>,
 }
 
-/// The log at one size.
+/// The Merkle log at a given size.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = LogSize)]
 #[expect(missing_docs, reason = "the comment of a field is part of the OpenAPI document")]
@@ -247,7 +248,7 @@ pub struct LogSizeView {
     pub log_root: String,
 }
 
-/// The proof that one log continues another, as in RFC 6962.
+/// An RFC 6962 consistency proof, which shows that one log extends another.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ConsistencyProof)]
 #[expect(missing_docs, reason = "the comment of a field is part of the OpenAPI document")]

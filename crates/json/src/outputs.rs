@@ -17,13 +17,13 @@ pub struct ContractView {
     kind: &'static str,
     symbol: String,
     issuer: String,
-    /// Of a position or a grant.
+    /// The owner of a position or grant.
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
-    /// Minor units, of a position or an allocation.
+    /// The quantity of a position or allocation, in minor units.
     #[serde(skip_serializing_if = "Option::is_none")]
     quantity: Option<String>,
-    /// Of an allocation, like the fields that follow.
+    /// The id of the terms. This field and those that follow apply only to allocations.
     #[serde(skip_serializing_if = "Option::is_none")]
     terms: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -87,7 +87,7 @@ impl From<&LiveOutput> for OutputView {
 pub struct HoldingsView {
     outputs: Vec<OutputView>,
     head: HeadView,
-    /// `after` of the next page, if there is one.
+    /// The `after` cursor for the next page, if there is one.
     next: Option<String>,
 }
 
@@ -105,7 +105,7 @@ pub struct LegView {
     receiver: String,
     symbol: String,
     issuer: String,
-    /// Minor units.
+    /// The quantity in minor units.
     quantity: String,
 }
 
@@ -121,7 +121,7 @@ impl From<&Leg> for LegView {
     }
 }
 
-/// Legs that settle together or not at all. Of terms that were refunded, only the id is known.
+/// Legs that settle atomically. For refunded terms, only the id is available.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Terms)]
 pub struct TermsView {
@@ -165,7 +165,7 @@ impl ProposalView {
 pub struct ProposalsView {
     proposals: Vec<ProposalView>,
     head: HeadView,
-    /// `after` of the next page, if there is one.
+    /// The `after` cursor for the next page, if there is one.
     next: Option<String>,
 }
 
@@ -192,7 +192,7 @@ pub struct TermsStatusView {
     allocations: Option<Vec<OutputView>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expired: Option<bool>,
-    /// The transaction that settled them or returned their funds.
+    /// The transaction that settled the terms or returned their funds.
     ended_by: Option<String>,
     settled_by: Option<String>,
 }
@@ -216,7 +216,7 @@ impl TermsStatusView {
     }
 }
 
-/// A party's own name for a settlement.
+/// A party's own identifier for a settlement.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = PartyReference)]
 pub struct PartyReferenceView {
@@ -230,7 +230,7 @@ impl From<&(Party, SettlementReference)> for PartyReferenceView {
     }
 }
 
-/// Something that a committed transaction did.
+/// An effect of a committed transaction.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Event)]
 pub struct EventView {
@@ -256,16 +256,16 @@ impl From<&SettlementEvent> for EventView {
     }
 }
 
-/// What an issuer says about its asset.
+/// The issuer's description of an asset.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Asset)]
 pub struct DescriptionView {
     symbol: String,
     issuer: String,
     name: String,
-    /// One whole unit is ten to this power minor units.
+    /// The number of decimal places. With 2, one unit is 100 minor units.
     decimals: u8,
-    /// Whether the asset was used before it was described, and so was counted in minor units. Null if the ledger cannot tell.
+    /// Whether the asset was used before it was described, and so was counted in minor units. Null if unknown.
     used_before_description: Option<bool>,
 }
 
@@ -284,7 +284,7 @@ impl DescriptionView {
     }
 }
 
-/// An output, and the place of the transaction that consumed it.
+/// An output, and the log position of the transaction that consumed it.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ConsumedOutput)]
 pub struct ConsumedView {
@@ -298,7 +298,7 @@ impl From<&Consumed> for ConsumedView {
     }
 }
 
-/// What one batch changed.
+/// The changes made by one batch.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Update)]
 pub struct UpdateView {

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use crate::{canonical, texts, verdict_name, views};
 
-/// The ledger before or after a run of batches.
+/// The ledger's state before or after a range of batches.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Frontier)]
 pub struct FrontierView {
@@ -34,7 +34,7 @@ impl From<&Frontier> for FrontierView {
     }
 }
 
-/// The programs that gave a verdict.
+/// The software versions that produced a verdict.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Versions)]
 pub struct VersionsView {
@@ -49,7 +49,7 @@ impl From<&Versions> for VersionsView {
     }
 }
 
-/// The work behind a verdict.
+/// Statistics on the work done to reach a verdict.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Statistics)]
 pub struct StatisticsView {
@@ -86,7 +86,7 @@ impl From<&ProofStatistics> for StatisticsView {
     }
 }
 
-/// A prover's signed verdict on a run of batches.
+/// A prover's signed verdict on a range of batches.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Attestation)]
 pub struct AttestationView {
@@ -151,7 +151,7 @@ pub struct BatchAttestationsView {
 #[expect(missing_docs, reason = "the comment of a field is part of the OpenAPI document")]
 pub struct AttestationsView {
     pub attestations: Vec<AttestationView>,
-    /// `from` of the next page, if there is one.
+    /// The `from` value for the next page, if there is one.
     pub next: Option<u64>,
 }
 
@@ -173,12 +173,12 @@ pub struct AlarmView {
     pub words: String,
 }
 
-/// How far one prover has come.
+/// The progress of one prover.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Prover)]
 pub struct ProverView {
     key: String,
-    /// The hash of its last attestation.
+    /// The hash of the prover's last attestation.
     last: Option<String>,
     number: u64,
     last_batch: u64,
@@ -201,7 +201,7 @@ impl From<&ProverStatus> for ProverView {
     }
 }
 
-/// How far the ledger is proved.
+/// The proof progress of the ledger.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ProofStatus)]
 pub struct ProofStatusView {

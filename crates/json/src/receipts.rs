@@ -18,13 +18,13 @@ pub struct ReceiptView {
     inclusion: Vec<String>,
     signed_head: SignedHeadView,
     canonical: String,
-    /// The transaction itself, which has the references.
+    /// The encoded transaction, which contains the references.
     #[serde(skip_serializing_if = "Option::is_none")]
     transaction_canonical: Option<String>,
-    /// What the transaction did.
+    /// The transaction's events.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     events: Vec<EventView>,
-    /// The descriptions of its assets, which the nodes have signed, in hexadecimal.
+    /// The descriptions of the transaction's assets, signed by the nodes, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     descriptions: Option<String>,
 }

@@ -75,7 +75,7 @@ impl Addressee {
         match (bytes_in(metadata, LEDGER_KEY)?, bytes_in(metadata, INCARNATION_KEY)?) {
             (Some(ledger), incarnation) => Ok(Some(Self { ledger: ClusterId::from_bytes(ledger), incarnation })),
             (None, None) => Ok(None),
-            (None, Some(_)) => Err(Problem::bad_request(LEDGER_KEY, format!("is needed with {INCARNATION_KEY}"))),
+            (None, Some(_)) => Err(Problem::bad_request(LEDGER_KEY, format!("is required with {INCARNATION_KEY}"))),
         }
     }
 

@@ -100,61 +100,66 @@ pub struct ProblemEntry {
 
 problems! {
     /// The node's queue is full.
-    300 Overloaded (Later, None, ResourceExhausted, 503) => "Wait for as long as the response says, then send the same bytes again. If it persists, send fewer at once.";
+    300 Overloaded (Later, None, ResourceExhausted, 503) => "Wait for the delay given in the response, then resubmit the same bytes. If the error persists, reduce \
+         concurrency.";
     /// The cluster has no leader at the moment.
-    301 NoLeader (Elsewhere, None, Unavailable, 503) => "Retry: an election takes a second or two. If it lasts longer, check that a majority of the voters is running and connected.";
+    301 NoLeader (Elsewhere, None, Unavailable, 503) => "Retry. An election takes a second or two. If the error persists, check that a majority of voters is running and connected.";
     /// The node is shutting down and accepts no new requests.
     302 ShuttingDown (Elsewhere, None, Unavailable, 503) => "Use another node.";
     /// No response arrived in time.
-    303 Timeout (Elsewhere, Unknown, DeadlineExceeded, 504) => "Until valid_until has passed, send the same bytes again or ask for the transaction. A transaction happens at most once.";
+    303 Timeout (Elsewhere, Unknown, DeadlineExceeded, 504) => "Resubmit the same bytes or query the transaction until valid_until has passed. A transaction commits at most once.";
     /// The connection or the leader was lost after the node had received the request.
-    304 OutcomeUnknown (Elsewhere, Unknown, Unknown, 504) => "Until valid_until has passed, send the same bytes again or ask for the transaction. A transaction happens at most once.";
+    304 OutcomeUnknown (Elsewhere, Unknown, Unknown, 504) => "Resubmit the same bytes or query the transaction until valid_until has passed. A transaction commits at most once.";
     /// Too few validators are reachable to certify transactions.
     305 NoValidators (Elsewhere, None, Unavailable, 503) => "Check that the validators are running, that the nodes can reach them, and that their keys are configured (`seriatim admin status`).";
     /// The requested item does not exist.
-    306 NotFound (Never, None, NotFound, 404) => "Check the path or the identifier. If you asked a node for an item that is only moments old, repeat the read with `linearizable` consistency.";
-    /// A field of the request is missing or invalid.
-    307 BadRequest (Never, None, InvalidArgument, 400) => "Correct the named fields.";
-    /// The requested part of the history was pruned, or the ledger has not come that far.
-    308 PositionUnavailable (Never, None, OutOfRange, 410) => "Start from the earliest batch that the error names, or take a new snapshot of the holdings and follow from its head.";
+    306 NotFound (Never, None, NotFound, 404) => "Check the path or identifier. If the item was only just created on the ledger, repeat the read with `linearizable` consistency.";
+    /// A request field is missing or invalid.
+    307 BadRequest (Never, None, InvalidArgument, 400) => "Correct the listed fields.";
+    /// The requested history has been pruned, or lies beyond the end of the log.
+    308 PositionUnavailable (Never, None, OutOfRange, 410) => "Start from the earliest batch given in the error, or reread the holdings and subscribe from their head.";
     /// The node did not catch up with the requested state in time.
-    309 StaleRead (Elsewhere, None, Unavailable, 503) => "Ask another node, allow more time, or request a weaker consistency.";
+    309 StaleRead (Elsewhere, None, Unavailable, 503) => "Query another node, increase the timeout, or use a weaker consistency level.";
     /// The requested change would endanger the cluster.
-    310 MembershipUnsafe (Never, None, FailedPrecondition, 409) => "Read which condition fails. Make one change at a time, and keep a majority alive after it. Promote a learner only when it has caught up. Never use a node id twice. Upgrade every program before you raise the protocol.";
+    310 MembershipUnsafe (Never, None, FailedPrecondition, 409) => "See the message for the failed check. Make one change at a time, and keep a majority running. Promote a \
+         learner only when it has caught up. Never reuse a node id. Upgrade every binary before raising the \
+         protocol version.";
     /// The cluster has not been initialized.
-    311 NotInitialized (Later, None, FailedPrecondition, 503) => "If the cluster exists, use one of its members, or add this node with `seriatim admin join`. A restored ledger with governors needs `seriatim admin approve-restore`. To form a new cluster, run `seriatim admin initialize` once, at one node.";
+    311 NotInitialized (Later, None, FailedPrecondition, 503) => "If the cluster exists, use one of its members, or add this node with `seriatim admin join`. A restored ledger with governors needs `seriatim admin approve-restore`. To form a new cluster, run `seriatim admin initialize` once, on one node.";
     /// The cluster has already been initialized.
-    312 AlreadyInitialized (Never, None, AlreadyExists, 409) => "Nothing, or add nodes as learners.";
-    /// The node computed a different state than its peers and stopped itself.
-    313 Diverged (Elsewhere, None, DataLoss, 500) => "Use another node. Keep the data of this one for the investigation, and replace it with an empty node under a new id.";
-    /// The request or the response exceeds the size limit of a message.
-    314 MessageTooLarge (Never, None, OutOfRange, 413) => "Send fewer transactions at once, or request shorter pages.";
+    312 AlreadyInitialized (Never, None, AlreadyExists, 409) => "No action is needed. Add further nodes as learners.";
+    /// The node stopped because its state diverged from that of its peers.
+    313 Diverged (Elsewhere, None, DataLoss, 500) => "Use another node. Keep this node's data for investigation, and replace the node with an empty one under a new id.";
+    /// The request or response exceeds the message size limit.
+    314 MessageTooLarge (Never, None, OutOfRange, 413) => "Send fewer transactions at once, or request smaller pages.";
     /// The client exceeded its rate limit.
-    315 RateLimited (Later, None, ResourceExhausted, 429) => "Wait for as long as the response says, then send the same bytes again. Or use a stream, which is slowed down instead. The node's operator sets the limit (`--client-rate-max`).";
+    315 RateLimited (Later, None, ResourceExhausted, 429) => "Wait for the delay given in the response, then resubmit the same bytes. Alternatively use a stream, \
+         which is throttled instead. The operator sets the limit with `--client-rate-max`.";
     /// The node failed unexpectedly.
-    316 Internal (Elsewhere, Unknown, Internal, 500) => "Retry at another node, and report the message and the node's log to the maintainers.";
+    316 Internal (Elsewhere, Unknown, Internal, 500) => "Retry on another node, and report the message and the node's log to the maintainers.";
     /// No connection could be made, so the request was not sent.
     317 Unreachable (Elsewhere, None, Unavailable, 503) => "Check the address (`--endpoint`), whether the node is running, and the network. For development, `seriatim dev` starts a cluster.";
-    /// The server does not support this operation, or only with another HTTP method.
-    318 Unsupported (Elsewhere, None, Unimplemented, 501) => "If the response has an `Allow` header, use a method that it lists. Otherwise compare the versions of client and node.";
+    /// The server does not support this operation or HTTP method.
+    318 Unsupported (Elsewhere, None, Unimplemented, 501) => "If the response has an `Allow` header, use a method that it lists. Otherwise compare the client and node versions.";
     /// The client did not authenticate.
-    319 Unauthenticated (Never, None, Unauthenticated, 401) => "Present a valid client certificate, token or pass.";
+    319 Unauthenticated (Never, None, Unauthenticated, 401) => "Present a valid client certificate, token or read credential.";
     /// The client is not permitted to do this.
-    320 Forbidden (Never, None, PermissionDenied, 403) => "Use a certificate, token or pass with this permission, or ask the operator for one.";
+    320 Forbidden (Never, None, PermissionDenied, 403) => "Use a certificate, token or read credential with this permission, or ask the operator for one.";
     /// A response is unreadable, contradicts itself, or is from another ledger.
-    321 DoubtfulAnswer (Elsewhere, Unknown, Internal, 502) => "If the message names ledgers, check `--endpoint` and `--cluster`. Otherwise compare the versions of client and node. If they agree, do not trust this node.";
+    321 DoubtfulAnswer (Elsewhere, Unknown, Internal, 502) => "For a ledger mismatch, check `--endpoint` and `--cluster`. Otherwise compare the client and node versions. If they match, do not trust this node.";
     /// The client cancelled the request before the response.
-    322 Cancelled (Never, Unknown, Cancelled, 499) => "Until valid_until has passed, send the same bytes again or ask for the transaction.";
+    322 Cancelled (Never, Unknown, Cancelled, 499) => "Resubmit the same bytes or query the transaction until valid_until has passed.";
     /// The node or desk cannot read or write its data.
-    323 StorageFailed (Elsewhere, Unknown, Internal, 500) => "Use another node or desk. The log names the file. Correct a file that was edited by hand. If a node's disk is faulty, replace the node.";
+    323 StorageFailed (Elsewhere, Unknown, Internal, 500) => "Use another node or desk. The log identifies the file. If it was edited by hand, correct it. If a node's \
+         disk is faulty, replace the node.";
     /// The node is starting: it is reading its disks, looking for the other members, or forming a new cluster with them.
-    324 Starting (Elsewhere, None, Unavailable, 503) => "Use another node, or wait. If it takes long, the node's log says what it is waiting for.";
-    /// The attestation was refused: it does not continue the chain of a configured prover.
-    325 AttestationRefused (Never, None, FailedPrecondition, 409) => "Read the reason. The prover's key must be configured (`seriatim admin add-prover`). The prover then continues after its last attestation in the ledger.";
-    /// One side of the connection refused the other's certificate, so nothing was sent.
-    326 CertificateRefused (Elsewhere, None, Unavailable, 503) => "Read whose certificate it is and why it was refused. Both certificates must be issued by the cluster's CA, unexpired and of the right role. The server's must also contain the host name that the client calls (`seriatim cert issue`, docs/operating/security.md).";
-    /// The `Idempotency-Key` came with another payload before.
-    327 IdempotencyKeyReused (Never, None, InvalidArgument, 422) => "Repeat a request byte for byte. Give every new request a key of its own.";
+    324 Starting (Elsewhere, None, Unavailable, 503) => "Use another node, or wait. If startup is slow, see the node's log for the cause.";
+    /// The attestation does not extend the attestation chain of a configured prover.
+    325 AttestationRefused (Never, None, FailedPrecondition, 409) => "Check that the prover's key is configured (`seriatim admin add-prover`). The prover then resumes after its last attestation in the ledger.";
+    /// One side of the connection refused the other's TLS certificate, so nothing was sent.
+    326 CertificateRefused (Elsewhere, None, Unavailable, 503) => "Both TLS certificates must be unexpired, come from the cluster's CA and have the right role. The server's must also contain the host name that the client connects to (`seriatim cert issue`, docs/operating/security.md).";
+    /// The `Idempotency-Key` was already used with a different payload.
+    327 IdempotencyKeyReused (Never, None, InvalidArgument, 422) => "Retry with a byte-identical request. Use a new key for each new request.";
 }
 
 impl ProblemKind {
@@ -234,7 +239,7 @@ impl Problem {
     /// Batches before `earliest_batch` were pruned.
     #[must_use]
     pub fn position_unavailable(earliest_batch: u64) -> Self {
-        let message = format!("the earliest batch that is kept is {earliest_batch}");
+        let message = format!("the earliest retained batch is {earliest_batch}");
         Self { earliest_batch: Some(earliest_batch), ..Self::new(ProblemKind::PositionUnavailable, message) }
     }
 

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use crate::problem::{HttpFailure, effect_name, retry_name};
 use crate::request::PathParameter;
 
-/// What an error's number means.
+/// An entry in the error catalogue.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Explanation)]
 pub struct CatalogueView {
@@ -38,14 +38,14 @@ impl From<&CatalogueEntry> for CatalogueView {
 
 /// List all errors
 #[utoipa::path(get, path = "/v1/errors", tag = "errors", security(()),
-    responses((status = 200, description = "Every number, ascending", body = Vec<CatalogueView>)))]
+    responses((status = 200, description = "All errors, sorted by number", body = Vec<CatalogueView>)))]
 pub(crate) async fn list_errors() -> Json<Vec<CatalogueView>> {
     Json(catalogue().map(|entry| (&entry).into()).collect())
 }
 
 /// Explain an error
 #[utoipa::path(get, path = "/v1/errors/{code}", tag = "errors", security(()), params(("code" = u16, Path, example = 206)),
-    responses((status = 200, description = "What it means, and what to do", body = CatalogueView)))]
+    responses((status = 200, description = "The error's meaning and remedy", body = CatalogueView)))]
 pub(crate) async fn explain_error(PathParameter(code): PathParameter) -> Result<Json<CatalogueView>, HttpFailure> {
     let entry = code.parse().ok().and_then(explain);
     Ok(Json((&entry.ok_or_else(|| Problem::not_found("error", code))?).into()))

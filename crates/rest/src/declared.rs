@@ -113,13 +113,15 @@ impl DeclaredRoutes {
             DeclaredBody::None => match read(body, EMPTY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
                 Some(b"" | b"{}" | b"null") => Body::empty(),
                 Some(_) | None => {
-                    return Err(Problem::bad_request("body", "this route takes none: parameters go into the query"));
+                    return Err(Problem::bad_request(
+                        "body",
+                        "this route accepts no body: put parameters in the query string",
+                    ));
                 }
             },
             DeclaredBody::Form(fields) => {
                 let form = read(body, FORM_BYTES_MAX).await;
-                let form =
-                    form.ok_or_else(|| Problem::bad_request("form", "exceeds 1 MiB, or did not arrive whole"))?;
+                let form = form.ok_or_else(|| Problem::bad_request("form", "exceeds 1 MiB or is incomplete"))?;
                 check_pairs("field", &form, fields, &[])?;
                 form.into()
             }
@@ -154,10 +156,10 @@ fn check_pairs(kind: &str, encoded: &[u8], known: &[impl AsRef<str>], lists: &[S
         }
         // otherwise it would be read with replacement characters
         if percent_encoding::percent_decode(pair).decode_utf8().is_err() {
-            return Err(Problem::bad_request(shortened(&name), "is not UTF-8: write ü as %C3%BC"));
+            return Err(Problem::bad_request(shortened(&name), "is not UTF-8: for example, encode ü as %C3%BC"));
         }
         if !lists.iter().any(|list| *list == name) && !seen.insert(name.clone()) {
-            return Err(Problem::bad_request(shortened(&name), "is given more than once: give it once"));
+            return Err(Problem::bad_request(shortened(&name), "is given more than once: remove the duplicates"));
         }
     }
     Ok(())
@@ -173,7 +175,10 @@ fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
         return Err(Problem::bad_request("Content-Encoding", "is not supported: send the body uncompressed"));
     }
     match ["dry-run", "dry_run", "dryrun", "x-dry-run"].into_iter().find(|name| headers.contains_key(*name)) {
-        Some(name) => Err(Problem::bad_request(name, "is no header: a route that has a dry run takes ?dry_run=true")),
+        Some(name) => Err(Problem::bad_request(
+            name,
+            "is not a supported header: use ?dry_run=true on routes that support dry runs",
+        )),
         None => Ok(()),
     }
 }
@@ -195,13 +200,13 @@ mod tests {
             ("HEAD", "/a/1?%6Cimit=1", " {}\n", ""),
             ("GET", "/a/watch?from=1", "", ""),
             ("POST", "/a/1", "name=a&signature-0=b&signature-1=c", ""),
-            ("GET", "/a/watch?limit=1", "", "limit: unknown parameter: this takes `from`"),
+            ("GET", "/a/watch?limit=1", "", "limit: unknown parameter: supported: `from`"),
             ("GET", "/a/1?limti=1", "", "limti: unknown parameter: did you mean `limit`?"),
             ("GET", "/a/1?=1", "", ": unknown parameter"),
             ("GET", "/a/1?limit=1&limit=1", "", "limit: is given more than once"),
             ("GET", "/a/1?party=M%FCller", "", "party: is not UTF-8"),
-            ("GET", "/a/1", "{\"limit\":1}", "body: this route takes none"),
-            ("POST", "/a/1?name=a", "", "name: unknown parameter: this takes none"),
+            ("GET", "/a/1", "{\"limit\":1}", "body: this route accepts no body"),
+            ("POST", "/a/1?name=a", "", "name: unknown parameter: supported: none"),
             ("POST", "/a/1", "name=a&name=b", "name: is given more than once"),
             ("POST", "/a/1", "Name=a", "Name: unknown field: did you mean `name`?"),
             ("GET", "/a/1/new?limit=1", "", "limit: unknown parameter"),

@@ -78,7 +78,7 @@ impl IdempotencyKeys {
         let mut keys = self.lock();
         let known = keys.current.get(&key).or_else(|| keys.previous.get(&key)).cloned();
         if known.as_ref().is_some_and(|first| first.payload != payload) {
-            let message = "this Idempotency-Key belongs to an earlier request with another payload";
+            let message = "this Idempotency-Key was already used with a different payload";
             return Err(Problem::new(ProblemKind::IdempotencyKeyReused, message));
         }
         let first = known.unwrap_or_else(|| keys.insert(key, FirstUse { payload, is_answered: false, response: None }));

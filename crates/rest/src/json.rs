@@ -125,7 +125,7 @@ mod tests {
     fn what_is_not_understood_is_named() {
         for (body, refusal) in [
             (r#"{"inner": {"Names": []}}"#, "inner.Names: unknown field: did you mean `names`?"),
-            (r#"{"colour": 1}"#, "colour: unknown field: this takes `names`, `inner`"),
+            (r#"{"colour": 1}"#, "colour: unknown field: supported: `names`, `inner`"),
             (r#"{"names": null, "names": []}"#, "duplicate field `names`"),
             (r#"{"names": []} x"#, "trailing characters"),
             (r#"[["a"], null]"#, "is an array"),

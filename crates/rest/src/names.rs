@@ -18,8 +18,8 @@ pub(crate) fn advice(name: &str, known: &[impl AsRef<str>]) -> String {
     let name = folded(&shortened(name));
     let distances = known.iter().map(|known| (strsim::osa_distance(&name, &folded(known)), known));
     match distances.min().filter(|(distance, _)| *distance <= name.len().div_ceil(3)) {
-        Some((_, nearest)) => format!("did you mean `{nearest}`? This takes {all}"),
-        None => format!("this takes {all}"),
+        Some((_, nearest)) => format!("did you mean `{nearest}`? Supported: {all}"),
+        None => format!("supported: {all}"),
     }
 }
 

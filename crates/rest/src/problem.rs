@@ -18,41 +18,41 @@ pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = Problem)]
 pub struct ProblemDetails {
-    /// The path that explains the number.
+    /// The path of the error's catalogue entry.
     #[serde(rename = "type")]
     pub kind: String,
-    /// What the number means.
+    /// The general meaning of the error.
     pub title: &'static str,
     /// The HTTP status.
     pub status: u16,
-    /// What happened in this case.
+    /// The details of this occurrence.
     pub detail: String,
     /// The error's number, which is never reused.
     pub code: u16,
     /// The error's name.
     pub name: &'static str,
-    /// What to do.
+    /// The recommended action.
     pub advice: &'static str,
     /// Whether the same request can succeed: `never`, `later` or `elsewhere`.
     pub retry: &'static str,
-    /// `none` if nothing happened, `unknown` if it may have happened.
+    /// `none` if the request had no effect, or `unknown` if it may have taken effect.
     pub effect: &'static str,
     /// How long to wait before a retry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// The first batch that is kept.
+    /// The earliest retained batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub earliest_batch: Option<u64>,
-    /// What is wrong in the request.
+    /// The invalid fields of the request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub violations: Vec<ViolationView>,
-    /// What was not found.
+    /// The resource that was not found.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<ResourceView>,
-    /// With numbers below 300: for example which input was spent, and by which transaction.
+    /// Details of a rejection (numbers below 300), such as the spent input and the transaction that spent it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub evidence: Option<BTreeMap<String, String>>,
-    /// From a node, for a rejected submission: the outcome of each of its transactions.
+    /// The outcome of each transaction in a rejected submission. Returned only by nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcomes: Option<Value>,
 }
@@ -63,11 +63,11 @@ pub struct ProblemDetails {
 pub struct ViolationView {
     /// The field's name.
     pub field: String,
-    /// What is wrong with it.
+    /// Why the field is invalid.
     pub description: String,
 }
 
-/// The thing that a request was about.
+/// The resource that a request refers to.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = Resource)]
 pub struct ResourceView {
@@ -200,7 +200,7 @@ pub async fn no_such_path(uri: Uri) -> HttpFailure {
 
 /// A router's fallback for methods. The router adds the `Allow` header.
 pub async fn no_such_method(method: Method, uri: Uri) -> HttpFailure {
-    let problem = Problem::new(ProblemKind::Unsupported, format!("{} does not take {method}", uri.path()));
+    let problem = Problem::new(ProblemKind::Unsupported, format!("{} does not support {method}", uri.path()));
     // a retry on another node would fail as well
     ProblemDetails { status: 405, retry: retry_name(Retry::Never), ..(&problem).into() }.into()
 }

@@ -4,7 +4,8 @@ use chrono::NaiveDate;
 use ledger::LogTime;
 use proto::Problem;
 
-const FORMS: &str = "is a date or a time, such as 2026-12-24, 2026-12-24T17:00:00Z or 2026-12-24T21:00:00.000+04:00";
+const FORMS: &str = "is not a valid date or time: use a format such as 2026-12-24, 2026-12-24T17:00:00Z or \
+     2026-12-24T21:00:00.000+04:00";
 
 /// The first log time that is not before a date or a time. Without a zone, it is in UTC.
 ///

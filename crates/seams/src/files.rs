@@ -156,7 +156,9 @@ pub fn read_text(path: &Path) -> io::Result<String> {
         [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xEF, 0xBB, 0xBF, rest @ ..] | rest => str::from_utf8(rest).ok().map(str::to_owned),
     };
-    text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8 or UTF-16: save it as UTF-8"))
+    text.ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8 or UTF-16 text: save it as UTF-8")
+    })
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ pub enum CallError {
     #[error("connection lost: {0}")]
     Lost(String),
     /// No answer in time.
-    #[error("no answer in time")]
+    #[error("no response in time")]
     Timeout,
     /// The other side answered that it did not and will not execute the request.
     #[error("refused ({code}): {message}")]

@@ -24,7 +24,7 @@ pub fn permit_admin(peer: Peer) -> Result<(), Problem> {
         Peer::Unknown
         | Peer::WithoutRole
         | Peer::Known(Role::Validator | Role::Prover | Role::Client | Role::Desk | Role::Auditor) => {
-            Err(refused(peer, "the administration of the cluster", "an operator"))
+            Err(refused(peer, "cluster administration", "an operator"))
         }
     }
 }
@@ -56,11 +56,11 @@ pub fn permit_reading_everything(peer: Peer, what: &str) -> Result<(), Problem> 
 #[must_use]
 pub fn refused(peer: Peer, action: &str, permitted: &str) -> Problem {
     let (kind, found) = match peer {
-        Peer::Plain | Peer::Unknown => (ProblemKind::Unauthenticated, "no certificate was shown".to_owned()),
-        Peer::WithoutRole => (ProblemKind::Forbidden, "the certificate names no role".to_owned()),
+        Peer::Plain | Peer::Unknown => (ProblemKind::Unauthenticated, "no certificate was presented".to_owned()),
+        Peer::WithoutRole => (ProblemKind::Forbidden, "the certificate has no role".to_owned()),
         Peer::Known(role) => (ProblemKind::Forbidden, format!("the certificate belongs to {role}")),
     };
-    Problem::new(kind, format!("{action} is for {permitted}: {found}"))
+    Problem::new(kind, format!("{action} is restricted to {permitted}: {found}"))
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ impl Connections {
                 }
             };
             let Some(permit) = self.table.admit(address.ip()) else {
-                tracing::debug!(%address, "connection closed: there are too many");
+                tracing::debug!(%address, "connection closed: too many connections");
                 continue;
             };
             if let Err(error) = stream.set_nodelay(true) {
@@ -155,7 +155,10 @@ impl Connection {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let deadline = self.write_deadline.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
-        deadline.as_mut().poll(context).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")))
+        deadline
+            .as_mut()
+            .poll(context)
+            .map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is not reading")))
     }
 }
 
@@ -182,7 +185,10 @@ impl AsyncRead for Connection {
         if opening.bytes_left == 0 {
             self.opening = None;
         } else if read.is_pending() && opening.deadline.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "nothing was said")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for the first request",
+            )));
         }
         read
     }

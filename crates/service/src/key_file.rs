@@ -31,8 +31,8 @@ impl KeyFile<'_> {
         let seed = match read_seed(self.path) {
             Err(KeyFault::File { source, .. }) if source.kind() == ErrorKind::NotFound => None,
             loaded => Some(loaded.context(
-                "the private key cannot be read: put back the file that this process had; under another key it is not \
-                 believed",
+                "the private key cannot be read. Restore the original key file, because the cluster does not trust \
+                 this process under a different key",
             )?),
         };
         let lost = (seed.is_none() && had_key()?).then(|| LostState {
@@ -67,7 +67,7 @@ impl KeyFile<'_> {
 
 fn create(path: &Path) -> anyhow::Result<[u8; 32]> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let failed = || format!("making key file {}", path.display());
+    let failed = || format!("creating key file {}", path.display());
     fs::create_dir_all(parent).with_context(failed)?;
     let mut seed = [0; 32];
     OsEntropy.fill(&mut seed);

@@ -49,7 +49,7 @@ pub enum ConfigFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// Text for people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
@@ -67,7 +67,7 @@ pub fn within<T: PartialOrd + Display>(
 ) -> Result<Option<T>, ConfigFault> {
     match given {
         Some(value) if !range.contains(&value) => Err(ConfigFault::Settings(format!(
-            "{flag} {value} is out of range: give {} to {}",
+            "{flag} {value} is out of range: use {} to {}",
             range.start(),
             range.end()
         ))),
@@ -172,8 +172,8 @@ pub fn tls_files(
             Ok(Some(Files { authority, own: Some(OwnFiles { certificate, key }) }))
         }
         _ => {
-            let message = "--tls-ca, --tls-certificate and --tls-key go together: set all three, or none to leave \
-                           connections unsecured";
+            let message = "--tls-ca, --tls-certificate and --tls-key must be used together: set all three, or none to leave \
+                 connections unsecured";
             Err(ConfigFault::Settings(message.to_owned()))
         }
     }

@@ -66,7 +66,7 @@ pub fn init(format: LogFormat) {
         tracing::warn!("{FILTER_VARIABLE}={text} is ignored: {error}. For example: info,node::gateway=debug");
     } else if let Some(word) = mistyped_level(&text) {
         tracing::warn!(
-            "{FILTER_VARIABLE}: \"{word}\" is taken as a module's name. Levels are error, warn, info, debug and trace"
+            "{FILTER_VARIABLE}: \"{word}\" is treated as a module name. Levels are error, warn, info, debug and trace"
         );
     }
 }
@@ -102,7 +102,7 @@ pub(crate) fn dropped_lines() -> &'static IncidentCounter {
 
 /// Returns the log's directives, after replacing them if new ones are given. They last until the process ends.
 pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
-    let not_reloadable = || Problem::new(ProblemKind::Unsupported, "the log of this process cannot be changed");
+    let not_reloadable = || Problem::new(ProblemKind::Unsupported, "the log level of this process cannot be changed");
     let mut installed = LOG_LEVEL.lock().unwrap_or_else(PoisonError::into_inner);
     let (level, handle) = installed.as_mut().ok_or_else(not_reloadable)?;
     if let Some(new) = new.map(str::trim) {
@@ -117,7 +117,7 @@ pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
             .filter(|_| new.split(',').all(has_level))
             .ok_or_else(|| Problem::bad_request("level", advice))?;
         // logged under whichever of the two levels lets it through
-        let log = || tracing::warn!(from = %level, to = %new, "an operator changes the log level");
+        let log = || tracing::warn!(from = %level, to = %new, "an operator is changing the log level");
         let logged = tracing::enabled!(tracing::Level::WARN).then(log);
         handle.reload(filter).map_err(|_gone| not_reloadable())?;
         logged.unwrap_or_else(log);

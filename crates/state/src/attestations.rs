@@ -46,14 +46,15 @@ pub enum AttestationRefusal {
     #[error("the bytes are not an attestation")]
     Unreadable,
     /// It belongs to another ledger.
-    #[error("it is for another ledger")]
+    #[error("the attestation is for another ledger")]
     OtherLedger,
     /// Its signature or form is invalid, or its prover is not configured.
     #[error(transparent)]
     Fault(#[from] AttestationFault),
     /// It does not continue the prover's last one.
     #[error(
-        "it begins with batch {first}, but this prover's next attestation must begin with {expected} and name {predecessor}"
+        "the attestation begins with batch {first}, but this prover's next attestation must begin with {expected} and \
+         have the predecessor {predecessor}"
     )]
     NotNext {
         /// The first batch that it covers.
@@ -64,7 +65,7 @@ pub enum AttestationRefusal {
         predecessor: Hash,
     },
     /// It covers batches that do not exist yet.
-    #[error("it covers batches up to {last}, but the ledger ends with {newest}")]
+    #[error("the attestation covers batches up to {last}, but the ledger ends with {newest}")]
     Ahead {
         /// The last batch that it covers.
         last: u64,

@@ -99,10 +99,14 @@ impl CoreRow {
         for (node, key) in &after.voters {
             match self.configuration.nodes.get(node) {
                 Some(_) if !before.voters.contains_key(node) => {
-                    return Err(ChangeFault::NotAllowed(format!("number {node} was used: choose one that never was")));
+                    return Err(ChangeFault::NotAllowed(format!(
+                        "node id {node} has been used before: choose an id that was never used"
+                    )));
                 }
                 Some(registered) if registered != key => {
-                    return Err(ChangeFault::NotAllowed(format!("node {node} has another key, which never changes")));
+                    return Err(ChangeFault::NotAllowed(format!(
+                        "node {node} already has a different key, and a node's key cannot be changed"
+                    )));
                 }
                 Some(_) | None => {}
             }

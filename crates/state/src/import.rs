@@ -39,7 +39,7 @@ impl StateImport {
 
 impl SnapshotSink for StateImport {
     fn write(&mut self, file: &str, _offset: u64, _bytes: &[u8]) -> Result<(), StorageFault> {
-        Err(StorageFault::SnapshotMismatch { detail: format!("it is made of rows, and has no file \"{file}\"") })
+        Err(StorageFault::SnapshotMismatch { detail: format!("it consists of rows and has no file \"{file}\"") })
     }
 
     fn prepare(&mut self) -> Result<(), StorageFault> {
@@ -69,10 +69,10 @@ impl LedgerState {
         let mut core = tables::read_core_from(&|key| parts::get(&*import.0, Table::Meta, key), &self.identity)?;
         core.check_protocol(self.protocol_newest)?;
         if core.commitments.head().batch < self.head().batch.max(1) {
-            return Err(StateFault::ImportRefused("it is older than this node's"));
+            return Err(StateFault::ImportRefused("it is older than this node's state"));
         }
         (core.position, core.proofs) = (import.field(parts::POSITION)?, import.field(parts::PROOFS)?);
-        let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no position"))?;
+        let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no log position"))?;
         import.0.write(&|changes| {
             let mut row = Vec::new();
             core.append(&mut row);

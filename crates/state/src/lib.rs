@@ -117,7 +117,7 @@ pub enum StateFault {
     )]
     Row(&'static str),
     /// A log entry cannot be decoded.
-    #[error("log entry {index} cannot be read: {source}. All nodes must run a version that knows its format")]
+    #[error("log entry {index} cannot be read: {source}. All nodes must run a version that supports its format")]
     Entry {
         /// Its position in the log.
         index: u64,
@@ -131,16 +131,16 @@ pub enum StateFault {
     #[error("the log never had this size")]
     OutOfRange,
     /// The requested item is older than the kept history.
-    #[error("the history begins with batch {earliest_batch}")]
+    #[error("the retained history begins with batch {earliest_batch}")]
     Pruned {
         /// The first batch that is kept.
         earliest_batch: u64,
     },
     /// The live outputs on disk differ from those that the head commits to.
     #[error(
-        "the {rows} live outputs on disk do not add up to the head of batch {batch}, which commits to {expected}. This \
-         copy cannot be trusted: keep the node stopped, set its data directory aside, and let it join the cluster again \
-         as a new node under a new node id"
+        "the {rows} unspent outputs on disk do not add up to the head of batch {batch}, which commits to {expected}. \
+         This replica cannot be trusted: keep the node stopped, set its data directory aside, and add it to the \
+         cluster as a new node under a new node id"
     )]
     Inconsistent {
         /// The batch of the head.
@@ -152,8 +152,8 @@ pub enum StateFault {
     },
     /// The ledger's protocol version is newer than this program knows.
     #[error(
-        "the ledger uses version {active} of its protocol, but this program knows versions up to {newest}: start a newer \
-         program"
+        "the ledger uses protocol version {active}, but this binary supports versions up to {newest}: start a newer \
+         binary"
     )]
     NewerProtocol {
         /// The active version.
@@ -162,7 +162,7 @@ pub enum StateFault {
         newest: Protocol,
     },
     /// Applying a recorded batch again has another result than its record.
-    #[error("the record of batch {batch} does not follow from the ledger before it")]
+    #[error("the record of batch {batch} is inconsistent with the preceding ledger state")]
     NotRedone {
         /// The number that the record claims.
         batch: u64,
@@ -171,7 +171,7 @@ pub enum StateFault {
     #[error("the snapshot belongs to another ledger")]
     OtherLedger,
     /// Rows that another node has sent cannot become this node's state.
-    #[error("the state that was sent is refused: {0}")]
+    #[error("the received state was refused: {0}")]
     ImportRefused(&'static str),
 }
 

@@ -77,10 +77,10 @@ pub struct DiskRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, BorshSerialize, BorshDeserialize)]
 pub enum StaleDisk {
     /// The member has started on another disk since the copy was made.
-    #[error("the member's start {0} did not happen on it")]
+    #[error("the disk has no record of the node's start number {0}")]
     MissedStart(u64),
     /// The member has acknowledged entries since the copy was made.
-    #[error("it holds {held} log entries, and the member has acknowledged {acknowledged}")]
+    #[error("the disk holds {held} log entries, but the node has acknowledged {acknowledged}")]
     LostEntries {
         /// Entries on the disk, counting purged ones.
         held: u64,

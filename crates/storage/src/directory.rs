@@ -195,7 +195,7 @@ pub(crate) fn names(path: &Path) -> Result<BTreeSet<String>, StorageFault> {
 /// Removes a file, or a directory with its content.
 pub(crate) fn remove(path: &Path) -> Result<(), StorageFault> {
     let outcome = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    outcome.map_err(|error| StorageFault::from_io(error, "removing what is no longer needed", path))
+    outcome.map_err(|error| StorageFault::from_io(error, "removing obsolete files", path))
 }
 
 /// The content of a file, or `None` if there is no such file.
@@ -243,7 +243,7 @@ pub(crate) fn bytes_below(path: &Path) -> Result<u64, StorageFault> {
             Ok(found) => found,
             // RocksDB may delete files during the walk
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(StorageFault::from_io(error, "measuring a file", &next)),
+            Err(error) => return Err(StorageFault::from_io(error, "reading a file's size", &next)),
         };
         if found.is_dir() {
             pending.extend(names(&next)?.into_iter().map(|name| next.join(name)));

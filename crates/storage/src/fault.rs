@@ -30,9 +30,9 @@ pub enum StorageFault {
     },
     /// The log lacks an entry that lies inside its range.
     #[error(
-        "the log in {location} lacks entry {index}, although it holds {begin}..{end}. This copy cannot be \
-         trusted: keep the node stopped, set its data directory aside, and let it join the cluster again as a \
-         new node under a new node id", location = .location.display()
+        "the log in {location} is missing entry {index}, although it holds {begin}..{end}. This replica cannot be \
+         trusted: keep the node stopped, set its data directory aside, and add it to the cluster as a new node under \
+         a new node id", location = .location.display()
     )]
     Hole {
         /// Directory of the log.
@@ -59,8 +59,8 @@ pub enum StorageFault {
     },
     /// Another process has the directory open.
     #[error(
-        "{location} is in use by {holder} (its number there, if it runs in a container). Stop it, or give this process a data \
-         directory of its own; never delete the LOCK file to get past this", location = .location.display()
+        "{location} is in use by {holder} (in a container, the process id is local to that container). Stop that \
+         process, or use a separate data directory. Never delete the LOCK file to bypass this check", location = .location.display()
     )]
     Locked {
         /// The directory that another process uses.
@@ -70,8 +70,8 @@ pub enum StorageFault {
     },
     /// The directory holds the data of another node or cluster.
     #[error(
-        "{location} belongs to node \"{found}\", and this process is node \"{expected}\". Correct the data \
-         directory or the node id in the configuration; a node id must never be used again with other data",
+        "{location} belongs to node \"{found}\", but this process is node \"{expected}\". Correct the data directory \
+         or the node id in the configuration. Never reuse a node id with different data",
         location = .location.display()
     )]
     WrongIdentity {
@@ -111,8 +111,8 @@ pub enum StorageFault {
     },
     /// An entry does not follow the last one. Nothing of its batch was written.
     #[error(
-        "log entry {index} cannot be written to a log that holds {begin}..{end}: entries follow one another. \
-         This is a bug of the caller; please report it"
+        "log entry {index} cannot be written to a log that holds {begin}..{end}, because entries must be consecutive. \
+         This is a bug; please report it"
     )]
     OutOfOrder {
         /// Index that was to be written.
@@ -129,7 +129,7 @@ pub enum StorageFault {
         detail: String,
     },
     /// The engine was closed during a request. It is unknown whether the request was written.
-    #[error("the storage engine has stopped; the next start shows whether the last request was written")]
+    #[error("the storage engine has stopped; whether the last write succeeded is unknown until the next start")]
     Stopped,
 }
 

@@ -28,7 +28,7 @@ pub enum Damage {
         computed: u32,
     },
     /// The record is sound but belongs to another index.
-    #[error("found the record of place {found} instead")]
+    #[error("found the record for index {found} instead")]
     Misplaced {
         /// Tag in the frame.
         found: u64,

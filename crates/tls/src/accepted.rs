@@ -79,7 +79,7 @@ impl AcceptedStream {
 }
 
 fn failed() -> io::Error {
-    io::Error::new(io::ErrorKind::NotConnected, "hands were not shaken")
+    io::Error::new(io::ErrorKind::NotConnected, "the TLS handshake did not complete")
 }
 
 impl AsyncRead for AcceptedStream {

@@ -73,9 +73,9 @@ impl Authority {
     /// If the directory has a CA already, or its files cannot be written.
     pub fn make(directory: &Path) -> Result<Self, AuthorityFault> {
         fs::create_dir_all(directory).map_err(file(directory))?;
-        let key = KeyPair::generate().map_err(certificate("making the authority's key"))?;
+        let key = KeyPair::generate().map_err(certificate("generating the CA key"))?;
         let params = authority_params(&key);
-        let made = params.self_signed(&key).map_err(certificate("making the authority"))?;
+        let made = params.self_signed(&key).map_err(certificate("creating the CA"))?;
         write_new(&directory.join(KEY), &key.serialize_pem(), 0o600)?;
         write_new(&directory.join(CERTIFICATE), &made.pem(), 0o644)?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(params, key) })
@@ -88,7 +88,7 @@ impl Authority {
     pub fn open(directory: &Path) -> Result<Self, AuthorityFault> {
         let path = directory.join(KEY);
         let text = seams::files::read_text(&path).map_err(file(&path))?;
-        let key = KeyPair::from_pem(&text).map_err(certificate("reading the authority's key"))?;
+        let key = KeyPair::from_pem(&text).map_err(certificate("reading the CA key"))?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(authority_params(&key), key) })
     }
 
@@ -173,7 +173,7 @@ impl Authority {
         directory: &Path,
         file_name: &str,
     ) -> Result<Issued, AuthorityFault> {
-        let key = KeyPair::generate().map_err(certificate("making a key"))?;
+        let key = KeyPair::generate().map_err(certificate("creating a key"))?;
         let issued = params.signed_by(&key, &self.issuer).map_err(certificate("issuing a certificate"))?;
         fs::create_dir_all(directory).map_err(file(directory))?;
         let own = OwnFiles {

@@ -256,13 +256,13 @@ fn explain_server_certificate(why: &CertificateError, host: &str) -> String {
             "the server's certificate is not valid yet: compare the clocks of both machines".to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the server's certificate was not issued by the CA in --tls-ca (for a collector of traces: in \
+            "the server's certificate was not issued by the CA in --tls-ca (for a trace collector, in \
              OTEL_EXPORTER_OTLP_CERTIFICATE): use the file of the CA that issued it"
                 .to_owned()
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => format!(
-            "the server's certificate does not contain the name {host}: call the server by a name that is in it, or issue a \
-             new one with `--name {host}`"
+            "the server's certificate does not contain the name {host}: connect using a name in the certificate, or \
+             issue a new certificate with `--name {host}`"
         ),
         other => format!("the server's certificate is not accepted: {other:?}"),
     }
@@ -273,17 +273,18 @@ fn explain_server_certificate(why: &CertificateError, host: &str) -> String {
 fn explain_alert(why: AlertDescription) -> String {
     match why {
         AlertDescription::CertificateExpired => {
-            "the server refuses this side's certificate, which has expired: issue a new one (`seriatim cert issue`)"
+            "the server refuses the client certificate, which has expired: issue a new one (`seriatim cert issue`)"
                 .to_owned()
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "the server refuses this side's certificate, which is of another CA: use one that this cluster's CA issued"
+            "the server refuses the client certificate, which is from another CA: use one that this cluster's CA \
+             issued"
                 .to_owned()
         }
         AlertDescription::NoApplicationProtocol => {
             "the server speaks another protocol at this address: HTTP and gRPC have separate addresses".to_owned()
         }
-        other => format!("the server refuses this side's certificate ({other:?})"),
+        other => format!("the server refuses the client certificate ({other:?})"),
     }
 }
 

@@ -27,7 +27,7 @@ pub enum TlsFault {
         mode: u32,
     },
     /// There is no certificate in the file.
-    #[error("{path} holds no certificate: it has to begin with -----BEGIN CERTIFICATE-----")]
+    #[error("{path} holds no certificate: it must begin with -----BEGIN CERTIFICATE-----")]
     NoCertificate {
         /// The file that should hold a certificate.
         path: PathBuf,
@@ -39,7 +39,7 @@ pub enum TlsFault {
         path: PathBuf,
     },
     /// The file of CAs holds a certificate that cannot be a CA's.
-    #[error("the certificate in {path} cannot be that of a CA: {why}")]
+    #[error("the certificate in {path} is not a valid CA certificate: {why}")]
     Authority {
         /// The file of the trusted authorities.
         path: PathBuf,
@@ -73,7 +73,7 @@ pub enum TlsFault {
         from: String,
     },
     /// Another CA issued the certificate.
-    #[error("the certificate {path} was not issued by the CA in {authority}: use a certificate of this CA")]
+    #[error("the certificate {path} was not issued by the CA in {authority}: use a certificate from this CA")]
     Foreign {
         /// The file that holds the certificate.
         path: PathBuf,

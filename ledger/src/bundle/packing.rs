@@ -66,7 +66,7 @@ pub fn unpack<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Cow<'a, [u8]>, Bun
     }
 }
 
-const CORRUPT: BundleFault = BundleFault::Malformed("what was packed cannot be unpacked");
+const CORRUPT: BundleFault = BundleFault::Malformed("the packed bundle cannot be unpacked");
 
 /// The length of the unpacked bundle, and the LZ4 block; `None` if `bytes` are not packed.
 fn header(bytes: &[u8]) -> Option<(usize, &[u8])> {

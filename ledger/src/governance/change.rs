@@ -68,7 +68,7 @@ pub struct SignedChange {
 #[non_exhaustive]
 pub enum ChangeFault {
     /// The ledger's protocol has no governors.
-    #[error("governors need protocol 8, and the ledger has {0}: `seriatim admin raise-protocol`")]
+    #[error("governors need protocol 8, but the ledger uses {0}: run `seriatim admin raise-protocol`")]
     Protocol(Protocol),
     /// It names another ledger.
     #[error("the change was prepared for another ledger: check the endpoint")]
@@ -79,7 +79,7 @@ pub enum ChangeFault {
     )]
     OtherIncarnation,
     /// The configuration has changed since it was prepared.
-    #[error("the change was prepared in epoch {found}, and the ledger is in epoch {current}: prepare it again")]
+    #[error("the change was prepared in epoch {found}, but the ledger is in epoch {current}: prepare it again")]
     OtherEpoch {
         /// The change's epoch.
         found: u64,
@@ -87,19 +87,19 @@ pub enum ChangeFault {
         current: u64,
     },
     /// It starts from settings that the ledger does not have.
-    #[error("the change misstates the ledger's settings: prepare it again, at another node")]
+    #[error("the change does not match the ledger's current settings: prepare it again on another node")]
     OtherSettings,
     /// It approves a restore that did not happen, or does not approve the one that did.
-    #[error("the change is not about the place to which the ledger was restored: prepare it again")]
+    #[error("the change does not match the point to which the ledger was restored: prepare it again")]
     OtherRestore,
     /// The ledger could not work after it.
     #[error("the change is not allowed: {0}")]
     NotAllowed(String),
     /// A signature is not that of its key.
-    #[error("the signature in the name of {0} is false: the change was altered after it was signed. Prepare it again")]
+    #[error("the signature of {0} is invalid: the change was altered after it was signed. Prepare it again")]
     FalseSignature(Party),
     /// Too few of the present governors have signed.
-    #[error("{found} of the governors have signed the change, and {required} have to")]
+    #[error("{found} of the governors have signed the change, but {required} must sign")]
     TooFewSignatures {
         /// Governors that have signed.
         found: usize,
@@ -108,7 +108,8 @@ pub enum ChangeFault {
     },
     /// Too few of the governors after it have shown that they hold their keys.
     #[error(
-        "{found} of the governors that the change appoints have signed it, and {required} have to, to show that their keys exist"
+        "{found} of the governors that the change appoints have signed it, but {required} must sign to prove that \
+         they hold their keys"
     )]
     TooFewSuccessors {
         /// Governors that have signed.
@@ -155,13 +156,15 @@ impl GovernedChange {
             return Err(ChangeFault::Protocol(before.protocol));
         }
         if after.protocol != before.protocol && Some(after.protocol) != before.protocol.next() {
-            return Err(ChangeFault::NotAllowed("the protocol is raised one version at a time".to_owned()));
+            return Err(ChangeFault::NotAllowed("the protocol must be raised one version at a time".to_owned()));
         }
         if before.is_private && !after.is_private {
-            return Err(ChangeFault::NotAllowed("a private ledger stays private".to_owned()));
+            return Err(ChangeFault::NotAllowed("a private ledger cannot be made public".to_owned()));
         }
         if after.is_private && before.protocol < Protocol::PRIVACY {
-            return Err(ChangeFault::NotAllowed("a private ledger needs protocol 9, by an earlier change".to_owned()));
+            return Err(ChangeFault::NotAllowed(
+                "a private ledger needs protocol 9, which must be activated by an earlier change".to_owned(),
+            ));
         }
         let is_restore = before.incarnation != after.incarnation;
         let is_here = |RestorePoint { head, .. }: RestorePoint| {

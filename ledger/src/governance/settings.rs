@@ -127,7 +127,7 @@ impl GovernedSettings {
     /// Why a ledger with governors cannot work with these settings, if it cannot.
     pub(super) fn defect(&self) -> Option<String> {
         if !self.has_governors() {
-            return Some("no governor would be left, and a ledger that has governors keeps them".to_owned());
+            return Some("no governor would be left, and governance cannot be disabled".to_owned());
         }
         let quorums = [
             ("governors", &self.governors, self.governors.keys.len()),
@@ -137,7 +137,7 @@ impl GovernedSettings {
         ];
         for (kind, Quorum { required, keys }, available) in quorums {
             if keys.len() > KEYS_MAX {
-                return Some(format!("there would be {} {kind}, and the limit is {KEYS_MAX}", keys.len()));
+                return Some(format!("there would be {} {kind}, but the limit is {KEYS_MAX}", keys.len()));
             }
             if !(1..=available).contains(&usize::from(*required)) {
                 return Some(format!("{required} of {} {kind} would have to sign", keys.len()));
@@ -151,7 +151,7 @@ impl GovernedSettings {
         }
         let is_short =
             [self.keep_history_ms, self.keep_references_ms].iter().flatten().any(|ms| *ms < KEEP_HISTORY_MS_MIN);
-        is_short.then(|| format!("history or references would be kept for less than {KEEP_HISTORY_MS_MIN} ms"))
+        is_short.then(|| format!("history or references would be retained for less than {KEEP_HISTORY_MS_MIN} ms"))
     }
 
     /// The changes of a ledger without governors that lead from these settings to those. Voters and governors have none.

@@ -32,10 +32,10 @@ pub enum ProofFault {
         found: usize,
     },
     /// The proof does not lead to the root; for two trees, to the root of the newer one.
-    #[error("the proof leads to another root")]
+    #[error("the proof yields a different root")]
     Root,
     /// The proof does not lead to the root of the older tree.
-    #[error("the proof leads to another old root")]
+    #[error("the proof yields a different old root")]
     OldRoot,
 }
 

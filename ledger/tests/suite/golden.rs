@@ -467,7 +467,7 @@ fn the_protocol_is_raised_by_one_in_an_entry_that_older_programs_refuse() {
     let entry = LogEntry { log_time, payload: LogPayload::Configure(raise(second)) };
     assert_eq!(LogEntry::decode(&entry.encode(), second).unwrap(), entry);
     let refused = LogEntry::decode(&entry.encode(), Protocol::FIRST).unwrap_err().to_string();
-    assert_eq!(refused, "log entry of version 2; this program knows version 1");
+    assert_eq!(refused, "the log entry has version 2, but this binary supports up to version 1");
     // such an entry cannot pass for one of the version before, nor an old one for a new one
     for mut bytes in [entry.encode(), entries()[0].encode()] {
         bytes[0] ^= 3;

@@ -80,7 +80,7 @@ impl Api {
             return Err(Problem::bad_request("members", "missing"));
         }
         if self.replica()?.joins_governed_ledger().await {
-            let why = "this node's ledger exists, and has governors: let the node join it (`seriatim admin join`)";
+            let why = "this node's ledger already exists and has governors: add the node with `seriatim admin join`";
             return Err(Problem::new(ProblemKind::AlreadyInitialized, why));
         }
         let count = members.len();
@@ -124,7 +124,7 @@ impl Api {
     pub async fn snapshot(&self) -> Result<String, Problem> {
         let triggered = self.replica()?.sequencer().trigger_snapshot().await;
         triggered.map_err(|why| Problem::new(ProblemKind::ShuttingDown, why))?;
-        Ok("a snapshot is being made; `admin status` shows its index when it is finished".to_owned())
+        Ok("a snapshot is being taken; `admin status` shows its index when it is finished".to_owned())
     }
 
     /// Adds and removes validators, and sets how many certificates a bundle needs. Safe to repeat.
@@ -186,7 +186,7 @@ impl Api {
             add: ConfigurationChange::AddProvers,
             require: ConfigurationChange::RequireProvers,
             remove: ConfigurationChange::RemoveProvers,
-            agreement: "have to agree",
+            agreement: "must agree",
         };
         self.change_keys(&kind, &set.keys, set.required, KeyChange { add, remove, required }).await
     }
@@ -299,7 +299,7 @@ async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Re
                 return Ok(format!("nothing was removed: node {node} is not a member, and has never registered a key"));
             }
             let key_note = retire_key(replica, *node).await?;
-            Ok(format!("node {node} is no longer a member. Never use its number again{key_note}"))
+            Ok(format!("node {node} is no longer a member. Never reuse its id{key_note}"))
         }
         MemberChange::TransferLeader(node) => match sequencer.transfer_leader(*node, ELECTION_TIMEOUT).await? {
             leader if leader == *node => Ok(format!("leadership was transferred to node {node}")),
@@ -322,7 +322,7 @@ async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> R
         CandidateHistory::Compatible => return Ok(""),
         CandidateHistory::Unknown => {
             return Ok(
-                ". It does not answer yet, so its data could not be checked: start it with an empty data directory",
+                ". It is not responding yet, so its data could not be checked: start it with an empty data directory",
             );
         }
         CandidateHistory::Different => {
@@ -350,12 +350,13 @@ async fn retire_key(replica: &Replica, node: NodeId) -> Result<&'static str, Mem
     let certifies = |key: &&Party| configuration.validators.keys.contains(key);
     let Some(key) = configuration.nodes.get(&node).filter(certifies) else { return Ok("") };
     if replica.state().governed_settings().is_some() {
-        return Ok(". Its key is still a validator's, until the governors remove it");
+        return Ok(". Its key remains in the validator set until the governors remove it");
     }
     let change = ConfigurationChange::RemoveValidators(vec![*key]);
     if configuration.after(&change).is_none() {
         return Ok(
-            ". Its key is still a validator's, because too few would be left: add a validator, and remove the node again",
+            ". Its key remains in the validator set, because too few validators would be left: add a validator, then \
+             remove the node again",
         );
     }
     match replica.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
@@ -371,7 +372,7 @@ fn refuse_used(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
     let members = replica.sequencer().status().members;
     let is_member = members.voters.contains_key(&node) || members.learners.contains_key(&node);
     if !is_member && replica.state().configuration().nodes.contains_key(&node) {
-        let why = format!("number {node} belonged to a node that was removed: choose a number that was never used");
+        let why = format!("node id {node} belonged to a node that was removed: choose an id that was never used");
         return Err(MemberFault::Refused(why));
     }
     Ok(())
@@ -385,7 +386,8 @@ fn refuse_unknown(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
         let signed =
             signed.map(|key| format!(" with the key {key} that the governors have signed")).unwrap_or_default();
         let why = format!(
-            "node {node} has not registered its key yet: check that it runs{signed}, and that nobody else is at its address (`seriatim admin status`)"
+            "node {node} has not registered its key yet: check that it is running{signed}, and that no other process \
+             uses its address (`seriatim admin status`)"
         );
         return Err(MemberFault::Refused(why));
     }
@@ -397,7 +399,7 @@ async fn refuse_lagging(api: &Api, sequencer: &Sequencer, node: NodeId) -> Resul
     let status = sequencer.status();
     let Some(address) = status.members.learners.get(&node) else { return Ok(()) };
     let Ok(Ok(learner)) = timeout(STATUS_TIMEOUT, api.status_of(node)).await else {
-        return Err(MemberFault::Refused(format!("node {node} does not answer at {address}")));
+        return Err(MemberFault::Refused(format!("node {node} does not respond at {address}")));
     };
     require_applied(node, learner.applied_index, status.last_log.unwrap_or_default())
 }

@@ -57,7 +57,7 @@ impl Api {
         };
         tracing::info!(
             %why,
-            "the new ledger uses an older version of the protocol: raise it with `seriatim admin raise-protocol`"
+            "the new ledger uses an older protocol version: raise it with `seriatim admin raise-protocol`"
         );
     }
 

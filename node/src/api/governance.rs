@@ -103,19 +103,19 @@ impl Api {
         let since = self.read(&Reader::anybody(), move |state| state.signed_changes(first, SIGNED_CHANGES_MAX)).await?;
         let number = (first..).zip(since).find(|(_, made)| made.change == signed.change).map(|(number, _)| number);
         Ok(number.map(|number| match status.changes.saturating_sub(number) {
-            0 => format!("change {number} of the governors is in effect"),
-            later => format!("change {number} of the governors took effect before, and {later} more since"),
+            0 => format!("governance change {number} is in effect"),
+            later => format!("governance change {number} took effect earlier, and has been followed by {later} more"),
         }))
     }
 
     /// Replicas cannot check these conditions: they know neither the caller nor, without governors, the voters.
     fn check_appointment(&self, signed: &SignedChange, submitter: Submitter) -> Result<(), Problem> {
         if submitter != Submitter::Operator {
-            return Err(Problem::new(ProblemKind::Forbidden, "only an operator appoints the first governors"));
+            return Err(Problem::new(ProblemKind::Forbidden, "only an operator can appoint the first governors"));
         }
         if misstates_members(signed, &self.replica()?.sequencer().status().members) {
-            let why = "the change does not name every member as a voter: promote or remove the learners, wait until every \
-                       voter has its key in `seriatim admin members`, and prepare it again";
+            let why = "the change does not list every member as a voter: promote or remove the learners, wait until \
+                 every voter has its key in `seriatim admin members`, and prepare the change again";
             return Err(Problem::new(ProblemKind::MembershipUnsafe, why));
         }
         Ok(())
@@ -158,7 +158,8 @@ impl Api {
         if !self.replica()?.state().awaits_governors() {
             return Ok(());
         }
-        let why = "the ledger was restored from a backup, and orders nothing until its governors have approved that";
+        let why = "the ledger was restored from a backup, and accepts no transactions until its governors approve the \
+             restore";
         Err(Problem::new(ProblemKind::NotInitialized, why).after(APPROVAL_PAUSE))
     }
 }

@@ -20,13 +20,13 @@ impl Api {
         self.await_freshness(Consistency::Linearizable).await?;
         let state = self.replica()?.state();
         if state.is_private() {
-            return Ok("the ledger is private already".to_owned());
+            return Ok("the ledger is already private".to_owned());
         }
         self.refuse_unsigned()?;
         self.require_tls()?;
         if state.protocol() < Protocol::PRIVACY {
             return Err(unsafe_change(format!(
-                "a private ledger needs protocol {}, and this one has {}: `seriatim admin raise-protocol`",
+                "a private ledger needs protocol {}, but this ledger uses {}: run `seriatim admin raise-protocol`",
                 Protocol::PRIVACY,
                 state.protocol()
             )));
@@ -34,12 +34,13 @@ impl Api {
         if state.head().size > Sequence::default() && !is_confirmed {
             return Err(Problem::bad_request(
                 "confirm",
-                "is needed: the ledger is in use, and this cannot be undone: programs that show no passes could never read again. Upgrade \
-                 all clients and desks, give auditors their certificates, and repeat it with --confirm",
+                "is required, because the ledger is in use and this cannot be undone. Clients without read \
+                 credentials will permanently lose read access. Upgrade all clients and desks, issue certificates to \
+                 auditors, then repeat the command with --confirm",
             ));
         }
         self.ensure(Setting::MakePrivate.change()).await?;
-        Ok("the ledger is private: a party reads only what concerns it".to_owned())
+        Ok("the ledger is private: each party can read only its own data".to_owned())
     }
 
     /// Members with and without TLS do not understand each other, so this node answers for all.
@@ -65,8 +66,8 @@ pub(super) fn refuse_joint_commands(members: &[Bytes]) -> Result<(), Problem> {
         })
     };
     if members.iter().any(is_joint) {
-        let why = "a private ledger takes no command with several signers, because its outcome can show a payer's balance to the \
-                   others: swap in one transaction, or propose and accept";
+        let why = "a private ledger does not accept commands with several signers, because the outcome can reveal a \
+             payer's balance to the other signers: swap in one transaction, or propose and accept";
         return Err(Problem::new(ProblemKind::Forbidden, why));
     }
     Ok(())

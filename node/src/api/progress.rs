@@ -36,8 +36,8 @@ impl fmt::Display for Outage {
         formatter.write_str(match self {
             Self::NoQuorum => "this node has no contact with a quorum",
             Self::NotCommitting => {
-                "log entries are not being committed, although there is a leader: no quorum stores them. Check the voters' \
-                 disks and the network between them"
+                "log entries are not being committed, because the leader cannot replicate them to a quorum. Check the \
+                 voters' disks and the network between them"
             }
             Self::NotApplying => {
                 "committed log entries are not being applied here. Unless this node is receiving a snapshot, check its disk \

@@ -93,11 +93,13 @@ impl Api {
         match self.replica()?.attest(attestation.to_vec(), deadline).await {
             Ok(()) => Ok(()),
             Err(ConfigureFault::Void) if self.is_last(&attestation).await? => Ok(()),
-            Err(ConfigureFault::Void) => {
-                Err(Problem::new(ProblemKind::AttestationRefused, "another attestation of this prover came first"))
-            }
+            Err(ConfigureFault::Void) => Err(Problem::new(
+                ProblemKind::AttestationRefused,
+                "another attestation from this prover was ordered first",
+            )),
             Err(ConfigureFault::Unconfirmed) => {
-                let message = "no leader confirmed the attestation in time; look for it before it is sent again";
+                let message = "no leader confirmed the attestation in time; check whether it is in the ledger before \
+                     resubmitting it";
                 Err(Problem::new(ProblemKind::OutcomeUnknown, message))
             }
         }

@@ -260,14 +260,14 @@ impl RateLimits {
         self.log(client);
         let ClientRate { per_second_max, burst_max } = self.rate;
         let message =
-            format!("a client may submit {per_second_max} transactions a second, {burst_max} of them at once");
+            format!("a client may submit {per_second_max} transactions per second, in bursts of up to {burst_max}");
         Problem::new(ProblemKind::RateLimited, message).after(pause)
     }
 
     fn log(&self, client: &Subject) {
         if self.logged.check_key(client).is_ok() {
             let ClientRate { per_second_max, burst_max } = self.rate;
-            tracing::info!(%client, per_second_max, burst_max, "a client exceeds its rate limit and is slowed down or refused");
+            tracing::info!(%client, per_second_max, burst_max, "a client exceeds its rate limit and is throttled or refused");
         }
     }
 }

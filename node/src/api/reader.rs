@@ -78,10 +78,11 @@ impl Api {
             return Ok(Reader::of(peer));
         }
         if passes.len() > PASSES_MAX {
-            let message = format!("a call has at most {PASSES_MAX} passes: read for fewer parties at a time");
+            let message =
+                format!("a request may carry at most {PASSES_MAX} read credentials: query fewer parties at a time");
             return Err(Problem::new(ProblemKind::MessageTooLarge, message));
         }
-        let unknown = || Problem::new(ProblemKind::Starting, "this node knows no incarnation yet");
+        let unknown = || Problem::new(ProblemKind::Starting, "this node does not know the cluster's incarnation yet");
         let (incarnation, now) = (*self.incarnation().ok_or_else(unknown)?.as_bytes(), self.log_time()?);
         let checked = |bytes: &Bytes| {
             let pass = Pass::decode(bytes)?;

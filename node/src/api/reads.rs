@@ -82,7 +82,8 @@ impl Api {
         let unknown = Problem::not_found("transaction", id.to_string());
         match self.replica().map(|replica| replica.state().earliest_batch()) {
             Ok(earliest) if earliest > 1 => {
-                let message = format!("{}, or it is forgotten: history begins with batch {earliest}", unknown.message);
+                let message =
+                    format!("{}, or it has been pruned: history begins with batch {earliest}", unknown.message);
                 Problem { message, earliest_batch: Some(earliest), ..unknown }
             }
             Ok(_) | Err(_) => unknown,
@@ -146,9 +147,10 @@ impl Api {
     ) -> Result<Holdings, Problem> {
         let after = match after.as_ref() {
             [] => None,
-            bytes => {
-                Some(HoldingsCursor::from_bytes(bytes).ok_or_else(|| Problem::bad_request("after", "no page's end"))?)
-            }
+            bytes => Some(
+                HoldingsCursor::from_bytes(bytes)
+                    .ok_or_else(|| Problem::bad_request("after", "is not a valid page cursor"))?,
+            ),
         };
         self.await_freshness(consistency).await?;
         let limit = page_size(limit, PAGE_MAX);

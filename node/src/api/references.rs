@@ -51,7 +51,7 @@ impl Api {
         let Some(forgotten) = status.forgotten else { return unknown };
         let until = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(forgotten.until.unix_millis()));
         let message = format!(
-            "{}, or it is forgotten: the ledger no longer knows references from before {until}",
+            "{}, or it is no longer retained: the ledger has pruned references from before {until}",
             unknown.message
         );
         Problem { message, earliest_batch: Some(forgotten.before_batch), ..unknown }
@@ -71,7 +71,8 @@ impl Api {
         let configuration = replica.state().configuration();
         if configuration.protocol < Protocol::REFERENCES {
             let why = format!(
-                "needs protocol {}, before which references are forgotten with history: `seriatim admin raise-protocol`",
+                "needs protocol {}, because earlier versions prune references together with history: run `seriatim \
+                 admin raise-protocol`",
                 Protocol::REFERENCES
             );
             return Err(Problem::bad_request("keep_ms", why));
@@ -79,22 +80,26 @@ impl Api {
         let is_below = |other: Option<u64>| keep_ms.is_some_and(|keep| other.is_none_or(|other| keep < other));
         if is_below(configuration.keep_history_ms) {
             let history = period(configuration.keep_history_ms);
-            let why = format!("is shorter than history, which is kept for {history}: `seriatim admin keep-history`");
+            let why = format!(
+                "is shorter than the history retention period ({history}): choose a longer period, or first run \
+                 `seriatim admin keep-history`"
+            );
             return Err(Problem::bad_request("keep_ms", why));
         }
         let (kept, before) = (period(keep_ms), replica.state().keep_references_ms());
-        let danger = format!("an instruction that is sent again after more than {kept} is PAID AGAIN");
+        let danger = format!("an instruction that is resubmitted after more than {kept} is PAID AGAIN");
         if is_below(before) && !allow_repeats {
             let why = format!(
-                "is shorter than now ({}): {danger}, and what is forgotten cannot be brought back. Confirm with --allow-repeats",
+                "is shorter than the current period ({}): {danger}, and pruned references cannot be recovered. \
+                 Confirm with --allow-repeats",
                 period(before)
             );
             return Err(Problem::bad_request("keep_ms", why));
         }
         self.ensure(Setting::KeepReferences(keep_ms).change()).await?;
         Ok(match keep_ms {
-            Some(_) => format!("references are remembered for {kept}: {danger}"),
-            None => "references are remembered for ever".to_owned(),
+            Some(_) => format!("references are retained for {kept}: {danger}"),
+            None => "references are retained for ever".to_owned(),
         })
     }
 }

@@ -161,8 +161,9 @@ impl Api {
         let (node, mut warnings) = (self.info().node, replica.peers().warnings());
         if self.info().forms_alone && replica.sequencer().status().members.all().any(|(other, _)| other != node) {
             warnings.push(format!(
-                "node {node} runs with --initialize and without --members. If it loses its disk, it forms a second ledger of this \
-                 name, and the two accept each other's transactions. Start it with --members and without --initialize"
+                "node {node} runs with --initialize and without --members. If it loses its disk, it will form a \
+                 second ledger with the same name, and the two ledgers will accept each other's transactions. Start \
+                 it with --members and without --initialize"
             ));
         }
         warnings.extend(replica.warnings());
@@ -301,7 +302,7 @@ impl Api {
 
 fn health_of(status: &Status, is_led: bool) -> Health {
     if status.role == RaftRole::Stopped {
-        return Health::Stopped("the node takes no part in the order any more".to_owned());
+        return Health::Stopped("the node no longer participates in consensus".to_owned());
     }
     if status.members.voters.is_empty() {
         return Health::NotInitialized;

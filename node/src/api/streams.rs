@@ -36,7 +36,7 @@ pub(super) async fn until_disconnected<T: Send, F>(
 pub(super) async fn send<T>(sender: &mpsc::Sender<Result<T, Problem>>, item: T) -> Result<(), Problem> {
     match timeout(READER_TIMEOUT, sender.send(Ok(item))).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(Problem::new(ProblemKind::Cancelled, "the reader has left")),
+        Ok(Err(_)) => Err(Problem::new(ProblemKind::Cancelled, "the client has disconnected")),
         Err(_) => Err(Problem::new(ProblemKind::Overloaded, format!("nothing was read for {READER_TIMEOUT:?}"))),
     }
 }

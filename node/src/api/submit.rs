@@ -200,8 +200,8 @@ impl Api {
             ReceivedTransaction::decode(bytes).is_ok_and(|received| !received.transaction().body.notes.is_empty())
         };
         if replica.state().protocol() < Protocol::NOTES && members.iter().any(has_notes) {
-            let message = "references and descriptions need protocol version 5, which is not active yet: an operator runs \
-                           `seriatim admin raise-protocol`";
+            let message = "references and descriptions need protocol version 5, which is not active yet: ask an operator to \
+                 run `seriatim admin raise-protocol`";
             // a new ledger activates the version by itself within moments, so its first client should try again
             let is_new = self.is_forming() || replica.state().head().size == Sequence::default();
             return Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message));

@@ -176,7 +176,7 @@ impl Api {
             let sending = api.send_updates(&permitted, &mut next, &sender);
             let Some(until) = until else { return sending.await };
             let ended = timeout_at(until, sending).await;
-            ended.unwrap_or_else(|_expired| Err(stream_ended(next, "a pass of this stream has expired")))
+            ended.unwrap_or_else(|_expired| Err(stream_ended(next, "a read credential for this stream has expired")))
         }));
         Ok(updates)
     }
@@ -203,8 +203,8 @@ impl Api {
         }
         let newest = replica.state().head().batch;
         let message = format!(
-            "the ledger ends with batch {newest}, before batch {batch}: it was restored from a backup, or is another one. Read the \
-             holdings again, and follow from their head"
+            "the ledger ends with batch {newest}, before batch {batch}: it was restored from a backup, or is a \
+             different ledger. Read the holdings again, and subscribe from their head"
         );
         let beyond = Problem::new(ProblemKind::PositionUnavailable, message);
         Err(Problem { earliest_batch: Some(earliest), ..beyond })
@@ -299,7 +299,8 @@ impl Api {
 }
 
 fn stream_ended(next: u64, why: &str) -> Problem {
-    PassRefusal::StreamEnded(next).problem(format!("{why}: watch again from batch {next}, with valid passes"))
+    PassRefusal::StreamEnded(next)
+        .problem(format!("{why}: resume the stream from batch {next} with valid read credentials"))
 }
 
 fn progress(decoded: &DecodedBatch) -> FilteredUpdate {

@@ -35,11 +35,11 @@ impl Api {
         let Some(raised) = raised else {
             let active = self.replica()?.state().configuration().protocol;
             return Ok(format!(
-                "version {active} is already active, and it is the newest that this node knows: nothing to raise"
+                "version {active} is already active and is the newest that this node supports: nothing to raise"
             ));
         };
         Ok(format!(
-            "version {raised} of the protocol is active; programs that do not know it can no longer take part"
+            "protocol version {raised} is active; binaries that do not support it can no longer participate"
         ))
     }
 
@@ -64,10 +64,10 @@ impl Api {
         let others = members.all().filter(|(id, _)| *id != replica.id());
         let objections = join_all(others.map(|(id, _)| self.objection(id, next))).await;
         let newest = replica.state().protocol_newest();
-        let own = (newest < next).then(|| format!("the program of node {} knows version {newest} only", replica.id()));
+        let own = (newest < next).then(|| format!("node {} supports only up to version {newest}", replica.id()));
         let objections: Vec<String> = objections.into_iter().chain([own]).flatten().collect();
         if !objections.is_empty() {
-            let message = format!("version {next} of the protocol is not raised: {}", objections.join("; "));
+            let message = format!("protocol version {next} was not activated: {}", objections.join("; "));
             return Err(Problem::new(ProblemKind::MembershipUnsafe, message));
         }
         Ok(())
@@ -76,7 +76,10 @@ impl Api {
     /// Why a member might not support this version; `None` if it does.
     async fn objection(&self, node: u64, wanted: Protocol) -> Option<String> {
         let silent = |why: &dyn Display| {
-            format!("node {node} does not say what it knows ({why}): bring it back or remove it, then try again")
+            format!(
+                "node {node} did not report its supported version ({why}): bring it back online or remove it, \
+                 then try again"
+            )
         };
         let status = match timeout(MEMBER_TIMEOUT, self.status_of(node)).await {
             Ok(Ok(status)) => status,
@@ -85,6 +88,6 @@ impl Api {
         };
         // programs of the first version leave the field empty
         let newest = status.protocol_newest.max(u32::from(Protocol::FIRST.number()));
-        (newest < u32::from(wanted.number())).then(|| format!("the program of node {node} knows version {newest} only"))
+        (newest < u32::from(wanted.number())).then(|| format!("node {node} supports only up to version {newest}"))
     }
 }

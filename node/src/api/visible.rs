@@ -71,10 +71,11 @@ impl Reader {
         if !is_private || reads_everything(self.peer) {
             Ok(Sight::Everything)
         } else if self.peer == Peer::Plain {
-            Err(Problem::new(ProblemKind::Forbidden, "the ledger is private, and this node runs without TLS"))
+            Err(Problem::new(ProblemKind::Forbidden, "the ledger is private, but this node runs without TLS"))
         } else if self.parties.is_empty() {
             Err(PassRefusal::Needed.problem(
-                "the ledger is private: show a valid pass of the party (`seriatim wallet pass`), or an auditor's certificate",
+                "the ledger is private: present a valid read credential for the party (`seriatim wallet pass`), or an \
+                 auditor's certificate",
             ))
         } else {
             Ok(Sight::Parties(&self.parties))
@@ -96,7 +97,8 @@ impl Sight<'_> {
         if self.includes_any([*party].into_iter()) {
             return Ok(());
         }
-        let why = format!("the ledger is private, and the call has no valid pass of {}", party.address());
+        let why =
+            format!("the ledger is private, and the request has no valid read credential for {}", party.address());
         Err(Problem::new(ProblemKind::Forbidden, why))
     }
 }
@@ -180,7 +182,7 @@ impl VisibleLedger<'_> {
         self.sight()?.expect(owner)?;
         // the cursor is the caller's, and must not lead into another party's list
         if after.is_some_and(|cursor| !cursor.as_bytes().starts_with(owner.as_bytes())) && self.is_private {
-            return Err(Problem::bad_request("after", "no page's end"));
+            return Err(Problem::bad_request("after", "is not a valid page cursor"));
         }
         self.state.holdings(owner, after, limit).map_err(faults::state)
     }

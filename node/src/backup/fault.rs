@@ -149,9 +149,9 @@ pub enum BackupFault {
     },
     /// The signatures of a batch are false, or cannot be read.
     #[error(
-        "the signatures of batch {batch} in this backup do not hold: {why}. Either the node that it was taken from spoiled them, or \
-         the ledger ordered a forgery: `seriatim verify ledger` with the endpoints of all nodes tells which. Use a backup from another \
-         node, or one that ends earlier (in a repository, --until {before})",
+        "the signatures of batch {batch} in this backup are invalid: {why}. Either the source node corrupted them, or \
+         the ledger ordered a forged transaction. To find out which, run `seriatim verify ledger` with the endpoints \
+         of all nodes. Use a backup from another node, or one that ends earlier (in a repository, --until {before})",
         before = .batch.saturating_sub(1)
     )]
     SignatureFalse {
@@ -175,7 +175,8 @@ pub enum BackupFault {
     },
     /// The given head is newer than the backup.
     #[error(
-        "the given head covers {given} transactions, and this backup ends after {held}: the ones between are missing"
+        "the given head covers {given} transactions, but this backup ends after {held}, so the later transactions are \
+         missing"
     )]
     HeadNewer {
         /// Number of transactions at the given head.
@@ -186,7 +187,7 @@ pub enum BackupFault {
     /// The given head is older than the history in the backup.
     #[error(
         "the given head covers {given} transactions, but the history in this backup begins later, with batch \
-         {earliest_batch}, so the two cannot be compared. Give a newer head"
+         {earliest_batch}, so the two cannot be compared. Specify a newer head"
     )]
     HeadForgotten {
         /// Number of transactions at the given head.
@@ -196,7 +197,7 @@ pub enum BackupFault {
     },
     /// Another verification uses the same scratch directory.
     #[error(
-        "another verification is using {directory}: wait until it ends, or choose another directory for this one",
+        "another verification is using {directory}: wait until it finishes, or choose another directory for this one",
         directory = .directory.display()
     )]
     ScratchInUse {
@@ -205,8 +206,8 @@ pub enum BackupFault {
     },
     /// The new node's number has been used before.
     #[error(
-        "node {node} was a member of the ledger in this backup: give the new node a number that was never used. Used \
-         numbers: {used}"
+        "node {node} was a member of the ledger in this backup: give the new node an id that was never used. Used \
+         ids: {used}"
     )]
     NumberUsed {
         /// The node number that was used before.

@@ -66,9 +66,9 @@ impl BackupManifest {
     /// [`BackupFault::ManifestDamaged`] if they contradict each other.
     pub fn new(cluster: String, origin: BackupOrigin, head: Head, snapshot: Manifest) -> Result<Self, BackupFault> {
         if head.cluster != ClusterId::of_name(&cluster) {
-            return Err(damaged(format!("its head is not of ledger \"{cluster}\"")));
+            return Err(damaged(format!("its head does not belong to ledger \"{cluster}\"")));
         }
-        let position = Applied::decode(snapshot.label()).ok_or_else(|| damaged("its position cannot be read"))?;
+        let position = Applied::decode(snapshot.label()).ok_or_else(|| damaged("its log position cannot be read"))?;
         Ok(Self { cluster, origin, head, position, snapshot })
     }
 
@@ -148,7 +148,7 @@ impl BackupManifest {
         let head = Head::try_from_slice(&head).map_err(|_malformed| damaged("its head_bytes are not a head"))?;
         let files = fields.files.into_iter().map(file).collect::<Result<Vec<_>, _>>()?;
         let label: Bytes = unhex("label", &fields.label)?.into();
-        let snapshot = Manifest::new(label, files).ok_or_else(|| damaged("a file is named twice"))?;
+        let snapshot = Manifest::new(label, files).ok_or_else(|| damaged("a file is listed twice"))?;
         let manifest = Self::new(fields.cluster, fields.origin, head, snapshot)?;
         // this ensures that no field is missing or added, and that the fields for people are correct
         if manifest.to_json() != value {

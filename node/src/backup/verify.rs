@@ -132,7 +132,7 @@ impl Backup {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                     return Err(BackupFault::FileMissing { name });
                 }
-                Err(error) => return Err(io("measuring a file", &path)(error)),
+                Err(error) => return Err(io("reading a file's size", &path)(error)),
             };
             if found != file.length() {
                 return Err(BackupFault::FileLength { name, found, expected: file.length() });

@@ -52,7 +52,7 @@ pub struct ReceivedSize {
     pub total: u64,
 }
 
-const OUT_OF_ORDER: &str = "a part of the backup does not follow the one before";
+const OUT_OF_ORDER: &str = "a part of the backup arrived out of order";
 
 fn invalid_part(why: impl Into<String>) -> Problem {
     Problem::new(ProblemKind::DoubtfulAnswer, why)
@@ -139,7 +139,7 @@ impl BackupWriter {
         let transfer = match self.transfer {
             Some(transfer) if is_complete => transfer,
             Some(_) | None => {
-                return Err(self.broken_off(Problem::new(ProblemKind::Unreachable, "the node sent no more")));
+                return Err(self.broken_off(Problem::new(ProblemKind::Unreachable, "the node ended the stream early")));
             }
         };
         assert!(transfer.partial.is_none(), "every file is durable before the manifest is written");
@@ -202,7 +202,7 @@ impl BackupTransfer {
         }
         let hash = partial.hasher.finalize();
         if hash != entry.hash() {
-            let why = format!("file {} came with hash {hash} instead of {}", entry.name(), entry.hash());
+            let why = format!("file {} arrived with hash {hash} instead of {}", entry.name(), entry.hash());
             return Ok(Err(invalid_part(why)));
         }
         partial.file.sync_all().map_err(io("syncing to disk", &partial.path))?;

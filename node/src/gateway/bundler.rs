@@ -211,7 +211,7 @@ async fn process(gateway: Gateway, open: OpenBundle, permit: Permit) {
             span.set("seriatim.bundle", || layout.digest().to_string());
             order(&gateway, &bytes, Arc::new(layout), deadline, &mut answers, &span).await;
         }
-        Err(fault) => tracing::error!(%fault, "a bundle that this gateway made cannot be decoded"),
+        Err(fault) => tracing::error!(%fault, "a bundle that this gateway created cannot be decoded"),
     }
     drop(permit);
     if let Some((batch, _)) = answers.applied {
@@ -306,7 +306,7 @@ fn valid_for_too_long(member: &[u8], latest: LogTime) -> Option<Decision> {
     Some(if is_final {
         Decision::Rejected(Rejection::ValidityTooLong { latest })
     } else {
-        unknown("it is valid for a little longer than is allowed yet: submit it again")
+        unknown("the transaction's valid_until is still slightly too far in the future: submit it again")
     })
 }
 
@@ -326,7 +326,7 @@ fn sequenced(
         MemberResult::Rejected => None,
         MemberResult::ValidityTooLong { latest } => valid_for_too_long(member, *latest),
         MemberResult::Forgotten => {
-            let why = "it expired before the history that is kept: what became of it was forgotten";
+            let why = "the transaction expired before the retained history begins, so any outcome has been pruned";
             Some(Decision::Unknown(Problem::new(ProblemKind::PositionUnavailable, why)))
         }
         MemberResult::Sequenced(record) => {
@@ -390,7 +390,7 @@ impl BundleDecisions {
                 .map(|answer| match answer {
                     Some(answer) => answer,
                     None if is_planted(Flaw::UnknownIsRefused) => Decision::Rejected(Rejection::Malformed {}),
-                    None => unknown("not decided before the deadline"),
+                    None => unknown("no outcome before the deadline"),
                 })
                 .collect();
             for (answer, transaction) in answers.iter().zip(&pending.members) {

@@ -77,7 +77,7 @@ impl ForwardRequest {
 fn decode<T: BorshDeserialize>(bytes: &[u8]) -> io::Result<T> {
     match bytes.split_first() {
         Some((&VERSION, rest)) => T::try_from_slice(rest),
-        Some(_) | None => Err(io::Error::new(io::ErrorKind::InvalidData, "a message of another version")),
+        Some(_) | None => Err(io::Error::new(io::ErrorKind::InvalidData, "unsupported message version")),
     }
 }
 
@@ -108,7 +108,9 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     if signed.is_some_and(|signed| misstates_members(&signed, &sequencer.status().members))
         && dependencies.state.governed_settings().is_none()
     {
-        return ForwardAnswer::Refused("the members have changed since the governors were named".to_owned());
+        return ForwardAnswer::Refused(
+            "the membership has changed since the governors' appointment was prepared".to_owned(),
+        );
     }
     if let (ForwardRequest::Bundle(_), Some(obstacle)) = (&request, dependencies.restore_guard.obstacle()) {
         return ForwardAnswer::Refused(obstacle.to_string());
@@ -213,7 +215,7 @@ pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, de
             Some(ForwardAnswer::Ordered(_)) => options.forward_timeout,
             Some(ForwardAnswer::Overloaded(millis)) => Duration::from_millis(millis),
             Some(ForwardAnswer::Refused(why)) => {
-                tracing::error!(%why, "the leader refused a bundle of this gateway");
+                tracing::error!(%why, "the leader refused a bundle from this gateway");
                 // only a leader with other limits would order it
                 options.forward_timeout
             }

@@ -51,6 +51,6 @@ fn record(problem: &Problem) {
     if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
         *logged_at = Some(Instant::now());
         let (why, refused) = (&problem.message, REFUSED.count.get());
-        tracing::warn!(why, refused, "refused a client's call for another ledger: check the clients' endpoints");
+        tracing::warn!(why, refused, "refused a client request for another ledger: check the clients' endpoints");
     }
 }

@@ -88,7 +88,7 @@ fn member(wire: Option<&wire::Member>) -> Result<(u64, Address), Status> {
     let member = wire.ok_or_else(|| Problem::bad_request("member", "missing"))?;
     let member = Member::try_from(member).map_err(invalid_field)?;
     if member.node == 0 || member.address.is_empty() {
-        return Err(Problem::bad_request("member", "needs a number above 0 and an address (host:port)").into());
+        return Err(Problem::bad_request("member", "needs a node id above 0 and an address (host:port)").into());
     }
     Ok((member.node, Address::new(member.address)))
 }
@@ -106,7 +106,7 @@ impl Admin for AdminService {
         let members = request.into_inner().members;
         let listed = members.iter().map(|listed| member(Some(listed))).collect::<Result<BTreeMap<_, _>, _>>()?;
         if listed.len() != members.len() {
-            return Err(Problem::bad_request("members", "a number is listed twice").into());
+            return Err(Problem::bad_request("members", "a node id is listed twice").into());
         }
         reply(self.api.initialize(listed).await?)
     }

@@ -71,7 +71,9 @@ impl Heads {
         let head = *self.newest.borrow();
         let found = self.state.asset(&asked.description.asset).ok().and_then(|record| record.description);
         let own = found.map(|(place, found)| FirstDescription::new(head.cluster, head.group, place, found));
-        let own = own.filter(|own| *own == asked).ok_or_else(|| refused("that is not the first description here"))?;
+        let own = own
+            .filter(|own| *own == asked)
+            .ok_or_else(|| refused("that is not the asset's first description on this node"))?;
         Ok(canonical_bytes(&own.sign(&self.key)).into())
     }
 }

@@ -9,9 +9,10 @@ use super::{governance, proofs, reads, submit, updates};
 #[openapi(
     info(
         title = "Seriatim node",
-        description = "Any node answers any request. Identifiers and canonical bytes are hexadecimal, and quantities are strings of \
-                       minor units. A party may also be written as its address. To settle in plain JSON, use a desk. On a private \
-                       ledger, send the passes of your parties in the header `Seriatim-Pass`, separated by commas."
+        description = "Any node can serve any request. Identifiers and canonical bytes are hexadecimal, and quantities are \
+             strings of minor units. A party may also be written as its address. To settle in plain JSON, use a \
+             desk. On a private ledger, send your parties' read credentials in the `Seriatim-Pass` header, \
+             separated by commas."
     ),
     paths(
         submit::submit,

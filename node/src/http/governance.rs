@@ -14,7 +14,7 @@ use crate::api::Api;
 use crate::api::governance::Submitter;
 use crate::intake::{self, REQUEST_BYTES_MAX};
 
-/// The ledger's settings: governors, voters, validators, provers, and what is kept
+/// Get the ledger's settings: governors, voters, validators, provers and retention
 #[utoipa::path(get, path = "/v1/governance", tag = "governance", params(FreshnessQuery),
     responses((status = 200, description = "The settings", body = GovernanceView)))]
 pub(super) async fn governance(
@@ -28,15 +28,15 @@ pub(super) async fn governance(
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ChangesQuery {
-    /// The first change's number, from 1.
+    /// The first change to return, numbered from 1.
     #[serde(default)]
     from: u64,
     consistency: Option<ConsistencyText>,
 }
 
-/// All signed changes that have taken effect, in order
+/// List the signed changes that have taken effect, in order
 #[utoipa::path(get, path = "/v1/governance/changes", tag = "governance", params(ChangesQuery),
-    responses((status = 200, description = "A page", body = SignedChangesView)))]
+    responses((status = 200, description = "A page of changes", body = SignedChangesView)))]
 pub(super) async fn signed_changes(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<ChangesQuery>,
@@ -53,13 +53,13 @@ pub(super) async fn signed_changes(
 #[schema(as = ChangeSubmission)]
 #[serde(deny_unknown_fields)]
 struct ChangeBody {
-    /// Its canonical bytes in hexadecimal: `change.canonical` of `seriatim admin show-change --json`.
+    /// The change's canonical bytes in hexadecimal, from `change.canonical` in `seriatim admin show-change --json`.
     change: String,
 }
 
 /// Submit a change that the governors have signed
 ///
-/// Sending it again is always safe. The first governors are appointed with `seriatim admin submit` instead.
+/// Resubmitting a change is always safe. The first governors are appointed with `seriatim admin submit` instead.
 #[utoipa::path(post, path = "/v1/governance/changes", tag = "governance", request_body = ChangeBody,
     responses((status = 200, description = "The change has taken effect", body = SubmittedChangeView)))]
 pub(super) async fn submit_change(State(api): State<Api>, body: Body) -> JsonResult {

@@ -19,7 +19,7 @@ use super::query::{ConsistencyText, FreshnessQuery, consistency};
 use super::{JsonResult, respond};
 use crate::api::{Api, Reader};
 
-/// How far the ledger is proved
+/// Get the ledger's proof progress
 #[utoipa::path(get, path = "/v1/proofs", tag = "proofs", params(FreshnessQuery),
     responses((status = 200, description = "The status", body = ProofStatusView)))]
 pub(super) async fn proof_status(
@@ -33,7 +33,7 @@ fn number(field: &'static str, text: &str) -> Result<u64, Problem> {
     text.parse().map_err(|_invalid| Problem::bad_request(field, "is not a number"))
 }
 
-/// A batch's record as canonical bytes
+/// Get a batch record as canonical bytes
 #[utoipa::path(get, path = "/v1/evidence/{batch}", tag = "proofs", params(("batch" = u64, Path)),
     responses((status = 200, description = "The evidence", body = EvidenceView)))]
 pub(super) async fn evidence(
@@ -45,7 +45,7 @@ pub(super) async fn evidence(
     respond(EvidenceView { batch, canonical: hex::encode(api.evidence(&reader, batch).await?) })
 }
 
-/// The attestations of one batch
+/// Get the attestations for a batch
 #[utoipa::path(get, path = "/v1/attestations/{batch}", tag = "proofs", params(("batch" = u64, Path), FreshnessQuery),
     responses((status = 200, description = "The attestations", body = BatchAttestationsView)))]
 pub(super) async fn attestations_of(
@@ -69,9 +69,9 @@ pub(super) struct AttestationsQuery {
     consistency: Option<ConsistencyText>,
 }
 
-/// All attestations, in the order of the log
+/// List attestations in log order
 #[utoipa::path(get, path = "/v1/attestations", tag = "proofs", params(AttestationsQuery),
-    responses((status = 200, description = "A page", body = AttestationsView)))]
+    responses((status = 200, description = "A page of attestations", body = AttestationsView)))]
 pub(super) async fn attestations(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<AttestationsQuery>,
@@ -85,14 +85,14 @@ pub(super) async fn attestations(
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WatchQuery {
-    /// The first attestation's number; 0 means the next one.
+    /// The number of the first attestation to return; 0 for the next new attestation.
     #[serde(default)]
     from: u64,
 }
 
-/// New attestations as server-sent events
+/// Stream new attestations as server-sent events
 #[utoipa::path(get, path = "/v1/attestations/watch", tag = "streams", params(WatchQuery),
-    responses((status = 200, description = "Events `attestation`", content_type = "text/event-stream", body = AttestationView)))]
+    responses((status = 200, description = "A stream of `attestation` events", content_type = "text/event-stream", body = AttestationView)))]
 pub(super) async fn watch_attestations(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<WatchQuery>,

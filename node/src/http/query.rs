@@ -28,5 +28,5 @@ pub(super) fn consistency(text: Option<ConsistencyText>) -> Result<Consistency, 
             .and_then(|size| size.parse().ok())
             .map(|size| Consistency::AtLeast(Sequence::new(size))),
     };
-    level.ok_or_else(|| Problem::bad_request("consistency", "is local, linearizable or at-least:SIZE"))
+    level.ok_or_else(|| Problem::bad_request("consistency", "must be local, linearizable or at-least:SIZE"))
 }

@@ -23,14 +23,14 @@ use crate::api::{Api, Reader};
 /// Most assets whose descriptions a receipt has, since each may take a call to every peer.
 const DESCRIPTIONS_MAX: usize = 64;
 
-/// This node's role, progress and disks
+/// Get this node's role, progress and disk usage
 #[utoipa::path(get, path = "/v1/status", tag = "cluster",
     responses((status = 200, description = "The status", body = NodeStatusView)))]
 pub(super) async fn status(State(api): State<Api>) -> JsonResult {
     respond(NodeStatusView::from(&api.node_status().await?))
 }
 
-/// The ledger's name, limits, members and time
+/// Get the ledger's name, limits, members and log time
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
     responses((status = 200, description = "The cluster", body = ClusterView)))]
 pub(super) async fn cluster(State(api): State<Api>) -> JsonResult {
@@ -47,12 +47,12 @@ pub(super) struct TransactionQuery {
     body: bool,
 }
 
-/// A transaction's place in the order and its outcome
+/// Get a transaction's log position and outcome
 ///
-/// The answer is 404 while it has no place.
+/// Returns 404 if the transaction is not in the log.
 #[utoipa::path(get, path = "/v1/transactions/{id}", tag = "ledger",
     params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$"), TransactionQuery),
-    responses((status = 200, description = "It has an outcome", body = TransactionView)))]
+    responses((status = 200, description = "The transaction's outcome", body = TransactionView)))]
 pub(super) async fn transaction(
     State(api): State<Api>,
     reader: Reader,
@@ -67,7 +67,7 @@ pub(super) async fn transaction(
     respond(TransactionView::from(&status))
 }
 
-/// The proof of a transaction's outcome
+/// Get a receipt that proves a transaction's outcome
 #[utoipa::path(get, path = "/v1/receipts/{id}", tag = "ledger", params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$")),
     responses((status = 200, description = "The receipt", body = ReceiptView)))]
 pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParameter(id): PathParameter) -> JsonResult {
@@ -85,17 +85,17 @@ pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParamete
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HoldingsQuery {
-    /// `next` of the page before.
+    /// The `next` cursor from the previous page.
     after: Option<String>,
-    /// The size of the page; 0 for the largest.
+    /// The page size; 0 for the maximum.
     #[serde(default)]
     limit: u32,
     consistency: Option<ConsistencyText>,
 }
 
-/// What a party holds
+/// List a party's holdings
 #[utoipa::path(get, path = "/v1/holdings/{party}", tag = "ledger", params(("party" = String, Path), HoldingsQuery),
-    responses((status = 200, description = "A page", body = HoldingsView)))]
+    responses((status = 200, description = "A page of holdings", body = HoldingsView)))]
 pub(super) async fn holdings(
     State(api): State<Api>,
     reader: Reader,
@@ -109,9 +109,9 @@ pub(super) async fn holdings(
     respond(HoldingsView::from(&page))
 }
 
-/// The open proposals that name a party
+/// List the open proposals that involve a party
 #[utoipa::path(get, path = "/v1/proposals/{party}", tag = "ledger", params(("party" = String, Path), HoldingsQuery),
-    responses((status = 200, description = "A page", body = ProposalsView)))]
+    responses((status = 200, description = "A page of proposals", body = ProposalsView)))]
 pub(super) async fn proposals(
     State(api): State<Api>,
     reader: Reader,
@@ -125,7 +125,7 @@ pub(super) async fn proposals(
     respond(ProposalsView::at(&page, api.log_time()?))
 }
 
-/// The status of terms, with their legs if they are open or settled
+/// Get the status of terms, with their legs if they are open or settled
 #[utoipa::path(get, path = "/v1/terms/{id}", tag = "ledger",
     params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$"), FreshnessQuery),
     responses((status = 200, description = "The status", body = TermsStatusView)))]
@@ -160,7 +160,7 @@ pub(super) struct ReferenceQuery {
     consistency: Option<ConsistencyText>,
 }
 
-/// The event to which a party has given a reference
+/// Look up an event by a party's reference
 #[utoipa::path(get, path = "/v1/references/{party}", tag = "ledger", params(("party" = String, Path), ReferenceQuery),
     responses((status = 200, description = "The event", body = EventView)))]
 pub(super) async fn reference(
@@ -175,7 +175,7 @@ pub(super) async fn reference(
     respond(EventView::from(event))
 }
 
-/// What an issuer says about its asset
+/// Get the issuer's description of an asset
 #[utoipa::path(get, path = "/v1/assets/{asset}", tag = "ledger",
     params(("asset" = String, Path, description = "SYMBOL@ISSUER"), FreshnessQuery),
     responses((status = 200, description = "The description", body = DescriptionView)))]
@@ -184,15 +184,16 @@ pub(super) async fn asset(
     PathParameter(text): PathParameter,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let (symbol, issuer) = text.split_once('@').ok_or_else(|| Problem::bad_request("asset", "is SYMBOL@ISSUER"))?;
+    let (symbol, issuer) =
+        text.split_once('@').ok_or_else(|| Problem::bad_request("asset", "must be SYMBOL@ISSUER"))?;
     let asset = AssetType { symbol: parsed("asset", symbol)?, issuer: parsed("asset", issuer)? };
     let found = api.asset_status(asset, consistency(query.consistency)?).await?;
     respond(DescriptionView::of(&found).ok_or_else(|| Problem::not_found("description of", text))?)
 }
 
-/// The newest head with its signatures
+/// Get the latest head with its signatures
 ///
-/// Without a consistency level, this is the newest head with all the signatures of its round.
+/// Without a consistency level, returns the latest head whose signing round is complete.
 #[utoipa::path(get, path = "/v1/heads/latest", tag = "ledger", params(FreshnessQuery),
     responses((status = 200, description = "The head", body = SignedHeadView)))]
 pub(super) async fn latest_head(
@@ -211,7 +212,7 @@ pub(super) struct SizesQuery {
     new: u64,
 }
 
-/// The proof that the log of size `new` extends the log of size `old`
+/// Get a proof that the log of size `new` extends the log of size `old`
 #[utoipa::path(get, path = "/v1/consistency", tag = "ledger", params(SizesQuery),
     responses((status = 200, description = "The proof", body = ConsistencyView)))]
 pub(super) async fn consistency_proof(

@@ -37,7 +37,7 @@ const SUBMISSIONS_MAX: usize = 50_000;
 #[schema(as = Submissions)]
 #[serde(deny_unknown_fields)]
 struct SubmitBody {
-    /// One submission: the canonical bytes of its members, in hexadecimal or base64.
+    /// One submission: the canonical bytes of its transactions, in hexadecimal or base64.
     #[serde(default, deserialize_with = "null_as_default")]
     #[schema(nullable)]
     transactions: Vec<String>,
@@ -45,7 +45,7 @@ struct SubmitBody {
     #[serde(default, deserialize_with = "null_as_default")]
     #[schema(nullable)]
     submissions: Vec<SubmissionBody>,
-    /// How long the node may take, in milliseconds; 0 means the default.
+    /// The timeout in milliseconds; 0 for the default.
     #[serde(default, deserialize_with = "null_as_default")]
     #[schema(nullable)]
     timeout_ms: u32,
@@ -64,7 +64,8 @@ struct SubmissionBody {
 
 /// Submit signed transactions and wait for their outcomes
 ///
-/// Sending the same bytes again is always safe. A single submission that is rejected is answered with a problem.
+/// Resubmitting the same bytes is always safe. If the request has a single submission and it is rejected, the response
+/// is an error (problem details).
 #[utoipa::path(post, path = "/v1/submissions", tag = "ledger", request_body = SubmitBody,
     params(("Idempotency-Key" = Option<String>, Header, nullable = false)),
     responses((status = 200, description = "The outcomes", body = SubmitView)))]
@@ -97,7 +98,7 @@ async fn answer(
     let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| intake::problem(&fault))?;
     let request: SubmitBody = json_body(&body)?;
     if request.submissions.len() > SUBMISSIONS_MAX {
-        let message = format!("a request has at most {SUBMISSIONS_MAX} submissions: send several");
+        let message = format!("a request may contain at most {SUBMISSIONS_MAX} submissions: send several requests");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     }
     let used = api.idempotency_keys().bind(&format!("{client:?}"), headers, &[&body])?;
@@ -132,7 +133,7 @@ async fn outcomes(
             Ok((results.iter().any(is_transient).then_some(Extension(Transient)), view).into_response())
         }
         (true, true) | (false, false) => {
-            Err(Problem::bad_request("body", "has either \"transactions\" or \"submissions\"").into())
+            Err(Problem::bad_request("body", "must contain either \"transactions\" or \"submissions\"").into())
         }
     }
 }

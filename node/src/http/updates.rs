@@ -44,11 +44,11 @@ pub(super) struct UpdatesQuery {
     incarnation: Option<String>,
 }
 
-/// Batches as server-sent events
+/// Stream batches as server-sent events
 ///
-/// An event's id is its batch. With `Last-Event-ID`, the stream continues after that batch.
+/// An event's id is its batch number. With `Last-Event-ID`, the stream resumes after that batch.
 #[utoipa::path(get, path = "/v1/updates", tag = "streams", params(UpdatesQuery, ("Last-Event-ID" = Option<u64>, Header, nullable = false)),
-    responses((status = 200, description = "Events `update`", content_type = "text/event-stream", body = UpdateView)))]
+    responses((status = 200, description = "A stream of `update` events", content_type = "text/event-stream", body = UpdateView)))]
 pub(super) async fn updates(
     State(api): State<Api>,
     reader: Reader,
@@ -60,7 +60,7 @@ pub(super) async fn updates(
     let resumed = match headers.get(LAST_EVENT_ID).map(|id| id.to_str().ok().and_then(|id| id.parse::<u64>().ok())) {
         None => None,
         Some(Some(last)) => Some(last.saturating_add(1)),
-        Some(None) => return Err(Problem::bad_request(LAST_EVENT_ID, "is not a batch's number").into()),
+        Some(None) => return Err(Problem::bad_request(LAST_EVENT_ID, "is not a batch number").into()),
     };
     let incarnation = api.incarnation().map(|own| hex::encode(own.as_bytes()));
     query.incarnation.iter().try_for_each(|wanted| expect_incarnation(incarnation.as_deref(), wanted))?;
@@ -79,18 +79,18 @@ pub(super) async fn updates(
 fn expect_incarnation(own: Option<&str>, wanted: &str) -> Result<(), Problem> {
     match own {
         _ if <[u8; 16] as hex::FromHex>::from_hex(wanted).is_err() => {
-            Err(Problem::bad_request("incarnation", "is 32 hexadecimal digits"))
+            Err(Problem::bad_request("incarnation", "must be 32 hexadecimal digits"))
         }
         Some(own) if own.eq_ignore_ascii_case(wanted) => Ok(()),
         Some(own) => Err(Problem::new(
             ProblemKind::PositionUnavailable,
             format!(
-                "the ledger has incarnation {own}: it was restored from a backup, or is another one. Read the holdings again, and \
-                 follow from their head"
+                "the ledger has incarnation {own}: it was restored from a backup, or is a different ledger. Read the \
+                 holdings again, and subscribe from their head"
             ),
         )),
         // nobody can tell a member that lags from a node of another cluster
-        None => Err(Problem::new(ProblemKind::Starting, "this node knows no incarnation yet")),
+        None => Err(Problem::new(ProblemKind::Starting, "this node does not know the cluster's incarnation yet")),
     }
 }
 

@@ -71,7 +71,7 @@ impl KvStore for Monitored<Arc<dyn KvStore>> {
     fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let snapshot = self.observe(self.inner.checkpoint(label, taken))?;
         if let Some(file) = snapshot.manifest().files().iter().find(|file| file.hash() == FileEntry::CORRUPT) {
-            let detail = "it failed verification when a snapshot was made";
+            let detail = "it failed verification when a snapshot was taken";
             self.integrity.report(DataKind::Tables, &StorageFault::corruption(file.name().as_ref(), "a file", detail));
         }
         Ok(self.verifying(snapshot))
@@ -150,7 +150,7 @@ impl VerifyingSnapshot {
             }
         }
         let path = self.directory().unwrap_or(Path::new("")).join(file);
-        let changed = || StorageFault::corruption(&path, "a file of a snapshot", "its hash differs from the manifest");
+        let changed = || StorageFault::corruption(&path, "a snapshot file", "its hash differs from the manifest");
         is_intact.then_some(piece).ok_or_else(changed)
     }
 }

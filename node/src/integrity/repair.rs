@@ -29,9 +29,9 @@ use crate::peers::{AppliedCluster, Peers};
 use crate::replica::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
 use crate::vouching::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedState};
 
-pub(super) const NO_SOURCE: &str = "No peer with healthy and recent tables answers, and no file has been deleted. Start the other \
-    members, or add them to --members. If none is left, keep the data directory and restore a backup \
-    (docs/runbooks/backup-and-restore.md)";
+pub(super) const NO_SOURCE: &str = "No peer with healthy and recent tables is reachable, and no file has been deleted. Start the other members, \
+     or add them to --members. If none is left, keep the data directory and restore a backup \
+     (docs/runbooks/backup-and-restore.md)";
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Time between two renewals of the lease.
@@ -90,7 +90,7 @@ async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependenc
     let on_restart = (is_small && integrity.has_corrupt_tables()).then_some(RepairMode::Planned);
     let Some(mode) = integrity.due().or(on_restart) else { return Ok(false) };
     integrity.0.due.send_replace(Some(mode));
-    integrity.set_activity("It is looking for a source".to_owned());
+    integrity.set_activity("It is looking for a source to repair them from".to_owned());
     tracing::warn!(?mode, "repairing the tables; this node does not vote until that is finished");
     let outcome = async {
         integrity.require_repairable().map_err(ReplicaFault::Unrepaired)?;
@@ -169,7 +169,7 @@ impl<'a> Repair<'a> {
                 last_quorum = Instant::now();
             }
             if let Some(progress) = self.fetcher.take_activity() {
-                self.dependencies.integrity.set_activity(format!("It needs a new state: {progress}"));
+                self.dependencies.integrity.set_activity(format!("It needs a new copy of the state: {progress}"));
             }
             sleep(RENEWAL_INTERVAL).await;
         }
@@ -287,7 +287,7 @@ pub(super) async fn locate(
         true => fetcher.locate_vouched(&goal, progress).await,
         false => fetcher.locate_at_supplier(&goal, progress).await,
     };
-    located.map_err(|obstacle| format!("It needs a new state: {obstacle}"))
+    located.map_err(|obstacle| format!("It needs a new copy of the state: {obstacle}"))
 }
 
 impl Integrity {
@@ -302,7 +302,7 @@ impl Integrity {
             return Ok(());
         };
         Err(format!(
-            "{cause}. Replace the node by one with a new disk and a new node id (docs/runbooks/members.md)"
+            "{cause}. Replace the node with one with a new disk and a new node id (docs/runbooks/members.md)"
         ))
     }
 

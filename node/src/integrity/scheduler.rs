@@ -16,8 +16,8 @@ use crate::vouching::{FetchProgress, VOUCHERS_MIN};
 
 /// What [`Replica::failed`] returns for a planned repair.
 pub(super) const STOP_REASON: &str = "the replica restarts to repair its tables";
-const NO_SPARE_VOTER: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. \
-    If it finds no source, restore a backup (docs/runbooks/backup-and-restore.md)";
+const NO_SPARE_VOTER: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
+     finds no healthy copy, restore a backup (docs/runbooks/backup-and-restore.md)";
 /// The pause between two rounds is between once and twice this, so that nodes that compete for the lease fall out of step.
 const PAUSE_MS: u64 = 300;
 /// The pause after an abandoned repair. It doubles each time, up to about 40 minutes.
@@ -76,7 +76,7 @@ impl SchedulingRound<'_> {
         }
         self.require_source(survey).await?;
         self.require_quorum(survey, |_| true)?;
-        let waits = || "It waits until another node has finished its repair".to_owned();
+        let waits = || "It is waiting for another node to finish its repair".to_owned();
         if survey.reports().any(|(_, report)| report.lease_holder.is_some_and(|holder| holder != own))
             || integrity.update_lease(SurveyRequest::Acquire(own)) != Some(own)
         {
@@ -85,7 +85,7 @@ impl SchedulingRound<'_> {
         let grants = Survey::take(peers, SurveyRequest::Acquire(own)).await;
         let mut outcome = self.require_quorum(&grants, |it| it.lease_holder == Some(own)).map_err(|_quorum| waits());
         if outcome.is_ok() && !self.transfer_leadership(|node| grants.0.contains_key(&node)).await {
-            outcome = Err("It waits until another node has taken over as the leader".to_owned());
+            outcome = Err("It is waiting for another node to take over as leader".to_owned());
         }
         if outcome.is_err() {
             integrity.update_lease(SurveyRequest::Release(own));
@@ -116,7 +116,7 @@ impl SchedulingRound<'_> {
             return Ok(());
         }
         Err(
-            "It keeps voting until the other voters have a quorum without it. Start or upgrade those that are missing"
+            "It keeps voting until the other voters have a quorum without it. Start or upgrade the missing voters"
                 .to_owned(),
         )
     }

@@ -36,7 +36,8 @@ impl Integrity {
 
     pub(crate) fn tables_warning(&self) -> Option<String> {
         Some(format!(
-            "found corruption in the tables: {}. The node repairs them when it has a source (docs/runbooks/corruption.md)",
+            "found corruption in the tables: {}. The node repairs them once a healthy copy is available \
+             (docs/runbooks/corruption.md)",
             self.state().record.tables.as_ref()?
         ))
     }
@@ -51,8 +52,8 @@ impl Integrity {
 
     pub(crate) fn log_warning(&self) -> Option<String> {
         Some(format!(
-            "found corruption in the log: {}. The node cannot restart while its log includes that segment. Replace it by a node with \
-             a new node id (docs/runbooks/members.md)",
+            "found corruption in the log: {}. The node cannot restart while its log includes that segment. Replace \
+             the node, using a new node id (docs/runbooks/members.md)",
             self.state().record.log.as_ref()?
         ))
     }

@@ -99,16 +99,16 @@ impl RunningMetrics {
 
 impl Metrics for NodeMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        writer.gauge("node", "This node's number", self.node)?;
+        writer.gauge("node", "This node's id", self.node)?;
         writer.gauge("ready", "1 if the node is ready for clients", u64::from(self.health == Health::Ready))?;
         writer.bytes_gauge("intake", "Bytes of client requests that are still being received", self.intake_bytes)?;
         let (waiting, refused) = self.turns;
-        let help = "Requests waiting for admission at the gateway, in pieces of one transaction or 4 KiB";
+        let help = "Work waiting for admission at the gateway, in units of one transaction or 4 KiB";
         writer.gauge("admission_waiting_pieces", help, waiting)?;
         writer.counter("admission_refused", "Submissions refused because they were not admitted in time", refused)?;
         self.write_rates(writer)?;
         self.write_integrity(writer)?;
-        let help = "Calls of clients refused because they were for another ledger, or another incarnation of it";
+        let help = "Client requests refused because they were for another ledger or incarnation";
         writer.counter("misaddressed_calls", help, crate::grpc::misaddressed_calls())?;
         match &self.running {
             Some(running) => running.write(writer),
@@ -120,14 +120,14 @@ impl Metrics for NodeMetrics {
 impl NodeMetrics {
     fn write_integrity(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let status = &self.integrity;
-        let help = "Unresolved findings of corruption: at most one for the tables and one for the log";
+        let help = "Unresolved corruption findings: at most one for the tables and one for the log";
         writer.gauge("corruption_unresolved", help, count(status.findings.len()))?;
         writer.gauge(
             "corruption_findings",
-            "Findings of corruption since the warning was last cleared",
+            "Corruption findings since the warning was last cleared",
             status.incidents,
         )?;
-        writer.gauge("table_repairs", "Repairs of the tables since the warning was last cleared", status.repairs)?;
+        writer.gauge("table_repairs", "Table repairs since the warning was last cleared", status.repairs)?;
         writer.counter("scrub_passes", "Complete scrub passes over this data directory", status.last_pass)?;
         let help = "Time since the last complete scrub pass ended; 0 before the first";
         writer.seconds_gauge("scrub_age", help, Duration::from_millis(status.last_pass_age_ms.unwrap_or_default()))?;
@@ -141,7 +141,7 @@ impl NodeMetrics {
         writer.gauge("rate_clients", help, count(clients))?;
         let help = "Submissions refused by the rate limit, by how the client is identified";
         writer.counters("rate_limited_submissions", help, &by("client", refused, |count| count))?;
-        let help = "Turns of streams delayed by the rate limit, by how the client is identified";
+        let help = "Stream admissions delayed by the rate limit, by how the client is identified";
         writer.counters("rate_delayed_turns", help, &by("client", delayed, |count| count))
     }
 }
@@ -161,8 +161,8 @@ impl RunningMetrics {
         self.write_outcomes(writer)?;
         self.write_gateway(writer)?;
         self.write_raft(writer)?;
-        let help = "Messages of other nodes that were refused: other_ledger, other_incarnation, other_node, other_key, \
-                    removed, stale_disk, empty_log or no_envelope";
+        let help = "Peer messages refused, by reason: other_ledger, other_incarnation, other_node, other_key, removed, \
+             stale_disk, empty_log or no_envelope";
         writer.counters("peer_refusals", help, &by("reason", self.replica.peers().refusals(), |count| count))?;
         self.write_ledger(writer)?;
         self.write_governance(writer)?;
@@ -175,8 +175,8 @@ impl RunningMetrics {
     fn write_stages(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let stages = &self.replica.gateway().transaction_metrics().stages;
         let times: Vec<(Labels<'_>, Distribution)> = by("stage", stages.named(), |times| times.distribution());
-        let help =
-            "Time in each stage: admission per turn, queueing and response per submission, the others per bundle";
+        let help = "Time in each stage: admission per admitted group, queueing and response per submission, other stages per \
+             bundle";
         writer.histograms("stage", help, &times)
     }
 
@@ -187,18 +187,18 @@ impl RunningMetrics {
             by("outcome", [("committed", &ordered.committed), ("rejected", &ordered.rejected)], Counter::get);
         let help = "Transactions that this replica applied, admitted by any node, by outcome";
         writer.counters("ordered_transactions", help, &outcomes)?;
-        let help =
-            "Bundles ordered without effect: all transactions were known, or the certificates were of an old epoch";
+        let help = "Bundles ordered without effect, because all transactions were duplicates or the certificates were \
+             outdated";
         writer.counter("ordered_void_bundles", help, ordered.void_bundles.get())?;
         let rejections: Vec<_> = metrics
             .rejections
             .named()
             .map(|(code, name, count)| (vec![("code", code.to_string()), ("reason", name.to_owned())], count))
             .collect();
-        let help = "Rejected transactions of this gateway's clients, by number and name (docs/reference/errors.md)";
+        let help = "Rejected transactions submitted to this node, by error number and name (docs/reference/errors.md)";
         writer.counters("rejections", help, &rejections)?;
         let races = by("input", metrics.lost_races.named(), Counter::get);
-        let help = "Rejections because another transaction came first, by what both transactions used";
+        let help = "Rejections caused by a conflict with an earlier transaction, by contended resource";
         writer.counters("lost_races", help, &races)
     }
 
@@ -214,7 +214,7 @@ impl RunningMetrics {
         writer.gauge("raft_term", "Current Raft term", status.term)?;
         writer.gauge(
             "raft_leader",
-            "Number of the leader; 0 if unknown",
+            "The leader's node id; 0 if unknown",
             status.leader.as_ref().map_or(0, |leader| leader.id),
         )?;
         writer.gauge("raft_last_log_index", "Index of the last log entry", status.last_log.unwrap_or(0))?;
@@ -235,11 +235,7 @@ impl RunningMetrics {
         )?;
         writer.gauge("raft_purged_index", "Index of the last entry purged from the log", status.purged.unwrap_or(0))?;
         writer.gauge("raft_voters", "Voting members", count(status.members.voters.len()))?;
-        writer.gauge(
-            "raft_learners",
-            "Members that receive the log and do not vote (learners)",
-            count(status.members.learners.len()),
-        )?;
+        writer.gauge("raft_learners", "Non-voting members (learners)", count(status.members.learners.len()))?;
         let replicated = |(id, index): (&u64, &Option<u64>)| (vec![("to", id.to_string())], index.unwrap_or(0));
         let replicated: Vec<_> = status.replicated.iter().map(replicated).collect();
         writer.gauges(
@@ -251,32 +247,28 @@ impl RunningMetrics {
         writer.bytes_gauge("raft_log", "Bytes of log entries that are not purged", log_bytes)?;
         let help = "On the leader: bytes of entries waiting to be committed";
         writer.bytes_gauge("raft_proposed", help, proposed_bytes)?;
-        writer.histogram("raft_snapshot", "Time to make a snapshot", &snapshots)
+        writer.histogram("raft_snapshot", "Time to take a snapshot", &snapshots)
     }
 
     fn write_ledger(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let head = &self.head;
         writer.gauge("head_batch", "Batches applied", head.batch)?;
-        writer.gauge("head_size", "Transactions with a place in the order", head.size.get())?;
+        writer.gauge("head_size", "Transactions in the log", head.size.get())?;
         writer.gauge("head_epoch", "Epoch of the replicated configuration", head.epoch)?;
         let log_time = Duration::from_millis(head.log_time.unix_millis());
-        writer.seconds_gauge("head_log_time", "Log time of the newest batch, since 1970", log_time)?;
+        writer.seconds_gauge("head_log_time", "Log time of the newest batch, in Unix time", log_time)?;
         writer.gauge("head_signatures", "Nodes that signed the newest signed head", self.signatures)?;
         let help = "Difference between this node's clock and the median of all nodes' clocks";
         writer.seconds_gauge("clock_deviation", help, self.clock_deviation)?;
-        writer.gauge("live_outputs", "Outputs that no transaction has consumed", self.live_outputs)?;
-        writer.gauge("earliest_batch", "First batch of the history that is kept", self.earliest_batch)
+        writer.gauge("live_outputs", "Unspent outputs", self.live_outputs)?;
+        writer.gauge("earliest_batch", "Earliest retained batch", self.earliest_batch)
     }
 
     fn write_governance(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let status = &self.governance;
-        let help = "Fewest stolen keys with which a thief can move others' funds";
+        let help = "Minimum number of keys an attacker needs to move others' funds";
         writer.gauge("stolen_keys_needed", help, u64::from(status.settings.stolen_keys_needed()))?;
-        writer.gauge(
-            "governed_changes",
-            "Changes that the governors have signed and that took effect",
-            status.changes,
-        )?;
+        writer.gauge("governed_changes", "Governor-signed changes that took effect", status.changes)?;
         let help = "1 while a restored ledger waits for its governors' approval";
         writer.gauge("restore_awaits_governors", help, u64::from(status.awaits_governors()))
     }
@@ -284,18 +276,21 @@ impl RunningMetrics {
     fn write_storage(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let LogMetrics { batches, syncs, entries, payload_bytes, write_times } = self.log;
         writer.counter("log_batches", "Groups of entries and metadata written to the log", batches)?;
-        writer.counter("log_syncs", "Syncs of the log", syncs)?;
+        writer.counter("log_syncs", "Log syncs", syncs)?;
         writer.counter("log_entries", "Entries written to the log", entries)?;
         writer.bytes_counter("log_written", "Bytes of entries and metadata written to the log", payload_bytes)?;
         writer.histogram("log_sync", "Time to write to the log, including the sync", &write_times)?;
         let OverlayMetrics { rows, bytes, memory_percent, flush_times } = self.overlay;
-        writer.gauge("overlay_rows", "Rows changed in memory since the last write-out began", count(rows))?;
-        writer.bytes_gauge("overlay", "Bytes of batches in memory since the last write-out began", count(bytes))?;
+        writer.gauge("overlay_rows", "Rows changed in memory since the last flush began", count(rows))?;
+        writer.bytes_gauge("overlay", "Bytes of batches in memory since the last flush began", count(bytes))?;
         let fill = f64::from(u32::try_from(memory_percent).unwrap_or(u32::MAX)) / 100.0;
-        let help =
-            "Changes in memory, relative to the size at which a write-out starts; at 2.2 the node stops applying";
+        let help = "Unflushed changes relative to the flush threshold; at 2.2 the node stops applying entries";
         writer.ratio_gauge("overlay_fill", help, fill)?;
-        writer.histogram("overlay_write_out", "Time to write the overlay to disk, including pauses", &flush_times)?;
+        writer.histogram(
+            "overlay_write_out",
+            "Time to flush in-memory changes to disk, including pauses",
+            &flush_times,
+        )?;
         let Some(DiskUsage { log, ledger, tables }) = &self.disk else { return Ok(()) };
         let disk = by("store", [("log", *log), ("ledger", *ledger)], |bytes| bytes);
         writer.bytes_gauges("disk", "Bytes on disk; the ledger includes its snapshots", &disk)?;
@@ -306,10 +301,10 @@ impl RunningMetrics {
     fn write_gateway(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let (gateway, queued) = (&self.gateway, self.replica.gateway());
         let transactions = count(queued.queued_transactions());
-        writer.gauge("gateway_queued_transactions", "Transactions admitted and not yet answered", transactions)?;
+        writer.gauge("gateway_queued_transactions", "Admitted transactions awaiting an outcome", transactions)?;
         writer.bytes_gauge(
             "gateway_queued",
-            "Bytes of transactions admitted and not yet answered",
+            "Bytes of admitted transactions awaiting an outcome",
             count(queued.queued_bytes()),
         )?;
         let in_flight = by("lane", queued.bundles_in_flight(), count);
@@ -319,7 +314,7 @@ impl RunningMetrics {
         let round_trips: Vec<_> = round_trips.map(|(node, rtt)| (vec![("peer", node.to_string())], rtt)).collect();
         writer.seconds_gauges(
             "peer_round_trip",
-            "Shortest of the last ten round trips to each member that answers; 0 for this node",
+            "Shortest of the last ten round trips to each reachable member; 0 for this node",
             &round_trips,
         )?;
         writer.counter("gateway_admitted", "Transactions admitted", gateway.admitted)?;
@@ -339,7 +334,7 @@ impl RunningMetrics {
         let answers = answers.map(|(answer, value)| (vec![("answer", answer.to_owned())], value));
         writer.counters(
             "gateway_answers",
-            "Responses, by transaction: with an outcome, rejected by validation, or unknown",
+            "Transaction responses, by result: outcome, rejected by validation, or unknown",
             &answers,
         )
     }
@@ -354,7 +349,7 @@ impl RunningMetrics {
         )?;
         writer.counter(
             "pool_fallback_bundles",
-            "Bundles that this node checked itself because too few validators were usable",
+            "Bundles that this node validated itself because too few validators were usable",
             pool.fallback_bundles,
         )?;
         writer.counter(
@@ -365,7 +360,11 @@ impl RunningMetrics {
         writer.counter("pool_failures", "Failed calls to validators", pool.failures)?;
         writer.counter("pool_refusals", "Calls refused by overloaded validators", pool.refusals)?;
         writer.counter("pool_disagreements", "Bundles on which validators disagreed", pool.disagreements)?;
-        writer.counter("pool_convictions", "Wrong certificates; each marked its validator as faulty", pool.convictions)
+        writer.counter(
+            "pool_convictions",
+            "Incorrect certificates, each of which marked a validator as faulty",
+            pool.convictions,
+        )
     }
 
     fn write_proofs(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {

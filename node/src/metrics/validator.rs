@@ -15,12 +15,8 @@ pub(super) struct ValidatorMetrics {
 impl Metrics for ValidatorMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let ValidatorServiceMetrics { bundles, transactions, rejected, busy, refused, malformed } = self.counters;
-        writer.counter("validation_bundles", "Bundles answered with a certificate, including probes", bundles)?;
-        writer.counter(
-            "validation_transactions",
-            "Transactions in the bundles answered with a certificate",
-            transactions,
-        )?;
+        writer.counter("validation_bundles", "Bundles certified, including probes", bundles)?;
+        writer.counter("validation_transactions", "Transactions in certified bundles", transactions)?;
         writer.counter("validation_rejected", "Transactions that failed validation", rejected)?;
         writer.gauge("validation_busy", "Bundles being checked now", busy)?;
         writer.counter("validation_refused", "Bundles refused because the validator was busy", refused)?;

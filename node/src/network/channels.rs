@@ -134,7 +134,7 @@ impl Channels {
 }
 
 fn wrong_role(address: &Address, expected: ExpectedRole, found: Option<Role>) -> CallError {
-    let found = found.map_or_else(|| "nobody with a role".to_owned(), |found| found.to_string());
+    let found = found.map_or_else(|| "a peer without a role".to_owned(), |found| found.to_string());
     CallError::Refused {
         code: ProblemKind::Forbidden.code(),
         message: format!("{address}: the certificate there belongs to {found}, not to {expected}"),

@@ -25,7 +25,7 @@ pub(super) fn to_status(error: CallError) -> Status {
             status
         }
         CallError::Unreachable(why) | CallError::Lost(why) => Status::unknown(why),
-        CallError::Timeout => Status::deadline_exceeded("no answer in time"),
+        CallError::Timeout => Status::deadline_exceeded("no response in time"),
     }
 }
 

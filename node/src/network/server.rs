@@ -53,7 +53,7 @@ fn method(message: &InternalMessage) -> Result<Method, Status> {
     known.ok_or_else(|| {
         refusal::to_status(CallError::Refused {
             code: refusal::NOT_SERVED,
-            message: format!("this version knows no method {}", message.method),
+            message: format!("this version does not support method {}", message.method),
             retry_after: None,
         })
     })

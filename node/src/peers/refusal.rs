@@ -21,10 +21,10 @@ pub enum Exclusion {
     #[error("was removed from the cluster")]
     Removed,
     /// Its disk has gone back.
-    #[error("runs on an older or a second copy of its disk: {0}")]
+    #[error("is running on a rolled-back or cloned disk: {0}")]
     StaleDisk(StaleDisk),
     /// The member runs elsewhere at the same time.
-    #[error("runs on a second copy of its disk: another process answers as this member")]
+    #[error("is running on a cloned disk: another process responds with the same node id")]
     SecondCopy,
 }
 
@@ -34,15 +34,16 @@ impl Exclusion {
     pub fn advice(self, node: NodeId) -> String {
         match self {
             Self::Removed => format!(
-                "node {node} {self}. Confirm that with `seriatim admin members` on a running member. If the node is still listed, \
-                 or no member runs, keep its data and run `seriatim admin undo-removal --data-dir DIRECTORY`. Otherwise the machine \
-                 can join again with a new data directory and a node id that was never used (`seriatim admin join`)"
+                "node {node} {self}. Confirm that with `seriatim admin members` on a running member. If the node is \
+                 still listed, or no member is running, keep its data and run `seriatim admin undo-removal --data-dir \
+                 DIRECTORY`. Otherwise the machine can join again with a new data directory and a node id that was \
+                 never used (`seriatim admin join`)"
             ),
             Self::StaleDisk(_) | Self::SecondCopy => format!(
-                "node {node} {self}. It must not vote, or acknowledged transactions could vanish. Start the node on the disk \
-                 that it last used. If that disk is lost, or is refused because a copy has taken part in the meantime, remove the \
-                 node (`seriatim admin remove {node}`) and add one with a new data directory and a node id that was never used. To \
-                 rehearse with a copy, restore a backup"
+                "node {node} {self}. It must not vote, or acknowledged transactions could be lost. Start the node on \
+                 the disk that it last used. If that disk is lost, or is refused because a clone has joined the \
+                 cluster in the meantime, remove the node (`seriatim admin remove {node}`) and add one with a new \
+                 data directory and a node id that was never used. To rehearse with a copy, restore a backup"
             ),
         }
     }
@@ -59,33 +60,35 @@ impl Exclusion {
 /// Why a message is not taken. The words are the receiver's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, BorshSerialize, BorshDeserialize)]
 pub(super) enum PeerRefusal {
-    #[error("the two nodes belong to ledgers of different names: correct the address, or stop the other ledger's node")]
+    #[error(
+        "the two nodes belong to ledgers with different names: correct the address, or stop the other ledger's node"
+    )]
     OtherLedger,
     #[error(
-        "the two nodes belong to different incarnations of the ledger, such as a restored cluster and the old one: stop the \
-         nodes of the one that is not in use"
+        "the two nodes belong to different incarnations of the ledger, such as a restored cluster and the old one: \
+         stop the nodes of the cluster that is not in use"
     )]
     OtherIncarnation,
     #[error("node {found} is at the address where node {wanted} was expected")]
     OtherNode { wanted: NodeId, found: NodeId },
     #[error(
-        "one node knows the other's number by another key: it has the wrong key file, has lost its disk, or belongs to another \
-         ledger of this name"
+        "a node's key differs from the key registered for its id: the node has the wrong key file, has lost its disk, \
+         or belongs to another ledger with the same name"
     )]
     OtherKey,
     #[error("the sender {0}")]
     Excluded(Exclusion),
-    #[error("the sender has started again since")]
+    #[error("the sender has restarted since it sent the message")]
     Superseded(Exclusion),
-    #[error("the sender is not confirmed as this member yet")]
+    #[error("the sender's identity is not confirmed yet")]
     Unconfirmed,
     #[error("a node with an empty log votes only to form a cluster with the members that it was started with")]
     EmptyLog,
-    #[error("the message has no envelope: its sender's program is older than protocol 6, or it is no node")]
+    #[error("the message has no envelope: the sender is older than protocol 6, or is not a node")]
     NoEnvelope,
-    #[error("this node has just started, and waits for the other voters before it takes part in an election")]
+    #[error("this node has just started, and is waiting for the other voters before it takes part in an election")]
     AwaitingVoters,
-    #[error("the receiver takes no part in the cluster any more")]
+    #[error("the receiver no longer participates in the cluster")]
     Ended,
 }
 
@@ -139,7 +142,7 @@ impl RefusalLog {
         if logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL_MIN) {
             *logged = Some(Instant::now());
             let (from, address) = sender.unzip();
-            tracing::warn!(from, address, reason, "a message of another node was refused: {refusal}");
+            tracing::warn!(from, address, reason, "a message from another node was refused: {refusal}");
         }
     }
 

@@ -90,7 +90,7 @@ impl Peers {
     fn sending(&self, node: NodeId, method: Method) -> Result<Sending, CallError> {
         let mut state = self.state();
         if state.has_ended() {
-            return Err(CallError::Unreachable("this node takes no part in the cluster any more".to_owned()));
+            return Err(CallError::Unreachable("this node no longer participates in the cluster".to_owned()));
         }
         if method == Method::RaftAppend {
             state.first_election.end();
@@ -127,7 +127,7 @@ impl Peers {
                 Ok(message)
             }
             (Ok(()), Some(refusal)) | (Err(refusal), Some(_)) => Err(refusal.into()),
-            (Err(refusal), None) => Err(CallError::Lost(format!("the answer from {at} was refused: {refusal}"))),
+            (Err(refusal), None) => Err(CallError::Lost(format!("the response from {at} was refused: {refusal}"))),
         }
     }
 
@@ -148,7 +148,7 @@ impl Peers {
                 // only its greeting says whether the older program there is this node
                 self.search(node, self.state().peers.entry(node).or_default(), at.clone(), None);
                 Err(CallError::Unreachable(format!(
-                    "{at} cannot read the message: its program is older than protocol 6"
+                    "{at} cannot read the message: its binary is older than protocol 6"
                 )))
             }
             answer => self.open_answer(node, &at, method, answer?),
@@ -159,9 +159,9 @@ impl Peers {
         let sending = self.sending(node, method)?;
         let mut stream = self.0.dependencies.transport.open_node(node, &at, method).await?;
         let Sending::Sealed(envelope) = sending else { return Ok(stream) };
-        let unopened = |why: &str| CallError::Unreachable(format!("{at} does not take the stream: {why}"));
-        stream.outgoing.send(envelope.seal(&[])).await.map_err(|_closed| unopened("it has ended"))?;
-        let answer = stream.incoming.recv().await.ok_or_else(|| unopened("it has ended"))?;
+        let unopened = |why: &str| CallError::Unreachable(format!("{at} did not accept the stream: {why}"));
+        stream.outgoing.send(envelope.seal(&[])).await.map_err(|_closed| unopened("the stream has ended"))?;
+        let answer = stream.incoming.recv().await.ok_or_else(|| unopened("the stream has ended"))?;
         answer
             .and_then(|answer| self.open_answer(node, &at, method, answer))
             .map_err(|why| unopened(&why.to_string()))?;
@@ -185,7 +185,7 @@ impl Transport for Peers {
     }
 
     fn open(&self, to: &Address, _method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
-        std::future::ready(Err(CallError::Unreachable(format!("{to}: streams are opened by number")))).boxed()
+        std::future::ready(Err(CallError::Unreachable(format!("{to}: streams must be opened by node id")))).boxed()
     }
 
     fn call_node(

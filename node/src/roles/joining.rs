@@ -59,9 +59,9 @@ impl ConfiguredCluster {
         }
         match self.decide(transport).await? {
             JoinDecision::Cluster { known: true } => bail!(
-                "node {} is known to the cluster, but its data directory is empty: its disk was lost. It must not \
-                 vote under its old number. Remove the node if it is still a member (`seriatim admin remove {}`) and let it join under a \
-                 number that was never used (`seriatim admin join`), or give it its data directory back",
+                "node {} is known to the cluster, but its data directory is empty, so its disk was lost. It must not \
+                 vote under its old id. Reattach its data directory, or remove the node if it is still a member \
+                 (`seriatim admin remove {}`) and add it under an id that was never used (`seriatim admin join`)",
                 self.node,
                 self.node
             ),
@@ -107,7 +107,7 @@ impl ConfiguredCluster {
                 clear @ (JoinDecision::NoCluster | JoinDecision::Cluster { .. }) => return Ok(clear),
             }
         }
-        bail!("no clear answer of the other members in years")
+        bail!("gave up waiting for a conclusive response from the other members")
     }
 
     async fn ask(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
@@ -130,7 +130,7 @@ impl ConfiguredCluster {
             // members may have exchanged their addresses since the list was written, and any of them knows the cluster
             let is_member = matches!(stage, StartupStage::Opening | StartupStage::Member { .. });
             if (found != *node && !is_member && listed) || ledger != self.cluster {
-                bail!("--members says that node {node} is at {address}, but node {found} of ledger {ledger} is there");
+                bail!("--members lists node {node} at {address}, but node {found} of ledger {ledger} responded there");
             }
             match stage {
                 StartupStage::Fresh | StartupStage::Uninitialized => {}

@@ -158,10 +158,10 @@ impl RunningNode {
             }
         };
         if timeout(ANSWER_TIMEOUT, answered).await.is_err() {
-            tracing::warn!("stopping with unanswered submissions: clients can ask other nodes for the outcomes");
+            tracing::warn!("stopping with pending submissions: clients can query other nodes for the outcomes");
         }
         if timeout(SHUTDOWN_TIMEOUT, replica.shutdown()).await.is_err() {
-            tracing::warn!("stopping although the order has not ended; nothing that was acknowledged is lost");
+            tracing::warn!("stopping before the sequencer has shut down; nothing that was acknowledged is lost");
         }
     }
 }
@@ -238,9 +238,7 @@ impl NodeHost {
         let configured = ConfiguredCluster { node: config.id, cluster, members: config.members.clone() };
         if self.info.fresh {
             if config.members.is_empty() && !config.initialize {
-                tracing::warn!(
-                    "without --members, this node cannot ask the others whether it had data before and lost its disk"
-                );
+                tracing::warn!("without --members, this node cannot check with its peers whether it has lost its disk");
             }
             configured.admit_fresh(&transport).await?;
         }
@@ -257,11 +255,11 @@ impl NodeHost {
             integrity: self.integrity.clone(),
         };
         let options = replica_options(config, self.gateway.clone(), &self.info, self.key.clone());
-        let replica = Replica::start(options, dependencies).await.context("the replica does not start")?;
+        let replica = Replica::start(options, dependencies).await.context("the replica failed to start")?;
         api.process_health().watch_directory(&config.data_dir, &[LOG, LEDGER])?;
         if replica.state().is_private() && config.tls.is_none() {
             replica.shutdown().await;
-            anyhow::bail!("the ledger is private, and needs TLS: give --tls-ca, --tls-certificate and --tls-key");
+            anyhow::bail!("the ledger is private, and needs TLS: set --tls-ca, --tls-certificate and --tls-key");
         }
         // otherwise a restarted member would briefly tell clients and peers that it has no cluster
         replica.sequencer().wait_for_stored_members().await;
@@ -315,9 +313,9 @@ fn is_fresh(data_dir: &Path) -> anyhow::Result<bool> {
     let has_log = storage::is_created(&log);
     if !has_log && storage::is_created(&ledger) {
         bail!(
-            "{} is missing or empty, although {} holds a ledger: the node's log was lost, or its volume is not mounted. It must \
-             not vote without it. Give it its log back, or remove the node (`seriatim admin remove`) and let it join with an \
-             empty directory under a number that was never used",
+            "{} is missing or empty, although {} holds a ledger: the node's log was lost, or its volume is not \
+             mounted. The node must not vote without its log. Reattach the log, or remove the node (`seriatim admin \
+             remove`) and add it with an empty directory under an id that was never used",
             log.display(),
             ledger.display()
         );
@@ -365,7 +363,7 @@ fn clock(config: &NodeConfig) -> Arc<dyn Clock> {
     match config.clock_offset_ms {
         0 => Arc::new(SystemClock),
         offset_ms => {
-            tracing::warn!(offset_ms, "the clock is set wrong on purpose by the configuration: only for tests");
+            tracing::warn!(offset_ms, "the configuration deliberately offsets the clock: use this only in tests");
             Arc::new(ShiftedClock { offset_ms })
         }
     }

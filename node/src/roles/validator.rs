@@ -36,7 +36,7 @@ impl RunningValidator {
         let key_file = KeyFile {
             path: &config.key_file,
             accept_lost: config.accept_lost.as_deref(),
-            consequence: "The validator then gets a new key, which `seriatim admin add-validator` has to admit",
+            consequence: "The validator then gets a new key, which you must admit with `seriatim admin add-validator`",
         };
         let key = key_file.open(|| key_file.is_recorded())?;
         key_file.record();

@@ -48,7 +48,7 @@ impl Fetcher {
         let (position, import) =
             offload(&*self.compute, move || target.complete_import(&import).map(|position| (position, import))).await?;
         let position = Applied::decode(&position).filter(|position| position.last.index == index);
-        let other = || FetchFault::Unavailable(format!("the state that was sent is not that of log entry {index}"));
+        let other = || FetchFault::Unavailable(format!("the received state does not correspond to log entry {index}"));
         Ok((position.ok_or_else(other)?, import))
     }
 
@@ -58,15 +58,15 @@ impl Fetcher {
             let Some((hash, nodes)) = located.plan.get(&part) else {
                 tracing::warn!(
                     ?part,
-                    "the members differ in an index, as after older programs: it is rebuilt from the history"
+                    "an index differs between members, which can happen after an upgrade; rebuilding it from the \
+                     history"
                 );
                 continue;
             };
             let mut sources: Vec<_> =
                 nodes.iter().filter_map(|node| Some((*node, located.addresses.get(node)?.clone()))).collect();
             let withheld = || {
-                let why =
-                    format!("nodes {nodes:?} do not send the state of log entry {index} that they have vouched for");
+                let why = format!("nodes {nodes:?} co-signed the state at log entry {index}, but are not sending it");
                 FetchFault::Unavailable(why)
             };
             let chunks = self.chunk_list(&mut sources, index, part, *hash).await.ok_or_else(withheld)?;
@@ -92,8 +92,7 @@ impl Fetcher {
                 if Instant::now() >= report_due {
                     report_due = Instant::now() + REPORT_INTERVAL;
                     tracing::info!(?part, "fetching the state: {number} of {} chunks", chunks.len());
-                    *lock(&self.activity) =
-                        Some(format!("it is fetching one, and has {number} of {} chunks", chunks.len()));
+                    *lock(&self.activity) = Some(format!("fetched {number} of {} chunks so far", chunks.len()));
                 }
             }
         }

@@ -186,8 +186,8 @@ impl Fetcher {
         let supplier = if goal.is_leader { format!("the leader, node {leader},") } else { format!("node {leader}") };
         let Some(at) = witnesses.reached.get(&leader) else {
             return Err(format!(
-                "{supplier} does not answer with a ledger that has governors. Check --members, and --governed or --accept-state if \
-                 this node has one"
+                "{supplier} is unreachable or does not report a ledger with governors. Check --members, and \
+                 --governed or --accept-state if they are set"
             ));
         };
         let answer = self.ask(leader, at, request).await;
@@ -195,7 +195,7 @@ impl Fetcher {
             if answer.is_some() {
                 progress.note_standstill();
             }
-            return Err(format!("{supplier} has not copied its state. If that lasts, transfer leadership"));
+            return Err(format!("{supplier} has not copied its state. If this persists, transfer leadership"));
         };
         let decide = |poll: &VoucherPoll| poll.vouched().or_else(|| poll.accepted(leader, self.accepted_state?));
         let poll = self.poll_while_hashing(&witnesses, leader, index, &decide).await;
@@ -213,7 +213,7 @@ impl Fetcher {
         progress: &mut FetchProgress,
     ) -> Result<LocatedState, String> {
         let (node, index_min) = (goal.supplier, goal.index_min);
-        let no_copy = || format!("node {node} has not copied its state; its log says why");
+        let no_copy = || format!("node {node} has not copied its state; see its log for the cause");
         progress.attempts += 1;
         let at = goal.members.address(node).ok_or_else(no_copy)?;
         let answer = self.ask(node, at, VouchRequest::CurrentCopy { index_min }).await;
@@ -223,7 +223,7 @@ impl Fetcher {
         let poll = self.poll_while_hashing(&witnesses, node, index, &|poll| poll.offered(node)).await;
         if !poll.hashing.is_empty() {
             (progress.attempts, progress.is_hashing) = (progress.attempts - 1, true);
-            return Err(format!("node {node} is verifying a copy of its own"));
+            return Err(format!("node {node} is verifying its own copy of the state"));
         }
         Ok(LocatedState { index, plan: poll.offered(node).ok_or_else(no_copy)?, addresses: witnesses.reached })
     }
@@ -330,34 +330,40 @@ impl VoucherPoll {
     fn obstacle(&self, witnesses: &Witnesses, goal: &FetchGoal, index: u64) -> String {
         let (leader, origin) = match goal.is_repair {
             true => (goal.supplier, format!("after log entry {index}")),
-            false => {
-                (goal.supplier, "of that node's last snapshot: `seriatim admin snapshot` there renews it".to_owned())
-            }
+            false => (
+                goal.supplier,
+                "in that node's last snapshot, which you can refresh by running `seriatim admin snapshot` on \
+                     that node"
+                    .to_owned(),
+            ),
         };
         let (vouchers, trusted) = (Vec::from_iter(self.trusted.keys()), Vec::from_iter(witnesses.trusted.keys()));
         if vouchers.len() >= VOUCHERS_MIN && self.is_contradictory() {
             return format!(
-                "nodes {vouchers:?} vouch for different states after log entry {index}. One of them is faulty, or its key is \
-                 stolen: start another member, which shows who is right"
+                "nodes {vouchers:?} signed different states after log entry {index}. One of them is faulty, or its \
+                 key is stolen. Start another member to determine which state is correct"
             );
         }
         let offered = self.leader.as_ref().and_then(|voucher| voucher.hashes.get(&StatePart::Ledger));
         let remedy = match Vec::from_iter(&witnesses.stuck) {
-            stuck if stuck.is_empty() => "Start another one, or add it to --members".to_owned(),
+            stuck if stuck.is_empty() => "Start another member, or add it to --members".to_owned(),
             stuck => format!(
-                "Nodes {stuck:?} are at another log entry than the leader: wait if `seriatim admin status` shows them catching up, or \
-                 start another member"
+                "Nodes {stuck:?} are at a different log entry from the leader: wait if `seriatim admin status` shows \
+                 them catching up, or start another member"
             ),
         };
         match offered {
-            _ if !self.hashing.is_empty() => format!("nodes {:?} are hashing theirs", Vec::from_iter(&self.hashing)),
+            _ if !self.hashing.is_empty() => {
+                format!("nodes {:?} are still hashing their state", Vec::from_iter(&self.hashing))
+            }
             Some(hash) if witnesses.able_to_vouch() < VOUCHERS_MIN => format!(
-                "two members have to vouch for it, and of those that it trusts, {trusted:?}, only {vouchers:?} answer. {remedy}. \
-                 If there is none: node {leader} offers the state {hash}. Check that against the \
-                 governors' approval or a backup, and start this node with --accept-state. It is the state {origin}"
+                "two members must co-sign the state, but of the trusted members {trusted:?}, only {vouchers:?} \
+                 responded. {remedy}. If no other member exists, verify the state yourself: node {leader} offers the \
+                 state {hash}. Check this hash against the governors' approval or a backup, then start this node with \
+                 --accept-state. The hash covers the state {origin}"
             ),
             Some(_) | None => {
-                format!("of nodes {trusted:?}, only {vouchers:?} have vouched for log entry {index} so far")
+                format!("of nodes {trusted:?}, only {vouchers:?} have co-signed the state at log entry {index} so far")
             }
         }
     }

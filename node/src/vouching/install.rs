@@ -19,7 +19,7 @@ impl Vouching {
                 let Err(obstacle) = self.attempt(&offer, &mut progress).await else { break };
                 if Instant::now() >= report_due {
                     report_due = Instant::now() + REPORT_INTERVAL;
-                    tracing::warn!("this node waits for a state that it can trust: {obstacle}");
+                    tracing::warn!("this node is waiting for a trusted copy of the state: {obstacle}");
                 }
                 *lock(&self.dependencies.fetcher.activity) = Some(obstacle);
                 sleep(pause).await;
@@ -49,8 +49,8 @@ impl Vouching {
         })?;
         let (offer, index) = (self.needed_offer().unwrap_or_else(|| offer.clone()), position.last.index);
         let installed = sequencer.install(&offer, &position, Box::new(import)).await;
-        installed.map_err(|why| format!("the state of log entry {index} is not installed: {why}"))?;
-        tracing::info!(index, vouchers = ?located.sources(), "installed a state that was vouched for");
+        installed.map_err(|why| format!("the state at log entry {index} was not installed: {why}"))?;
+        tracing::info!(index, vouchers = ?located.sources(), "installed a verified copy of the state");
         Ok(())
     }
 }

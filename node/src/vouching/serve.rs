@@ -166,7 +166,7 @@ impl Vouching {
 
     /// Stops the node if its tables are closed. It outlives other faults: corruption is repaired, and space for a copy may be freed.
     fn cannot_give(&self, fault: &StateFault) {
-        tracing::warn!(%fault, "this node cannot give its state to another");
+        tracing::warn!(%fault, "this node cannot send its state to a peer");
         if matches!(fault, StateFault::Storage(StorageFault::Stopped)) {
             self.fatal.send_replace(Some(fault.to_string()));
         }

@@ -24,7 +24,7 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     // it has stored the whole log, but cannot confirm that it has applied it
     cluster.stop_node(4).await;
     let silent = in_time(admin.promote(wire::NodeRequest { node: 4 })).await.unwrap_err();
-    assert!(silent.message().contains("node 4 does not answer"), "{silent}");
+    assert!(silent.message().contains("node 4 does not respond"), "{silent}");
     cluster.spawn_node(4).await;
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
     in_time(admin.transfer_leader(wire::NodeRequest { node: 4 })).await.unwrap();

@@ -48,7 +48,7 @@ async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
     for _ in 0..2 {
         let request = wire::SubmitChangeRequest { change: canonical_bytes(&appointment).into() };
         let answer = admin.appoint_governors(request).await.unwrap().into_inner();
-        assert_eq!(answer.message, "change 1 of the governors is in effect");
+        assert_eq!(answer.message, "governance change 1 is in effect");
     }
     cluster.spawn_node(4).await;
     // a node that waits for the governors keeps no client waiting
@@ -89,7 +89,7 @@ async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_s
     let (mut change, overtaken) = (signed(&client, replace, &[71]).await, signed(&client, |_| {}, &[71, 72]).await);
     assert!(client.submit_change(&change).await.unwrap_err().message.contains("1 of the governors have signed"));
     change.sign(key(72).signing_key());
-    assert_eq!(client.submit_change(&change).await.unwrap(), "change 2 of the governors is in effect");
+    assert_eq!(client.submit_change(&change).await.unwrap(), "governance change 2 is in effect");
     assert!(client.submit_change(&overtaken).await.unwrap_err().message.contains("prepare it again"));
     let admin = cluster.admin_stub(1).await;
     eventually(|| async { admin.clone().remove(wire::NodeRequest { node: 3 }).await.ok() }).await;
@@ -97,7 +97,7 @@ async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_s
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
     commit_something(&cluster.client_of(4)).await;
     // its registration has begun another epoch
-    assert_eq!(client.submit_change(&change).await.unwrap(), "change 2 of the governors is in effect");
+    assert_eq!(client.submit_change(&change).await.unwrap(), "governance change 2 is in effect");
     let members = cluster.node(4).replica().sequencer().status().members;
     assert!(members.voters.keys().eq(change.change.after.voters.keys()));
 }

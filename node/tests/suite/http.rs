@@ -217,7 +217,10 @@ async fn every_operation_of_the_document_refuses_what_it_does_not_declare() {
         }
         if operation["requestBody"] != "text" {
             let said = refused("", r#"{"dry_run": true}"#).await;
-            assert!(said.contains("dry_run: unknown field") || said.contains("body: this route takes none"), "{said}");
+            assert!(
+                said.contains("dry_run: unknown field") || said.contains("body: this route accepts no body"),
+                "{said}"
+            );
         }
     }
     for path in ["health/live", "metrics"] {
@@ -253,7 +256,7 @@ async fn a_wrong_method_is_refused_with_the_allowed_ones() {
     let problem = response.into_body().collect().await.unwrap().to_bytes();
     let problem: Value = serde_json::from_slice(&problem).unwrap();
     assert_eq!((&problem["code"], &problem["retry"]), (&json!(318), &json!("never")), "{problem}");
-    assert!(problem["detail"].as_str().unwrap().ends_with("does not take DELETE"), "{problem}");
+    assert!(problem["detail"].as_str().unwrap().ends_with("does not support DELETE"), "{problem}");
     assert!(problem["advice"].as_str().unwrap().contains("`Allow`"), "{problem}");
 }
 

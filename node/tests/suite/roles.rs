@@ -106,10 +106,10 @@ async fn a_node_cannot_speak_as_another_node() {
     assert_ne!(code(&honest), Some(ProblemKind::Forbidden.code()), "{honest:?}");
     let in_anothers_envelope = cluster.node(1).replica().peers().seal(1, &ballot(3));
     let liar = third.call(&address, Method::RaftVote, in_anothers_envelope, TIMEOUT).await;
-    assert!(liar.unwrap_err().to_string().contains("from node 1, and the certificate of node 3"));
+    assert!(liar.unwrap_err().to_string().contains("from node 1, but the certificate belongs to node 3"));
     let liar = third.call(&address, Method::RaftVote, ballot(2), TIMEOUT).await;
     assert_eq!(code(&liar), Some(ProblemKind::Forbidden.code()), "{liar:?}");
-    assert!(liar.unwrap_err().to_string().contains("from node 2, and the certificate of node 3"));
+    assert!(liar.unwrap_err().to_string().contains("from node 2, but the certificate belongs to node 3"));
 }
 
 /// Answers every call.

@@ -78,7 +78,7 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
     let work = working(&cluster, &stop);
     assert_eq!(
         raise(&cluster, 1).await.unwrap(),
-        "version 1 is already active, and it is the newest that this node knows: nothing to raise"
+        "version 1 is already active and is the newest that this node supports: nothing to raise"
     );
 
     for (node, behind) in [(1, vec![2, 3]), (2, vec![3]), (3, vec![])] {
@@ -86,8 +86,8 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
         if node == 3 {
             let refused = raise(&cluster, 1).await.unwrap_err();
             assert_eq!(refused.kind, ProblemKind::MembershipUnsafe);
-            assert!(refused.message.contains("node 3 does not say what it knows"), "{refused}");
-            assert!(refused.message.contains("bring it back or remove it"), "{refused}");
+            assert!(refused.message.contains("node 3 did not report its supported version"), "{refused}");
+            assert!(refused.message.contains("bring it back online or remove it"), "{refused}");
         }
         cluster.replace_program(node, new);
         cluster.start_node(node).await;
@@ -95,17 +95,14 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
             let refused = raise(&cluster, node).await.unwrap_err();
             assert_eq!(refused.kind, ProblemKind::MembershipUnsafe);
             for other in behind {
-                assert!(
-                    refused.message.contains(&format!("the program of node {other} knows version 1 only")),
-                    "{refused}"
-                );
+                assert!(refused.message.contains(&format!("node {other} supports only up to version 1")), "{refused}");
             }
         }
         assert_eq!(active(&cluster), [old; 3], "an upgraded node goes on in the version in force");
     }
     // the others may not have confirmed the last start yet
     let text = eventually(|| async { raise(&cluster, cluster.follower().await).await.ok() }).await;
-    assert_eq!(text, "version 2 of the protocol is active; programs that do not know it can no longer take part");
+    assert_eq!(text, "protocol version 2 is active; binaries that do not support it can no longer participate");
     eventually(|| async { (active(&cluster) == [new; 3]).then_some(()) }).await;
     assert!(raise(&cluster, 2).await.unwrap().contains("nothing to raise"));
     commit_something(&cluster.client()).await;

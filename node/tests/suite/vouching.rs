@@ -178,15 +178,15 @@ async fn a_lagging_member_gets_a_state_from_voters_that_were_signed_while_it_was
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running() {
-    assert_refused(OTHER_OWNER, "vouch for different states").await;
+    assert_refused(OTHER_OWNER, "signed different states").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running_in_full() {
     for (forgery, words) in [
-        (FORGOTTEN_TRANSACTIONS, "vouch for different states"),
-        (ONE_GOVERNOR, "vouch for different states"),
-        (NO_GOVERNORS, "does not answer with a ledger that has governors"),
+        (FORGOTTEN_TRANSACTIONS, "signed different states"),
+        (ONE_GOVERNOR, "signed different states"),
+        (NO_GOVERNORS, "does not report a ledger with governors"),
     ] {
         assert_refused(forgery, words).await;
     }
@@ -237,7 +237,7 @@ async fn an_empty_node_gets_a_state_although_all_members_have_moved_since_its_st
 async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
     let mut cluster = governed().await;
     join(&mut cluster, 4, &[2], |_| {}).await;
-    waits(&cluster, 4, "of those that it trusts, [2], only").await;
+    waits(&cluster, 4, "of the trusted members [2], only").await;
     let alone = [(4, cluster.address(4))].into();
     assert!(cluster.node(4).api().initialize(alone).await.unwrap_err().message.contains("has governors"));
     forge(&mut cluster, 1, NO_GOVERNORS).await;
@@ -249,7 +249,7 @@ async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
             (config.members, config.expects_governors) = (members.iter().cloned().collect(), expects_governors);
         };
         cluster.spawn_node_with(4, edit).await;
-        waits(&cluster, 4, "does not answer with a ledger that has governors").await;
+        waits(&cluster, 4, "does not report a ledger with governors").await;
         assert_eq!(cluster.node(4).replica().sequencer().status().last_log, None);
     }
 }
@@ -279,7 +279,7 @@ async fn a_member_does_not_wait_for_the_voucher_of_one_that_needs_a_state_too() 
     for node in [3, 4] {
         cluster.spawn_node(node).await;
     }
-    let warning = waits(&cluster, 3, "Nodes [4] are at another log entry").await;
+    let warning = waits(&cluster, 3, "Nodes [4] are at a different log entry").await;
     accept_offered_state(&mut cluster, 3, &warning).await;
     for node in [3, 4] {
         catches_up(&cluster, node, 1).await;

@@ -62,11 +62,13 @@ impl LogStoreInner {
                 Ok(entries) if entries.first().is_some_and(|entry| entry.log_id.index == begin) => return Ok(entries),
                 // the log was truncated or purged during the read, so the entries may be missing legitimately
                 _ if self.state().removals != removals => {}
-                Ok(_) => return Err(io::Error::other(format!("the log lacks entry {begin}, which it should hold"))),
+                Ok(_) => {
+                    return Err(io::Error::other(format!("the log is missing entry {begin}, which it should hold")));
+                }
                 Err(fault) => return Err(fault),
             }
         }
-        Err(io::Error::other("the log is cut faster than it can be read"))
+        Err(io::Error::other("the log is being truncated faster than it can be read"))
     }
 
     fn read_disk(&self, begin: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {

@@ -182,7 +182,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let durable = self.shared.machine.durable_index();
         if durable < Some(log_id.index) && !is_planted(Flaw::PurgeBeforeFlush) {
-            let why = format!("the log is not purged through {}: the machine restarts from {durable:?}", log_id.index);
+            let why = format!(
+                "cannot purge the log through {}: the state machine is durable only up to {durable:?}",
+                log_id.index
+            );
             return Err(io::Error::other(why));
         }
         let written = self.shared.written_through_offloaded(log_id.index).await?;

@@ -43,14 +43,14 @@ impl Reachability {
         match answer {
             Ok(_) => {
                 if std::mem::take(self).reported {
-                    tracing::info!(node, to, "a member answers again");
+                    tracing::info!(node, to, "a member is responding again");
                 }
             }
             Err(error) => {
                 let lasts = self.since.get_or_insert_with(Instant::now).elapsed() >= UNREACHABLE_AFTER;
                 if lasts && !self.reported {
                     self.reported = true;
-                    tracing::warn!(node, to, %error, "a member does not answer; the cluster continues while a majority is running");
+                    tracing::warn!(node, to, %error, "a member is not responding; the cluster continues while a majority is running");
                 }
             }
         }

@@ -563,7 +563,7 @@ impl Roster {
 }
 
 pub(super) fn answered_by_another(other: &Party) -> String {
-    format!("validator {other} answers at its address")
+    format!("validator {other} responds at its address")
 }
 
 /// Time on probation after this many failures. It doubles between the limits of the options, and is spread by a

@@ -222,7 +222,7 @@ impl Round {
         self.found.retain(|validator, verified| {
             let honest = verified.rejections == local_verdicts;
             if !honest {
-                roster.mark_faulty(validator, "it signed verdicts or gave reasons that are false");
+                roster.mark_faulty(validator, "it signed incorrect verdicts or returned incorrect reasons");
             }
             honest
         });

@@ -198,12 +198,12 @@ async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
         (
             "a signature that is not its own",
             |reply| reply.certificate.signature = Signature::from_bytes([9; 64]),
-            "false signature",
+            "invalid signature",
         ),
         (
             "a bitmap that it did not sign",
             |reply| reply.certificate.attested.verdicts = VerdictBitmap::of(&[true; 3]),
-            "false signature",
+            "invalid signature",
         ),
         (
             "an old epoch",
@@ -254,7 +254,7 @@ async fn a_false_bitmap_is_detected_by_comparison_with_another_validator() {
     for _ in 0..20 {
         certify(&pool, &set).await.unwrap();
     }
-    assert!(reason(&pool, 1).contains("false"));
+    assert!(reason(&pool, 1).contains("incorrect"));
     assert_eq!((pool.metrics().disagreements, pool.metrics().convictions), (1, 1));
     assert_eq!([2, 3].map(|number| state(&pool, number)), [ValidatorState::Healthy, ValidatorState::Healthy]);
 }
@@ -269,7 +269,7 @@ async fn a_majority_of_liars_does_not_outvote_the_check_in_process() {
     let set = set(1, 4, &[1, 2, 3, 4, 5, 200]);
     // two honest validators and this node give only three of four certificates
     assert_eq!(certify(&pool, &set).await, Err(PoolFault::TooFewValidators { found: 3, required: 4 }));
-    [1, 2, 3].iter().for_each(|liar| assert!(reason(&pool, *liar).contains("false")));
+    [1, 2, 3].iter().for_each(|liar| assert!(reason(&pool, *liar).contains("incorrect")));
     assert_eq!(
         certify(&pool, &crate::support::set(2, 3, &[1, 2, 3, 4, 5, 200])).await.unwrap().certificates.len(),
         3
@@ -331,7 +331,7 @@ async fn the_node_adds_the_one_missing_certificate() {
     lie(&network, 1);
     let alone = certify(&pool, &set(1, 2, &[1, 200])).await;
     assert_eq!(alone, Err(PoolFault::TooFewValidators { found: 1, required: 2 }));
-    assert!(reason(&pool, 1).contains("false"));
+    assert!(reason(&pool, 1).contains("incorrect"));
 }
 
 #[tokio::test(start_paused = true)]

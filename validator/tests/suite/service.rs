@@ -50,7 +50,7 @@ async fn an_unreadable_request_is_refused_with_the_reason() {
     let request = ValidateRequest { epoch: 0, bundle: Bytes::from_static(&[1, 1, 0]) }.encode();
     let (code, message, _) = refusal(service.validate(request).await);
     assert_eq!(code, REFUSED_MALFORMED);
-    assert!(message.contains("the bytes end early"), "{message}");
+    assert!(message.contains("unexpected end of data"), "{message}");
     let (code, ..) = refusal(service.handle(Method::Forward, Bytes::new()).await);
     assert_eq!(code, REFUSED_METHOD);
     assert_eq!(service.metrics().malformed, 2);

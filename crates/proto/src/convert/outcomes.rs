@@ -172,7 +172,7 @@ impl TransactionStatus {
         } else {
             let record: OutcomeRecord = canonical("record", &wire.record)?;
             if record.transaction != *transaction {
-                return Err(ConversionFault::new("record", Doubt::Contradicts("the transaction asked for")));
+                return Err(ConversionFault::new("record", Doubt::Contradicts("the requested transaction")));
             }
             if record.sequence >= head.size || wire.batch > head.batch {
                 return Err(ConversionFault::new("record", Doubt::Contradicts("head")));

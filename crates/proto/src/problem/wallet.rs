@@ -30,41 +30,41 @@ pub mod codes {
 
 pub(super) const CATALOGUE: &[CatalogueEntry] = &[
     CatalogueEntry {
-        meaning: "The party holds too little, even if its own proposals were withdrawn.",
-        advice: "Fund the party, or use a smaller quantity. Check the issuer, too: the same symbol of another issuer is another asset (`seriatim wallet balance`).",
+        meaning: "The party has insufficient funds, even including those locked by its own proposals.",
+        advice: "Fund the party, or reduce the quantity. Also check the issuer, because different assets can share a symbol (`seriatim wallet balance`).",
         ..refusal(codes::INSUFFICIENT, "Insufficient")
     },
     CatalogueEntry {
-        meaning: "The party holds enough, but unfinished transactions use it, or its own proposals lock it.",
+        meaning: "The party has enough funds, but they are used by pending transactions or locked by its own proposals.",
         advice: "Retry when the transactions have finished, or withdraw a proposal (`seriatim wallet withdraw`).",
         retry: Retry::Later,
         ..refusal(401, "Locked")
     },
     CatalogueEntry {
-        meaning: "The party holds enough, but spread over more positions than one transaction may consume.",
+        meaning: "The party has enough funds, but in more positions than one transaction may consume.",
         advice: "Merge the party's positions first (`Account::merge`), or use a smaller quantity.",
         ..refusal(402, "Fragmented")
     },
     CatalogueEntry {
         meaning: "The outputs are spent, or another transaction of this wallet is using them.",
-        advice: "Retry when the other transaction has finished. If they are spent, choose others.",
+        advice: "Retry when the other transaction has finished. If the outputs are spent, choose others.",
         retry: Retry::Later,
         ..refusal(403, "Claimed")
     },
     CatalogueEntry {
         meaning: "The party pays nothing in these terms, so it has nothing to lock.",
-        advice: "Check the terms. Only the parties that pay accept them.",
+        advice: "Check the terms. Only paying parties need to accept them.",
         ..refusal(404, "NothingToFund")
     },
     CatalogueEntry {
-        meaning: "Another party has not yet locked what it pays in these terms.",
+        meaning: "Another party has not yet locked its funds for these terms.",
         advice: "Retry when that party has accepted the terms.",
         retry: Retry::Later,
         ..refusal(405, "Unfunded")
     },
     CatalogueEntry {
-        meaning: "A party of the transaction pays more than it puts in and receives.",
-        advice: "Add inputs of that party, reference a grant for the asset, or pay less.",
+        meaning: "A party pays more than its inputs and incoming payments cover.",
+        advice: "Add inputs for that party, reference a grant for the asset, or pay less.",
         ..mistake(406, "Short")
     },
     CatalogueEntry {
@@ -73,13 +73,13 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
         ..mistake(407, "SumTooLarge")
     },
     CatalogueEntry {
-        meaning: "An output is not of the kind that the operation needs.",
-        advice: "Pass a position, an allocation or a grant, as the message says.",
+        meaning: "An output has the wrong type for this operation.",
+        advice: "Pass the type that the message specifies: position, allocation or grant.",
         ..mistake(408, "WrongKind")
     },
     CatalogueEntry {
         meaning: "The terms have no leg with this number.",
-        advice: "Legs are counted from 0. Check the terms.",
+        advice: "Legs are numbered from 0. Check the terms.",
         ..mistake(409, "NoSuchLeg")
     },
     CatalogueEntry {
@@ -89,7 +89,7 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
     },
     CatalogueEntry {
         meaning: "A group contains the same transaction twice.",
-        advice: "Leave one of them out, or build it again: each build has its own nonce.",
+        advice: "Remove the duplicate, or rebuild it to give it a new nonce.",
         ..mistake(411, "MemberTwice")
     },
     CatalogueEntry {
@@ -99,50 +99,50 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
     },
     CatalogueEntry {
         meaning: "The transaction does not need this party's signature.",
-        advice: "Sign with the keys of the parties that the transaction names as signers.",
+        advice: "Sign only with the keys of the transaction's listed signers.",
         ..mistake(413, "NotASigner")
     },
     CatalogueEntry {
-        meaning: "The signature is not this party's signature over this transaction.",
-        advice: "Sign this very transaction, with the key of this party.",
+        meaning: "The signature is not valid for this party and transaction.",
+        advice: "Sign this exact transaction with the party's key.",
         ..mistake(414, "SignatureFalse")
     },
     CatalogueEntry {
-        meaning: "Not all parties have signed that have to.",
-        advice: "Collect the signatures of the parties that the message names.",
+        meaning: "Required signatures are missing.",
+        advice: "Collect signatures from the parties listed in the message.",
         ..mistake(415, "SignaturesMissing")
     },
     CatalogueEntry {
-        meaning: "The strategy cannot do what was asked.",
+        meaning: "The contention strategy does not support this operation.",
         advice: "Use an `Account`, or another strategy.",
         ..mistake(416, "StrategyUnsupported")
     },
     CatalogueEntry {
-        meaning: "Too many requests to the strategy are open.",
+        meaning: "The contention strategy has too many pending requests.",
         advice: "Retry when some of them have finished.",
         retry: Retry::Later,
         http: 503,
         ..refusal(417, "TooManyOpen")
     },
     CatalogueEntry {
-        meaning: "The desk does not hold the key of this party.",
-        advice: "Check `party`: it is the one that acts. Put its key into the desk's folder of keys and restart the desk, or sign elsewhere (`POST /v1/prepare`).",
+        meaning: "The desk does not hold this party's key.",
+        advice: "Check that `party` is the acting party. Add its key to the desk's key directory and restart the desk, or sign externally (`POST /v1/prepare`).",
         ..mistake(codes::NO_KEY, "NoKey")
     },
     CatalogueEntry {
-        meaning: "The party has already used this reference, for something else or in another transaction.",
+        meaning: "The party has already used this reference for a different settlement or transaction.",
         advice: "Look the reference up (`GET /v1/settlements/REFERENCE`). A new settlement needs a new reference, even after a withdrawal.",
         ..refusal(codes::REFERENCE_TAKEN, "ReferenceTaken")
     },
     CatalogueEntry {
         meaning: "No open proposal has these terms.",
-        advice: "Compare with what the counterparty has proposed (`GET /v1/settlements?status=open`): its reference and both amounts have to match. If it has not proposed yet, retry later.",
+        advice: "Check the counterparty's proposals (`GET /v1/settlements?status=open`). The reference and both amounts must match. If there is no proposal yet, retry later.",
         retry: Retry::Later,
         ..refusal(codes::NOT_PROPOSED, "NotProposed")
     },
     CatalogueEntry {
-        meaning: "The name already stands for something else: a party, an asset, an asset's description or a token.",
-        advice: "Choose another name. To change what a party's name or a symbol stands for, edit the address book. The description of an asset never changes.",
+        meaning: "The name is already used by another party, asset, asset description or token.",
+        advice: "Choose another name. To reassign a party name or symbol, edit the address book. Asset descriptions cannot be changed.",
         ..refusal(codes::NAME_TAKEN, "NameTaken")
     },
     CatalogueEntry {
@@ -151,42 +151,43 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
         ..refusal(codes::PROPOSAL_ENDED, "ProposalEnded")
     },
     CatalogueEntry {
-        meaning: "The kept instruction has settled, was cancelled or has expired, so it was not changed.",
-        advice: "Look it up (`GET /v1/instructions/REFERENCE`). What has settled is reversed only by a new instruction.",
+        meaning: "The queued instruction cannot be changed, because it has settled, expired or been cancelled.",
+        advice: "Check its state (`GET /v1/instructions/REFERENCE`). To reverse a settlement, send a new instruction.",
         ..refusal(codes::INSTRUCTION_ENDED, "InstructionEnded")
     },
     CatalogueEntry {
-        meaning: "The file cannot be read as trades, so none of its lines was carried out.",
-        advice: "Read the cause. A file is CSV with a header, or XML with ISO 20022 settlement instructions (docs/desk/files.md).",
+        meaning: "The trade file cannot be parsed, so no line was executed.",
+        advice: "See the message for the cause, and docs/desk/files.md for the supported formats.",
         ..mistake(codes::FILE_UNREADABLE, "FileUnreadable")
     },
     CatalogueEntry {
-        meaning: "The file can be read in more than one way, so none of its lines was carried out.",
-        advice: "Choose one of the readings, and send the file again with the option that the message names.",
+        meaning: "The trade file is ambiguous, so no line was executed.",
+        advice: "Resubmit the file with the option given in the message to select an interpretation.",
         ..mistake(codes::FILE_AMBIGUOUS, "FileAmbiguous")
     },
     CatalogueEntry {
-        meaning: "The counterparty has proposed something else under this reference.",
-        advice: "Agree on the trade. If your line is wrong, correct it and send the file again. If theirs is, reject it, and use a new reference.",
+        meaning: "The counterparty has proposed different terms under this reference.",
+        advice: "If your line is wrong, correct it and resubmit the file. If the counterparty's proposal is wrong, \
+             reject it and agree on a new reference.",
         ..refusal(codes::TRADE_MISMATCH, "TradeMismatch")
     },
     CatalogueEntry {
-        meaning: "This is not the offer or the acceptance of a swap that was expected, or it was changed on its way.",
-        advice: "Read the cause. Ask for the message again, unchanged. If its version is newer, upgrade this program.",
+        meaning: "The message is not the expected swap offer or acceptance, or was altered in transit.",
+        advice: "Ask the counterparty to resend the message unchanged. If it uses a newer format, upgrade your software.",
         ..mistake(440, "SwapUnreadable")
     },
     CatalogueEntry {
-        meaning: "The offer or the acceptance of a swap does something else than was agreed. Nothing was signed.",
-        advice: "Compare the terms with the counterparty. If they are the same, its program is faulty or it cheats.",
+        meaning: "The swap offer or acceptance differs from the agreed terms. Nothing was signed.",
+        advice: "Compare terms with the counterparty. If they match, the counterparty's software is faulty or malicious.",
         ..mistake(441, "SwapNotAsAgreed")
     },
     CatalogueEntry {
-        meaning: "The offer of a swap has expired. Nothing was signed.",
-        advice: "Let the same terms be offered again: they settle only once.",
+        meaning: "The swap offer has expired. Nothing was signed.",
+        advice: "Renew the offer with the same terms. Terms can settle only once.",
         ..refusal(442, "OfferExpired")
     },
     CatalogueEntry {
-        meaning: "The offer of a swap would bind this party for longer than it allows. Nothing was signed.",
+        meaning: "The swap offer is valid for longer than this party allows. Nothing was signed.",
         advice: "Ask for an offer that expires sooner, or allow a longer validity.",
         ..refusal(443, "OfferTooLong")
     },

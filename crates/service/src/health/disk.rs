@@ -110,7 +110,7 @@ impl DiskFindings {
         self.space = self.space.into_iter().chain(space).min_by_key(|space| space.available);
         let directory = directory.display();
         let shortage =
-            |state: &str| format!("the disk of {directory} is {state}. Free some space or enlarge the volume");
+            |state: &str| format!("the disk holding {directory} is {state}. Free some space or enlarge the volume");
         let (finding, message) = match (written, space) {
             (Err(error), _) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 (&mut self.full, shortage("full"))

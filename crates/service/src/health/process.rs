@@ -49,8 +49,8 @@ impl ProcessHealth {
         });
         report.warning("log_lines_dropped", dropped);
         let refused = (REFUSED_CONNECTIONS.is_recent() || REFUSED_SUBSCRIPTIONS.is_recent()).then(|| {
-            "connections or subscriptions were refused because too many are open. Close unused ones, or raise the limit of open \
-             files"
+            "connections or subscriptions were refused because too many are open. Close unused ones, or raise the \
+             limit on open files"
                 .to_owned()
         });
         report.warning("connection_limit", refused);

@@ -25,7 +25,7 @@ async fn log_level(request: Request) -> Result<Json<Value>, HttpFailure> {
     permit_admin(peer_of(request.extensions()))?;
     // a proxy that publishes the HTTP port of a cluster without certificates must not publish this as well
     if ["forwarded", "x-forwarded-for"].iter().any(|name| request.headers().contains_key(*name)) {
-        return Err(Problem::new(ProblemKind::Forbidden, "the log level is not served through a proxy").into());
+        return Err(Problem::new(ProblemKind::Forbidden, "the log level cannot be accessed through a proxy").into());
     }
     let replaces = request.method() == Method::PUT;
     let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await;

@@ -72,7 +72,7 @@ impl HttpServer {
 /// If the address cannot be bound; the message says what to do.
 pub async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
     let bound = TcpListener::bind(address).await;
-    bound.with_context(|| format!("{address} cannot be listened on: choose another {flag} (port 0 takes a free one)"))
+    bound.with_context(|| format!("cannot listen on {address}: choose another {flag} (port 0 picks a free port)"))
 }
 
 /// Servers that run until they are stopped or this is dropped.

@@ -113,7 +113,7 @@ pub(super) fn write(writer: &mut MetricsWriter<'_>) -> fmt::Result {
     if started.is_empty() {
         return Ok(());
     }
-    writer.counters("grpc_server_started", "gRPC calls that began", &started)?;
-    writer.counters("grpc_server_handled", "gRPC calls that ended, by status", &handled)?;
-    writer.histograms("grpc_server_handling", "Duration of gRPC calls; for a stream, until its end", &durations)
+    writer.counters("grpc_server_started", "gRPC calls started", &started)?;
+    writer.counters("grpc_server_handled", "gRPC calls completed, by status", &handled)?;
+    writer.histograms("grpc_server_handling", "Duration of gRPC calls, including whole streams", &durations)
 }

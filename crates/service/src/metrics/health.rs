@@ -37,7 +37,7 @@ impl Metrics for HealthMetrics {
             writer.bytes_gauge("disk_capacity", "Size of the file system that holds the data", capacity)?;
         }
         let counters = [
-            ("log_lines_dropped", "Log lines that standard error did not accept", dropped_lines()),
+            ("log_lines_dropped", "Log lines dropped because standard error did not accept them", dropped_lines()),
             ("connections_refused", "Connections refused at the connection limit", &REFUSED_CONNECTIONS),
             ("connections_evicted", "Idle connections closed to make room for new ones", &EVICTED_CONNECTIONS),
             ("subscriptions_refused", "Streams refused to reserve capacity for calls", &REFUSED_SUBSCRIPTIONS),

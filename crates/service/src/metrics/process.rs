@@ -35,7 +35,7 @@ impl ProcessMetrics {
 impl Metrics for ProcessMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let labels = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("role", self.role.to_owned())];
-        writer.gauges("build_info", "Version and role of the program, as labels; always 1", &[(labels, 1)])?;
+        writer.gauges("build_info", "Version and role of the process, as labels; always 1", &[(labels, 1)])?;
 
         let SpanMetrics { queued, sent, failed, dropped } = self.spans;
         writer.gauge("trace_spans_queued", "Trace spans waiting or being sent", count(queued))?;
@@ -51,7 +51,7 @@ impl Metrics for ProcessMetrics {
         let results = results.map(|(result, value)| (vec![("result", result.to_owned())], value));
         writer.counters(
             "certificate_reloads",
-            "Changes of the certificate files, by whether the new files were used or refused",
+            "TLS certificate reloads, by whether the new files were used or refused",
             &results,
         )?;
         super::stages::write(writer)?;

@@ -63,16 +63,12 @@ fn numbers(line: &str) -> Vec<u64> {
 
 impl Metrics for StandardMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        writer.seconds_counter(
-            "process_cpu",
-            "Processor time used, by user and system together",
-            self.processor_time,
-        )?;
-        writer.seconds_gauge("process_start_time", "Start of the process, in Unix time", self.started)?;
+        writer.seconds_counter("process_cpu", "Total user and system CPU time", self.processor_time)?;
+        writer.seconds_gauge("process_start_time", "Process start time, in Unix time", self.started)?;
         writer.bytes_gauge("process_resident_memory", "Resident memory", self.resident_bytes)?;
         writer.bytes_gauge("process_virtual_memory", "Virtual memory", self.virtual_bytes)?;
-        writer.gauge("process_open_fds", "Open files and connections", self.open_files)?;
-        writer.gauge("process_max_fds", "Most files and connections that may be open", self.open_files_max)
+        writer.gauge("process_open_fds", "Open file descriptors", self.open_files)?;
+        writer.gauge("process_max_fds", "Limit on open file descriptors", self.open_files_max)
     }
 }
 

@@ -96,7 +96,7 @@ impl FromStr for MemberList {
             let (number, host_port) =
                 item.split_once('=').ok_or_else(|| format!("{item:?} is not NUMBER=HOST:PORT"))?;
             let number = number.trim().parse().ok().filter(|number| *number > 0);
-            let number = number.ok_or_else(|| format!("{item:?} does not begin with a node's number, from 1"))?;
+            let number = number.ok_or_else(|| format!("{item:?} does not begin with a node id (1 or higher)"))?;
             if members.insert(number, address(host_port.trim())?).is_some() {
                 return Err(format!("node {number} is listed twice"));
             }

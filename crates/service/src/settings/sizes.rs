@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, de};
 pub fn byte_count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let size = super::unquoted(text).trim_end_matches("/s").parse::<ByteSize>().ok();
     size.and_then(|size| size.as_u64().try_into().ok())
-        .ok_or_else(|| format!("{text:?} is not a size: give a number of bytes, or add a unit as in 512MiB or 2GB"))
+        .ok_or_else(|| format!("{text:?} is not a size: specify a number of bytes, or add a unit as in 512MiB or 2GB"))
 }
 
 /// As [`byte_count`], for a number or a string in a configuration file.

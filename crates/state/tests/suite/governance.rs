@@ -122,8 +122,13 @@ fn a_signed_change_is_refused_for_its_first_fault() {
         (|change| change.after.protocol = Protocol::REFERENCES, &[71, 72], "one version at a time", true),
         (|change| change.after.validators.required = 5, &[71, 72], "5 of 4 validators", false),
         (|change| change.after.voters.clear(), &[71, 72], "0 voters", false),
-        (|change| change.after.voters.extend([(3, party(53))]), &[71, 72], "number 3 was used", false),
-        (|change| change.after.voters.extend([(1, party(66))]), &[71, 72], "node 1 has another key", false),
+        (|change| change.after.voters.extend([(3, party(53))]), &[71, 72], "node id 3 has been used", false),
+        (
+            |change| change.after.voters.extend([(1, party(66))]),
+            &[71, 72],
+            "node 1 already has a different key",
+            false,
+        ),
     ];
     for (edit, signers, reason, is_refuted) in table {
         let change = signed(&replica, edit, signers);

@@ -288,7 +288,7 @@ fn programs_that_would_forget_references_can_read_neither_the_raise_nor_a_later_
         assert_eq!((kept[0], kept.len()), if tag == 1 { (0, 14) } else { (7, 37) });
         let newer = [&record[..record.len() - 3], &[Protocol::NEWEST.number() + 1, 8, Protocol::NEWEST.number() + 1]];
         let fault = borsh::from_slice::<BatchRecord>(&newer.concat()).unwrap_err();
-        assert!(fault.to_string().contains("start a newer one"), "{fault}");
+        assert!(fault.to_string().contains("start a newer binary"), "{fault}");
     }
 }
 

@@ -157,7 +157,7 @@ fn a_damaged_frame_before_a_sound_one_is_corruption() {
     change(&last, |content| content[at] ^= 1);
     let fault = open(copy.path()).unwrap_err();
     assert!(matches!(&fault, StorageFault::Corruption { location, .. } if *location == last), "{fault:?}");
-    assert!(fault.to_string().contains("was written after it"), "{fault}");
+    assert!(fault.to_string().contains("later writes follow it"), "{fault}");
 }
 
 #[test]

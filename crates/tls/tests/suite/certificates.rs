@@ -198,7 +198,7 @@ async fn certificates_of_another_authority_are_refused_on_both_sides_with_advice
     files.authority = both;
     let connector = Connector::to_nodes(Identity::calling(files).unwrap());
     let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
-    assert!(refused.contains("this side's certificate, which is of another CA"), "{refused}");
+    assert!(refused.contains("the client certificate, which is from another CA"), "{refused}");
 }
 
 #[tokio::test]
@@ -227,7 +227,7 @@ async fn expired_certificates_are_refused_on_both_sides_with_advice() {
         message.extend(connect(&inward, "127.0.0.1", expiring.port()).await.err().map(|fault| fault.to_string()));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert!(message[0].contains("refuses this side's certificate, which has expired"), "{message:?}");
+    assert!(message[0].contains("refuses the client certificate, which has expired"), "{message:?}");
     assert!(message[1].contains("the server's certificate has expired"), "{message:?}");
 }
 

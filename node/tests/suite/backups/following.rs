@@ -159,9 +159,7 @@ async fn a_prover_asks_for_a_replay_copy_if_the_backup_lacks_evidence() {
     let nodes = std::slice::from_ref(&address);
     let why = stuck(start(nodes, 8, &directory.path().join("nothing"))).await;
     assert!(
-        why.contains("PositionUnavailable")
-            && why.contains("earliest batch that is kept")
-            && why.contains("--replay-copy"),
+        why.contains("PositionUnavailable") && why.contains("earliest retained batch") && why.contains("--replay-copy"),
         "{why}"
     );
     let mut with_copy = options(8, &directory.path().join("copy"));

@@ -53,7 +53,7 @@ impl Restore {
     }
 
     fn failed(&self, error: std::io::Error) -> StorageFault {
-        StorageFault::from_io(error, "taking in a snapshot", &self.staging)
+        StorageFault::from_io(error, "receiving a snapshot", &self.staging)
     }
 
     /// Matching the manifest is not enough: an older release hashes a file that is already corrupt.
@@ -94,7 +94,7 @@ impl SnapshotSink for Restore {
         let entry = self.manifest.file(file).ok_or_else(|| mismatch(format!("it has no file \"{file}\"")))?;
         let end = u64::try_from(bytes.len()).ok().and_then(|length| offset.checked_add(length));
         if end.is_none_or(|end| end > entry.length()) {
-            return Err(mismatch(format!("a piece of {file} lies behind its end at {}", entry.length())));
+            return Err(mismatch(format!("a piece of {file} lies beyond its end at {}", entry.length())));
         }
         self.prepared = false;
         self.verified.remove(file);

@@ -106,7 +106,7 @@ impl Snapshots {
         let path = self.path.join(number.to_string());
         let partial = self.path.join(format!("{number}{PARTIAL}"));
         directory::discard_partial(&self.path)?;
-        let _activity = Stage::Snapshot.activity("making a snapshot");
+        let _activity = Stage::Snapshot.activity("creating a snapshot");
         fill(&partial)?;
         let manifest = describe(&partial, label, previous.as_deref())?;
         debug_assert_eq!(
@@ -147,7 +147,7 @@ impl StoredSnapshot {
         for file in manifest.files() {
             let found = fs::metadata(path.join(file.name())).map(|found| found.len());
             if found.ok() != Some(file.length()) {
-                return Err(corrupt(&format!("{} is missing or has another length", file.name())));
+                return Err(corrupt(&format!("{} is missing or has the wrong length", file.name())));
             }
         }
         let digest = directory::read_optional(&path.join(VERIFIED))?;
@@ -231,16 +231,17 @@ fn describe(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) -> Res
     };
     for name in directory::names(path)? {
         let file = path.join(&name);
-        let found = fs::metadata(&file).map_err(|error| StorageFault::from_io(error, "measuring a file", &file))?;
+        let found =
+            fs::metadata(&file).map_err(|error| StorageFault::from_io(error, "reading a file's size", &file))?;
         let hash = match previous.and_then(|previous| previous.verified_hash(&name, &file)) {
             Some(known) => known,
             None => new_hash(&name, &file)?.unwrap_or(FileEntry::CORRUPT),
         };
-        let unusable = || StorageFault::corruption(&file, "a snapshot's file", "its name is not one of ours");
+        let unusable = || StorageFault::corruption(&file, "a snapshot's file", "its name is not recognised");
         files.push(FileEntry::new(name, found.len(), hash).ok_or_else(unusable)?);
     }
     Manifest::new(label, files)
-        .ok_or_else(|| StorageFault::corruption(path, "a snapshot", "it has more files than a manifest may name"))
+        .ok_or_else(|| StorageFault::corruption(path, "a snapshot", "it has more files than a manifest can list"))
 }
 
 fn unless_corrupt<T>(outcome: Result<T, StorageFault>) -> Result<Option<T>, StorageFault> {

@@ -124,7 +124,7 @@ impl Active {
     ) -> Result<Self, StorageFault> {
         let path = path_of(directory, header.number);
         let unfinished = directory.join(format!("{:020}{}", header.number, directory::PARTIAL));
-        let failed = |error| StorageFault::from_io(error, "making a log segment", &unfinished);
+        let failed = |error| StorageFault::from_io(error, "creating a log segment", &unfinished);
         let content = frame::wrap(HEADER_MARKER, &borsh::to_vec(header).expect("writing to a Vec cannot fail"));
         let needed = (content.len() + frame_bytes + frame::ALIGNMENT).next_multiple_of(BLOCK_BYTES);
         let capacity = segment_bytes.next_multiple_of(BLOCK_BYTES).max(needed);

@@ -65,7 +65,7 @@ fn replay(durable: &mut DurableLog, found: &ScannedSegment, end: Option<usize>) 
         let Some(operations) = frame::find(&found.content, at, file::marker(found.header.salt, at)) else {
             return match end {
                 None if !has_sound_frame_after(found, at) => Ok(at),
-                _ => Err(damaged(found, at, "its checksum does not match, and what follows was written after it")),
+                _ => Err(damaged(found, at, "its checksum does not match, and later writes follow it")),
             };
         };
         let next = operations.end.next_multiple_of(frame::ALIGNMENT);
@@ -81,7 +81,7 @@ fn replay(durable: &mut DurableLog, found: &ScannedSegment, end: Option<usize>) 
         durable.extend_segment(found.header.number, at);
     }
     if end.is_some_and(|end| at != end) {
-        return Err(damaged(found, at, "it ends elsewhere than the next segment says"));
+        return Err(damaged(found, at, "its end does not match the offset recorded in the next segment"));
     }
     Ok(at)
 }
@@ -97,7 +97,7 @@ fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), Stora
     if (expected.extent, &expected.meta) == (next.header.extent, &next.header.meta) {
         return Ok(());
     }
-    Err(damaged(next, 0, "it does not begin with what the segments before it end with"))
+    Err(damaged(next, 0, "its start does not match the end of the preceding segments"))
 }
 
 /// Checks that every entry of the extent has a position.
