@@ -14,8 +14,7 @@ use serde_json::{Value, json};
 use super::basics::{errors, run, text};
 use super::support::{TestCluster, commit_something, eventually, in_time};
 
-const FORGOTTEN: &str = "the ledger has forgotten the references from before ";
-const WALLET_WARNING: &str = "the ledger has pruned references from before ";
+const FORGOTTEN: &str = "the ledger has pruned references from before ";
 const FILE: &str = "action,reference,party,counterparty,deliver\npay,P,alice,bob,10.00 USD\npay,N,alice,bob,1.00 USD\n";
 
 /// A running desk, with the keys and the address book of its folder's parent.
@@ -189,9 +188,9 @@ async fn where_the_ledger_has_forgotten_only_those_without_a_record_warn() {
         }
     }
     let paid = wallet(&cluster, folder.path(), &["--json", "transfer", "bob", "1.00", "USD", "--reference", "Q"]).await;
-    assert!(text(&paid).contains(WALLET_WARNING) && errors(&paid).contains(WALLET_WARNING), "{}", errors(&paid));
+    assert!(text(&paid).contains(FORGOTTEN) && errors(&paid).contains(FORGOTTEN), "{}", errors(&paid));
     let absent = wallet(&cluster, folder.path(), &["find", "P"]).await;
-    assert!(errors(&absent).contains(WALLET_WARNING), "{}", errors(&absent));
+    assert!(errors(&absent).contains(FORGOTTEN), "{}", errors(&absent));
     assert!(text(&admin(&cluster, &["status"]).await).contains("FORGOTTEN before batch"));
     assert!(errors(&admin(&cluster, &["keep-references", "everything"]).await).contains("raise-protocol"));
 }
