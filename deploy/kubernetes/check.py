@@ -176,7 +176,7 @@ def requests(pod, resource):
 
 def check_room(workloads, scaler):
     """All pods find a place on the machines that the guide asks for, also while validators are replaced."""
-    stated = re.search(r"\*\*Five machines\*\*, one for each node, with (\d+) processors and (\d+) GiB each", GUIDE)
+    stated = re.search(r"\*\*Five machines\*\*, one for each node, with (\d+) CPUs and (\d+) GiB each", GUIDE)
     require(stated, "the guide does not say how large the five machines are")
     if not stated:
         return
