@@ -39,12 +39,12 @@ services:
     command: [node]
     mem_limit: ${SERIATIM_NODE_MEMORY:-2g}
     environment:
-      # The first members. Do not add nodes that join later.
+      # The initial Raft members. Do not add nodes that join later.
       SERIATIM_MEMBERS: ${SERIATIM_NUMBER_1:-1}=node-1:7400,${SERIATIM_NUMBER_2:-2}=node-2:7400,${SERIATIM_NUMBER_3:-3}=node-3:7400
       SERIATIM_INITIALIZE: ${SERIATIM_INITIALIZE:-true}
       SERIATIM_MAX_RTT_MS: ${SERIATIM_MAX_RTT_MS:-100}
       SERIATIM_PREFERRED_LEADERS: ${SERIATIM_PREFERRED_LEADERS:-}
-      # passed on only if they are set
+      # Passed to the container only if set.
       SERIATIM_CACHE_BYTES:
       SERIATIM_BACKGROUND_THREADS:
       SERIATIM_WRITE_BYTES_PER_SECOND:

@@ -5,7 +5,7 @@
 x-common:
   - &node {file: common.yml, service: node}
   - &step {file: common.yml, service: step}
-  # A node is not ready until it has joined, so nothing waits for that.
+  # A node is not ready until it has joined, so the join step does not wait for readiness.
   - &started
     test: [CMD, /usr/bin/seriatim, health, startup]
 

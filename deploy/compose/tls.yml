@@ -99,7 +99,7 @@ services:
     environment: *tls
     volumes: ["operator-tls:/tls:ro"]
     depends_on: {certificate-of-operator: *made}
-  # Reading metrics needs no client certificate. Every server certificate names `localhost`.
+  # Reading metrics needs no client certificate. Every server certificate is valid for `localhost`.
   prometheus:
     volumes: ["./observability/prometheus-tls.yml:/etc/prometheus/prometheus.yml:ro", "client-tls:/tls:ro"]
     depends_on: {certificate-of-client: *made}

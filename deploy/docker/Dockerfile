@@ -35,12 +35,12 @@ COPY --from=tools --chown=65532:65532 /empty /keys
 COPY --from=tools --chown=65532:65532 /empty /tls
 USER 65532:65532
 WORKDIR /var/lib/seriatim
-# Listen on all interfaces. SERIATIM_ADVERTISE sets the address that others call.
+# Listen on all interfaces. SERIATIM_ADVERTISE sets the address that other processes connect to.
 ENV SERIATIM_DATA_DIR=/var/lib/seriatim \
     SERIATIM_LISTEN=0.0.0.0:7400 \
     SERIATIM_HTTP_LISTEN=0.0.0.0:7480
 EXPOSE 7400 7480
-# On SIGTERM a node answers admitted submissions, hands over the leadership and closes its disk.
+# On SIGTERM a node responds to admitted submissions, transfers leadership and closes its storage.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s --retries=3 CMD ["/usr/bin/seriatim", "health", "live"]
 ENTRYPOINT ["/usr/bin/seriatim"]

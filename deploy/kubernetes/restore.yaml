@@ -1,10 +1,10 @@
-# The disk of a restored cluster's first node, and a pod to fill it, because Seriatim's image has no `tar`. See README.md.
+# The volume for a restored cluster's first node, and a helper pod to populate it (Seriatim's image has no `tar`). See README.md.
 # Give the claim the nodes' size and StorageClass. With a private registry, change the image and add imagePullSecrets. On
 # OpenShift, remove runAsUser, runAsGroup and fsGroup.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  # The name and label that the StatefulSet would give it.
+  # The name and label that the StatefulSet would give this claim.
   name: data-seriatim-node-1
   labels: {app.kubernetes.io/component: node}
 spec:

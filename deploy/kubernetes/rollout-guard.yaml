@@ -18,8 +18,8 @@ spec:
   variables:
     - name: ready
       expression: oldObject.status.?readyReplicas.orValue(0)
-    # Five nodes can spare one besides the one being replaced. During an update, the missing node is usually the one being
-    # replaced, and a rollback must get through.
+    # Five nodes tolerate one unready node besides the one being replaced. One is also allowed during an update, because it
+    # is usually the node being replaced and a rollback must remain possible.
     - name: spare
       expression: >-
         oldObject.spec.replicas >= 5 ||

@@ -1,7 +1,7 @@
 # The defaults match the overlay `production`, without monitoring. deploy/kubernetes/README.md explains how to create the secrets.
 # Object names are fixed, because certificates and the membership contain them. Give each ledger its own namespace.
 
-# The ledger's name. It never changes after the first start.
+# The ledger's name. It must be unique and cannot change after the first start.
 cluster: production
 # Form a cluster if there is none. Set this to false once the cluster is up.
 initialize: true
@@ -18,7 +18,7 @@ imagePullSecrets: []
 
 # Environment variables of nodes, validators, the prover and the desk, such as SERIATIM_LOG or OTEL_EXPORTER_OTLP_ENDPOINT.
 settings: {}
-# Pods have IPv6 addresses, alone or as their first.
+# Enable on IPv6-only clusters, and on dual-stack clusters with IPv6 first.
 ipv6: false
 # Let OpenShift choose the user and the group, and allow the port of its DNS pods.
 openshift: false
@@ -27,16 +27,16 @@ serviceAccount:
   annotations: {}
 
 nodes:
-  # After raising it, run `seriatim admin join`. Before lowering it, run `seriatim admin remove`. Governors sign either first.
+  # Run `seriatim admin join` after raising this, and `seriatim admin remove` before lowering it. Any governors must sign first.
   count: 5
-  # The numbers of the first members, in the order of their pods. Do not add nodes that join later.
+  # The node ids of the initial Raft members, in pod order. Do not add nodes that join later.
   members: [1, 2, 3, 4, 5]
-  # Pods whose node has a new number after a lost disk or a restore, for example {seriatim-node-2: 6}.
+  # Node id overrides for use after a disk loss or a restore, for example {seriatim-node-2: 6}.
   numbers: {}
   # Whether a separate machine for each node is `required` or `preferred`. `affinity` replaces this rule.
   antiAffinity: required
   priorityClassName: seriatim-nodes
-  # A PriorityClass belongs to the whole cluster: set this to false for a second ledger.
+  # A PriorityClass is cluster-scoped, so set this to false for a second ledger.
   createPriorityClass: true
   persistence:
     # To change it later, follow "Enlarge the disks" in deploy/kubernetes/README.md.
@@ -45,7 +45,7 @@ nodes:
   resources:
     requests: {cpu: "2", memory: 4Gi}
     limits: {cpu: "8", memory: 8Gi}
-  # `validators`, `prover`, `desk`, `admission` and `check` also take these six, and `priorityClassName`.
+  # `validators`, `prover`, `desk`, `admission` and `check` also accept the next six values and `priorityClassName`.
   extraEnv: []
   podLabels: {}
   podAnnotations: {}
@@ -72,12 +72,12 @@ prover:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {cpu: "2", memory: 4Gi}
 
-# Settles for one firm in plain JSON (docs/desk/overview.md).
+# The JSON settlement API for one firm (docs/desk/overview.md).
 desk:
   enabled: false
-  # An existing secret with the file admin.token. Without it, the desk makes a token on its disk, which kubectl cannot copy.
+  # An existing secret with the file admin.token. If unset, the desk generates a token on its volume, which kubectl cannot copy.
   tokenSecret: ""
-  # An existing secret with a file NAME.key for each party. Without it, the desk makes keys on its disk.
+  # An existing secret with a file NAME.key for each party. If unset, the desk generates keys on its volume.
   keysSecret: ""
   persistence:
     size: 10Gi
@@ -86,7 +86,7 @@ desk:
     requests: {cpu: 250m, memory: 256Mi}
     limits: {cpu: "2", memory: 2Gi}
 
-# The Job that admits both keys to the ledger.
+# The Job that admits the validator and prover keys to the ledger.
 admission:
   resources:
     requests: {cpu: 50m, memory: 64Mi}
@@ -97,7 +97,7 @@ check:
   # To enable the test, repeat the value of `cluster` here.
   cluster: ""
   duration: 10m
-  # Built from the Dockerfile's target `harness`. It takes the same fields as `image`.
+  # Built from the Dockerfile's `harness` target. Accepts the same fields as the top-level `image`.
   image:
     repository: registry.example.com/seriatim-harness
   # An existing PersistentVolumeClaim for the report and the histories. Without it, only the pod's log is kept.
@@ -109,8 +109,8 @@ check:
 tls:
   # Without TLS, anybody who reaches a node can administer the cluster.
   enabled: true
-  # Existing secrets. All hold ca.crt. `node` also holds POD.crt and POD.key for each pod, the next five tls.crt and
-  # tls.key. Prometheus reads `authority`.
+  # Existing secrets, each containing ca.crt. Prometheus reads `authority`, which needs nothing else. `node` also contains
+  # POD.crt and POD.key for each pod. The others also contain tls.crt and tls.key.
   secrets:
     node: node-tls
     validator: validator-tls
@@ -119,14 +119,14 @@ tls:
     operator: operator-tls
     auditor: auditor-tls
     authority: authority-tls
-  # Get each pod's certificate from cert-manager's CSI driver. Of the secrets, only `authority` is still used.
+  # Get each pod's certificate from cert-manager's CSI driver. Only the `authority` secret is then used.
   certManager:
     enabled: false
     issuerRef: {name: seriatim, kind: Issuer, group: cert-manager.io}
 
-# Access from outside the cluster. All three routes pass TLS through to the nodes.
+# Access from outside the cluster. `loadBalancer`, `ingress` and `gateway` all use TLS passthrough.
 external:
-  # The names that clients call. Nodes' certificates must contain them; those from cert-manager do.
+  # The host names that clients connect to. The nodes' TLS certificates must include them, which is automatic with cert-manager.
   grpcHost: ""
   httpHost: ""
 loadBalancer:
@@ -155,9 +155,9 @@ networkPolicy:
 monitoring:
   # Monitors and alert rules for the Prometheus operator.
   enabled: false
-  # Labels by which your Prometheus selects them, such as {release: kube-prometheus-stack}.
+  # Labels by which your Prometheus selects the monitors and rules, such as {release: kube-prometheus-stack}.
   labels: {}
   # The namespace of Prometheus and the trace collector, which the network policies admit.
   namespace: observability
-  # Prometheus has an external label `cluster`, so the monitors must not set one.
+  # Enable if Prometheus has an external `cluster` label, so that the monitors do not set their own.
   externalClusterLabel: false

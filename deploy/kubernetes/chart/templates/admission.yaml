@@ -15,7 +15,7 @@ metadata:
 spec:
   backoffLimit: 60
   {{- if .Values.forKustomize }}
-  # `kubectl apply` cannot change a Job, so the finished one makes way for the next.
+  # `kubectl apply` cannot modify a Job, so the finished Job is deleted to allow the next one.
   ttlSecondsAfterFinished: 60
   {{- end }}
   template:

@@ -31,7 +31,7 @@ spec:
       {{- include "seriatim.podMetadata" (list $ "desk" .Values.desk "cluster" "nodes") | nindent 6 }}
     spec:
       {{- include "seriatim.pod" (list $ .Values.desk) | nindent 6 }}
-      # The next start finishes what is under way.
+      # The desk resumes in-flight work when it restarts.
       terminationGracePeriodSeconds: 45
       containers:
         - name: desk
@@ -66,7 +66,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A ready desk has caught up with the ledger, and follows it.
+          # A ready desk has caught up with the ledger and is receiving updates.
           readinessProbe:
             {{ include "seriatim.probe" (list $ "ready") }}
             periodSeconds: 5

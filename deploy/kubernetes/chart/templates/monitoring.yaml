@@ -3,7 +3,7 @@
   interval: 15s
   {{- if .Values.tls.enabled }}
   scheme: https
-  # Prometheus calls a pod's address, which no certificate can name in advance. All of them name localhost.
+  # Prometheus scrapes pod IPs, which are unknown when certificates are issued. Every certificate is valid for localhost.
   tlsConfig: {ca: {secret: {name: {{ .Values.tls.secrets.authority }}, key: ca.crt}}, serverName: localhost}
   {{- end }}
   relabelings:

@@ -49,7 +49,7 @@ spec:
       {{- include "seriatim.podMetadata" (list $ "node" .Values.nodes "cluster" "beginning") | nindent 6 }}
     spec:
       {{- include "seriatim.pod" (list $ .Values.nodes) | nindent 6 }}
-      # Covers preStop and the shutdown: answers (2 s), leadership transfer (5 s), open calls (5 s), disks (30 s).
+      # Covers preStop and shutdown: pending responses (2 s), leadership transfer (5 s), open requests (5 s), storage (30 s).
       terminationGracePeriodSeconds: 75
       {{- if not .Values.nodes.affinity }}
       affinity:
@@ -84,7 +84,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # This file holds the node's number.
+            # This file holds the node id.
             - {name: SERIATIM_CONFIG, value: /etc/seriatim/$(POD_NAME).toml}
             - {name: SERIATIM_ADVERTISE, value: "$(POD_NAME).seriatim-nodes:7400"}
             - {name: SERIATIM_HTTP_ADVERTISE, value: "$(POD_NAME).seriatim-nodes:7480"}
@@ -162,7 +162,7 @@ metadata:
   name: seriatim-nodes
   {{- include "seriatim.metadata" (list $ "node") | nindent 2 }}
 spec:
-  # Leaves a majority of three nodes or more.
+  # Preserves quorum in a cluster of three or more nodes.
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:

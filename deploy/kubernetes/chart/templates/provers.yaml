@@ -1,4 +1,4 @@
-# The prover's copy of its replay, which saves it from reading the whole ledger after a restart.
+# Stores the prover checkpoint, so that the prover need not reread the whole ledger after a restart.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -27,7 +27,7 @@ spec:
       {{- include "seriatim.podMetadata" (list $ "prover" .Values.prover "cluster" "nodes") | nindent 6 }}
     spec:
       {{- include "seriatim.pod" (list $ .Values.prover) | nindent 6 }}
-      # The prover writes its copy when it stops.
+      # The prover writes a checkpoint when it stops.
       terminationGracePeriodSeconds: 60
       containers:
         - name: prover

@@ -6,11 +6,11 @@
 {{- end -}}
 {{- range keys .nodes.numbers -}}
   {{- if not (hasKey $numbers (print . ".toml")) -}}
-    {{- fail (printf "nodes.numbers names %s, which is not a node's pod" .) -}}
+    {{- fail (printf "nodes.numbers contains %s, which is not a node's pod" .) -}}
   {{- end -}}
 {{- end -}}
 {{- if ne (values $numbers | uniq | len) (len $numbers) -}}
-  {{- fail "two pods have the same node number: give one an unused number in nodes.numbers" -}}
+  {{- fail "two pods have the same node id: give one of them an unused id in nodes.numbers" -}}
 {{- end -}}
 {{- if and .tls.certManager.enabled (not .tls.enabled) -}}
   {{- fail "tls.certManager needs tls.enabled" -}}

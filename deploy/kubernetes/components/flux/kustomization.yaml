@@ -1,7 +1,7 @@
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 
-# Flux recreates missing objects at each interval. So the finished Job stays, and Flux replaces it when it changes.
+# Flux recreates missing objects at each interval. This component keeps the finished Job, and lets Flux replace it when it changes.
 patches:
   - target: {kind: Job, name: seriatim-admission}
     patch: |

@@ -1,4 +1,4 @@
-# Faults come one at a time and never hit a majority, so settlement continues.
+# Faults are injected one at a time and never affect a majority, so settlement continues.
 apiVersion: chaos-mesh.org/v1alpha1
 kind: Schedule
 metadata:

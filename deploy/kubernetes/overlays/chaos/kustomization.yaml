@@ -1,7 +1,7 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
-# The dev cluster under settlements and faults. The faults are Chaos Mesh's (chaos-mesh.org), which has to be installed.
+# The dev cluster with a settlement workload and injected faults. Install Chaos Mesh (chaos-mesh.org) first.
 namespace: seriatim-dev
 resources:
   - ../dev

@@ -6,7 +6,7 @@ metadata:
   name: seriatim-workload
   labels: &labels {app.kubernetes.io/name: seriatim, app.kubernetes.io/component: workload}
 spec:
-  # One run follows another, for as long as the faults do.
+  # Runs repeat back to back, because the faults also repeat.
   schedule: "* * * * *"
   concurrencyPolicy: Forbid
   startingDeadlineSeconds: 60

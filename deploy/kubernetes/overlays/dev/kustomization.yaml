@@ -1,7 +1,7 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
-# A small cluster to try things on, on one machine: kind, minikube or k3s. Make its keys first (deploy/kubernetes/README.md):
+# A small single-machine cluster for kind, minikube or k3s. Create its keys first (deploy/kubernetes/README.md):
 #   seriatim key keys/validator.key; seriatim key keys/prover.key
 namespace: seriatim-dev
 resources:

@@ -18,9 +18,9 @@ configMapGenerator:
   - name: beginning
     behavior: merge
     literals:
-      # The first members. Do not add nodes that join later.
+      # The initial Raft members. Do not add nodes that join later.
       - SERIATIM_MEMBERS=1=seriatim-node-1.seriatim-nodes:7400,2=seriatim-node-2.seriatim-nodes:7400,3=seriatim-node-3.seriatim-nodes:7400,4=seriatim-node-4.seriatim-nodes:7400,5=seriatim-node-5.seriatim-nodes:7400
-      # Set this to false once the cluster is up, so that nothing forms a second one.
+      # Set this to false once the cluster is up, so that the nodes can never form a second cluster.
       - SERIATIM_INITIALIZE=true
   - name: nodes
     behavior: merge
