@@ -39,7 +39,7 @@ fn a_queued_instruction_waits_for_a_business_day() {
             desk.post("instructions", changed(&dated, json!({ "last_day": "2026-01-05" }))).await["status"],
             400
         );
-        assert_eq!(desk.keep(dated).await["reason"], "it is due on the next business day, 2026-01-06");
+        assert_eq!(desk.keep(dated).await["reason"], "the instruction is due on the next business day, 2026-01-06");
         ledger.clock().advance(4 * DAY);
         assert_eq!(desk.keep(pay("P-2", "10 USD")).await["state"], "not_due");
         assert_eq!(desk.get("instructions/P-1").await["state"], "not_due");

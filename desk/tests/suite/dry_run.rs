@@ -97,7 +97,7 @@ fn a_dry_run_counts_the_funds_of_earlier_instructions_and_the_limits_of_its_toke
         let issue = json!({ "action": "issue", "reference": "I", "party": "alice", "deliver": "500 USD" });
         let results =
             desk.post(DRY, json!([pay("A", "600 USD"), pay("B", "600 USD"), issue, pay("B", "600 USD")])).await;
-        assert_eq!(results[1]["problem"]["detail"], "the party has to deliver 600.00 USD, and has 400.00 USD free");
+        assert_eq!(results[1]["problem"]["detail"], "the party must deliver 600.00 USD, but has 400.00 USD available");
         assert_eq!(
             texts(&results, "/would/warnings/0").iter().map(String::is_empty).collect::<Vec<_>>(),
             [true, true, true, false]

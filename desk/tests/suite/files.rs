@@ -67,7 +67,7 @@ fn a_file_is_shown_and_then_settles_once() {
         assert_eq!(text(&desk, "", &[], TRADES).await, answered);
         assert_eq!(text(&desk, "", &[], &answered).await, answered);
         assert_eq!(desk.free("alice").await, ["196.65 USD", "8 BOND"]);
-        assert!(reports(&desk, "dry_run=true", TRADES).await[0].to_string().contains("has settled before"));
+        assert!(reports(&desk, "dry_run=true", TRADES).await[0].to_string().contains("already settled"));
         let names = std::fs::read_dir(folder.join("first")).unwrap().map(|entry| entry.unwrap().file_name());
         assert_eq!(names.filter(|name| name.to_string_lossy().starts_with("file-")).count(), 0);
     });

@@ -350,7 +350,10 @@ fn a_receipt_is_there_after_pruning_and_a_missed_one_is_said_to_be_missed() {
     run_process(async {
         let desk = TestDesk::open(&ledger, folder.path(), "second").await;
         let missed = desk.get("settlements/T/receipt").await;
-        assert!(missed["code"] == 308 && missed["detail"].as_str().unwrap().contains("was missed"), "{missed}");
+        assert!(
+            missed["code"] == 308 && missed["detail"].as_str().unwrap().contains("pruned it before this desk"),
+            "{missed}"
+        );
         let settled = desk.settle(accept("T")).await;
         assert_eq!(verified(desk.get("settlements/T/receipt").await), settled["transaction"]);
         let cookie = crate::page::cookie(&desk, &desk.token).await;

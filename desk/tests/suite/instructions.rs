@@ -67,10 +67,10 @@ fn a_wrong_instruction_names_its_field_and_moves_nothing() {
             (json!({ "deliver": "100" }), "deliver", "a space"),
             (json!({ "deliver": 100 }), "deliver", "string"),
             (json!({ "counterparty": "bbo" }), "counterparty", "nobody is called"),
-            (json!({ "counterparty": "alice" }), "counterparty", "itself"),
+            (json!({ "counterparty": "alice" }), "counterparty", "must differ"),
             (json!({ "reference": null }), "reference", "missing"),
             (json!({ "reference": "x".repeat(141) }), "reference", "140"),
-            (json!({ "receive": "1 BOND" }), "receive", "no meaning"),
+            (json!({ "receive": "1 BOND" }), "receive", "not valid here"),
             (json!({ "amount": "1 USD" }), "amount", "unknown field"),
             (json!({ "action": "issue", "deliver": "1 BOND" }), "deliver", "only bob"),
         ] {
@@ -79,7 +79,7 @@ fn a_wrong_instruction_names_its_field_and_moves_nothing() {
             assert!(problem["detail"].as_str().unwrap().contains(cause), "{problem}");
         }
         let poor = desk.post("settlements", pay("P", "1000.01 USD")).await;
-        assert_eq!(poor["detail"], "the party has to deliver 1000.01 USD, and has 1000.00 USD free");
+        assert_eq!(poor["detail"], "the party must deliver 1000.01 USD, but has 1000.00 USD available");
         assert_eq!(ledger.size(), size);
         assert_eq!(desk.settle(pay("P", "USD 1_000")).await["legs"][0]["minor_units"], "100000");
     });

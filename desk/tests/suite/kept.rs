@@ -60,19 +60,19 @@ fn an_instruction_settles_on_its_date_and_expires_after_its_last_day() {
         let dated = desk.keep(changed(&pay("P-1", "10 USD"), json!({ "settlement_date": later }))).await;
         assert_eq!(
             (&dated["state"], &dated["reason"]),
-            (&json!("not_due"), &json!(format!("it is due on {}", later.as_str().unwrap())))
+            (&json!("not_due"), &json!(format!("the instruction is due on {}", later.as_str().unwrap())))
         );
         let hopeless = desk.keep(changed(&pay("P-2", "5000 USD"), json!({ "last_day": today }))).await;
-        assert_eq!(hopeless["reason"], "alice has to deliver 5000.00 USD, and has 1000.00 USD free");
+        assert_eq!(hopeless["reason"], "alice must deliver 5000.00 USD, but has 1000.00 USD available");
         desk.move_to(EAST).await;
         let settled = desk.until_state("P-1", "settled").await;
         assert_eq!(desk.get("settlements/P-1").await["transaction"], settled["settlement"]["transaction"]);
-        assert_eq!(texts(&settled["history"], "/what"), ["kept it", "found it not due", "settled it"]);
+        assert_eq!(texts(&settled["history"], "/what"), ["queued it", "marked it not due", "settled it"]);
         assert!(
             desk.until_state("P-2", "expired").await["reason"]
                 .as_str()
                 .unwrap()
-                .starts_with("it was still lacking funds")
+                .starts_with("the instruction was still lacking funds")
         );
         assert_eq!(desk.free("alice").await, ["990.00 USD"]);
     });
@@ -107,7 +107,7 @@ fn funds_go_by_priority_and_age_and_small_payments_do_not_starve_a_large_one() {
         assert_eq!(desk.keep(from_bob("passes", "10 USD")).await["state"], "settled");
         desk.settle(pay("second", "60 USD")).await;
         let small = desk.keep(from_bob("small", "10 USD")).await;
-        assert_eq!(small["reason"], "bob has to deliver 10.00 USD, and its 60.00 USD are saved for \"large\"");
+        assert_eq!(small["reason"], "bob must deliver 10.00 USD, but its 60.00 USD are reserved for \"large\"");
         assert_eq!(
             desk.keep(changed(&from_bob("urgent", "5 USD"), json!({ "priority": 1 }))).await["state"],
             "settled"

@@ -67,13 +67,16 @@ fn a_line_dated_later_outlives_a_restart_and_settles_on_its_day() {
         );
         let preview = reports(&desk, "keep=true&dry_run=true", &file).await;
         assert!(
-            preview[0]["understood"].as_str().unwrap().contains(&format!("It settles from {later}")),
+            preview[0]["understood"].as_str().unwrap().contains(&format!("can settle from {later}")),
             "{preview}"
         );
         assert_eq!(preview[0]["sums"][1]["delivers"], "100.00 USD");
         assert_eq!(desk.get("instructions").await["instructions"], json!([]));
         let answered = text(&desk, KEEP, &[], &file).await;
-        assert!(answered.contains(&format!("{later},not due,,")) && answered.contains("it is due on"), "{answered}");
+        assert!(
+            answered.contains(&format!("{later},not due,,")) && answered.contains("the instruction is due on"),
+            "{answered}"
+        );
         assert_eq!(results(&desk, KEEP, &answered).await, ["not due"]);
         file
     });
@@ -378,11 +381,11 @@ fn the_page_keeps_a_file_and_another_person_approves_it_with_one_button() {
         let path = dropped.headers()["location"].to_str().unwrap().to_owned();
         let checked = until(&path, "checked, not settled").await;
         assert!(
-            ["Each line is kept", "somebody else has approved", "lacks "].iter().all(|it| checked.contains(it)),
+            ["Each line is queued", "someone else approves", "short by "].iter().all(|it| checked.contains(it)),
             "{checked}"
         );
         post(&desk, &path, "action=settle").await;
-        until(&path, "See what waits for approval").await;
+        until(&path, "Review for approval").await;
         let (approval, second) = (format!("{path}/approve"), token(&desk, json!({ "name": "second" })).await);
         assert!(!screen(&desk, &approval).await.contains("Approve the whole file"));
         assert!(screen(&second, "/files").await.contains(&approval));

@@ -332,7 +332,7 @@ fn sides_without_a_common_id_are_told_of_each_other() {
         let messages: Vec<&str> = file.trim_start_matches("<Messages>").split_inclusive("</Document>").collect();
         for (message, other) in messages.iter().zip(["BUY-12", "SELL-77"]) {
             let told = reports(&desk, "", message).await[0]["understood"].to_string();
-            assert!(told.contains("another reference") && told.contains(other), "{told}");
+            assert!(told.contains("a different reference") && told.contains(other), "{told}");
         }
         let named = messages[0].replace("</Pmt>", "</Pmt><CmonId>BUY-12</CmonId>");
         for message in [&named, &named, messages[1]] {
@@ -377,10 +377,10 @@ fn a_cancellation_reaches_only_the_instruction_that_it_describes() {
                 ))
             };
             for (request, why) in [
-                (unowned.replace("ACC-1", "alice"), "alice has proposed nothing"),
+                (unowned.replace("ACC-1", "alice"), "alice has no such proposal"),
                 (unowned, "AcctOwnr: is missing"),
                 (cancellation("HS-1", "nobody"), "AcctOwnr: "),
-                (own.replace("ACC-1", "alice"), "is another party than firma"),
+                (own.replace("ACC-1", "alice"), "a party other than firma"),
                 (own.replace("DELI", "RECE"), "SctiesMvmntTp: differs"),
                 (details(4), "TxDtls/SttlmQty"),
                 (with("<OnlyIf>1</OnlyIf>"), "is not in sese.020"),

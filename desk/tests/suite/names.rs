@@ -162,10 +162,10 @@ fn a_key_that_cannot_be_used_or_contradicts_the_book_stops_the_start() {
     let (folder, _) = (folder.path(), stopped_desk(&ledger, folder.path()));
     let fault = || run_process(TestDesk::with(&ledger, options(folder, "first"))).err().unwrap().to_string();
     other_key().save(&folder.join("keys/\u{410}LICE.key")).unwrap();
-    assert!(fault().contains("other letter case"), "{}", fault());
+    assert!(fault().contains("apart from letter case"), "{}", fault());
     fs::remove_file(folder.join("keys/\u{410}LICE.key")).unwrap();
     fs::write(folder.join("address-book.toml"), format!("[parties]\nalice = \"{}\"\n", other_key().party())).unwrap();
-    assert!(fault().contains("the key with that name"), "{}", fault());
+    assert!(fault().contains("the key file with that name"), "{}", fault());
     fs::write(folder.join("keys/alice.key"), "").unwrap();
     assert!(fault().contains("alice.key"), "{}", fault());
 }

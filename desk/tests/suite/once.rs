@@ -156,7 +156,7 @@ fn a_desk_that_cannot_reach_the_ledger_confirms_no_repeat_and_warns_in_reads() {
             assert_eq!(repeat["effect"], "unknown", "{repeat}");
         }
         for read in [desk.get("settlements/P").await, desk.get("settlements").await] {
-            assert!(read["warnings"][0].as_str().unwrap().contains("does not answer"), "{read}");
+            assert!(read["warnings"][0].as_str().unwrap().contains("is not responding"), "{read}");
         }
         desk.node.start();
         assert_eq!(keyed().await["status"], "settled");

@@ -179,7 +179,7 @@ fn the_page_warns_where_neither_ledger_nor_journal_remembers() {
             let sent = visit(&desk, "/new", &signed_in, Some(&form)).await;
             let shown = text(visit(&desk, sent.headers()["location"].to_str().unwrap(), &signed_in, None).await).await;
             for screen in [search, shown] {
-                assert_eq!(screen.contains("the ledger has forgotten the references"), warns, "{screen}");
+                assert_eq!(screen.contains("the ledger has pruned references"), warns, "{screen}");
             }
         }
     });
@@ -213,7 +213,7 @@ fn the_blotter_sums_all_positions_however_many_there_are() {
                 let page = text(visit(&desk, "/?party=bob", &[("cookie", &cookie)], None).await).await;
                 let markup = page.split_once("id=\"positions\"").unwrap().1;
                 let shown: String = markup.split('<').filter_map(|tag| Some(tag.split_once('>')?.1)).collect();
-                if !shown.contains("Counting") && !shown.contains("as of") {
+                if !shown.contains("Calculating") && !shown.contains("as of") {
                     assert!(shown.contains(sum), "{shown}");
                     break;
                 }

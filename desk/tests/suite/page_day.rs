@@ -34,8 +34,8 @@ fn in_order(text: &str, parts: &[&str]) {
 #[test]
 fn today_shows_what_needs_a_person_with_reason_and_action_and_then_the_sums() {
     with_desk(async |desk, _, _| {
-        assert!(read(&desk, "/").await.contains("Nothing needs a person"));
-        act(&desk, "/settings", "approval_above=40+BOND", "Approval amountsnone40 BOND").await;
+        assert!(read(&desk, "/").await.contains("Nothing needs attention"));
+        act(&desk, "/settings", "approval_above=40+BOND", "Approval thresholdsnone40 BOND").await;
         let bobs =
             |reference, deliver| changed(&pay(reference, deliver), json!({ "party": "bob", "counterparty": "alice" }));
         for instruction in [
@@ -52,7 +52,7 @@ fn today_shows_what_needs_a_person_with_reason_and_action_and_then_the_sums() {
         let awaited =
             ["Awaiting approval 1", "Large", "other than admin", "Approve…", "On hold 1", "Held", "hold.Cancel…"];
         let unmatched = ["Unmatched 2", "Theirs", "alice’s Ours", "cash100.00 USD100.50 USD", "Amend…"];
-        let rest = ["Lacking funds 1", "Poor", "has 999.00 USD free", "1 of 6 settled today", "Delivered1.00 USD"];
+        let rest = ["Lacking funds 1", "Poor", "has 999.00 USD available", "1 of 6 settled today", "Delivered1.00 USD"];
         in_order(&read(&second, "/").await, &[&awaited[..], &unmatched, &rest].concat());
         assert!(read(&desk, "/").await.contains("Release…"), "the hold is the administrator's");
         // the author cannot approve, and a reader can do nothing
@@ -71,7 +71,10 @@ fn today_shows_what_needs_a_person_with_reason_and_action_and_then_the_sums() {
         let carol = json!({ "name": "carol", "rights": ["see", "settle"], "parties": ["carol"], "confined": true });
         let carol = sign_in(&desk, carol).await;
         let seen = read(&carol, "/").await + &read(&carol, "/instructions").await;
-        assert!(seen.contains("None is open") && seen.contains("No instruction has been kept"), "{seen}");
+        assert!(
+            seen.contains("No instructions are open") && seen.contains("No instructions have been queued"),
+            "{seen}"
+        );
         assert!(!seen.contains("alice") && !seen.contains("bob"), "{seen}");
         assert_eq!(screen(&carol, "/instruction?reference=Held", None).await.0, 404);
     });
@@ -87,7 +90,7 @@ fn an_instruction_is_kept_and_changed_through_reviews() {
         act(&desk, "/instructions", form, "as soon as it is released").await;
         assert_eq!(state(&desk, "K").await, "on_hold");
         for (change, said, after) in [
-            ("change=release", "You release alice’s instruction K", "lacking_funds"),
+            ("change=release", "You are about to release alice’s instruction K", "lacking_funds"),
             ("change=hold", "will not settle until it is released", "on_hold"),
             (
                 "change=amend&deliver=20.00+USD&priority=5&settlement_date=",
@@ -104,10 +107,10 @@ fn an_instruction_is_kept_and_changed_through_reviews() {
         let link = shown.split_once("id=\"settlement\" href=\"").unwrap().1.split('"').next().unwrap();
         assert!(read(&desk, link).await.contains("20.00 USD"));
         let (_, late) = screen(&desk, "/instruction/review", Some("reference=K&change=cancel")).await;
-        in_order(&words(&late), &["It was not changed", "has settled"]);
+        in_order(&words(&late), &["The instruction was not changed", "has settled"]);
 
         desk.post_ok("instructions", pay("Other", "5000.00 USD")).await;
-        act(&desk, "/instruction", "reference=Other&change=cancel", "it will never settle").await;
+        act(&desk, "/instruction", "reference=Other&change=cancel", "the instruction will never settle").await;
         for (query, found) in [("search=THE", "Other"), ("state=settled", "K"), ("amount=5000.00&asset=USD", "Other")] {
             let (_, list) = screen(&desk, &format!("/instructions?{query}"), None).await;
             assert_eq!(list.matches("/instruction?").count(), 1, "{query}");
@@ -143,13 +146,13 @@ fn settings_change_only_as_their_review_says() {
         assert_eq!(screen(&desk, "/settings/review", Some(form)).await.0, 200);
         assert_eq!(desk.get("settings").await, before);
         act(&desk, "/settings", form, "Time zoneUTCEurope/Zurich").await;
-        act(&desk, "/settings", "approval_above=", "Approval amounts").await;
+        act(&desk, "/settings", "approval_above=", "Approval thresholds").await;
         let after = desk.get("settings").await;
         assert_eq!([&after["time_zone"], &after["approval_above"]], [&json!("Europe/Zurich"), &json!([])]);
         assert_eq!(after["tolerances"], json!([{ "party": "alice", "amount": "1.00 USD" }]));
         assert_eq!(after["netting_groups"][0].as_array().unwrap().len(), 2);
         assert!(read(&desk, "/settings").await.contains("alice = 1.00 USD"));
         let (status, wrong) = screen(&desk, "/settings/review", Some("tolerances=alice+1.00+USD")).await;
-        assert!(status == 400 && words(&wrong).contains("a party, = and an amount"), "{wrong}");
+        assert!(status == 400 && words(&wrong).contains("PARTY = AMOUNT"), "{wrong}");
     });
 }

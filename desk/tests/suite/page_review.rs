@@ -42,7 +42,7 @@ fn every_form_says_what_will_happen_and_only_the_review_acts() {
         for (shown_at, path, form, said) in [
             ("/new", "/new", payment, "alice pays 50.00 USD to bob."),
             (&proposal, &proposal, &accept, "bob would accept: "),
-            ("/parties", "/parties", "name=carol&key=desk", "will make a key for carol"),
+            ("/parties", "/parties", "name=carol&key=desk", "will create a key for carol"),
             ("/parties", "/assets", "issuer=bob&symbol=EUR&name=Euro&decimals=2", "“Euro”, with 2 decimals"),
             (
                 "/parties",
@@ -76,9 +76,9 @@ fn what_would_fail_returns_to_its_form() {
             (
                 "/new/review",
                 "action=pay&party=alice&counterparty=bob&deliver=5000+USD&reference=P",
-                "1000.00 USD free",
+                "1000.00 USD available",
             ),
-            ("/parties/review", &format!("name=alice&key=other&address={bobs_key}"), "already stands for"),
+            ("/parties/review", &format!("name=alice&key=other&address={bobs_key}"), "already refers to"),
             ("/assets/review", "issuer=bob&symbol=EUR&name=Euro&decimals=99", "from 0 to 38"),
             ("/tokens/review", "token=ops&party=nobody", "nobody"),
         ] {
@@ -96,7 +96,7 @@ fn settlements_that_share_a_transaction_are_counted_one_by_one() {
         let swaps = (0..40).map(|number| changed(&swap(&format!("S-{number}")), amounts.clone()));
         desk.post_ok("settlements", swaps.collect()).await;
         desk.settle(propose("Open")).await;
-        assert!(words(&screen(&desk, "/ledger", None).await.1).contains(" 42 since the desk's start"));
+        assert!(words(&screen(&desk, "/ledger", None).await.1).contains(" 42 since the desk started"));
         let member = json!({ "name": "member", "rights": ["see"], "parties": ["bob"], "confined": true });
         let member = desk.as_token(&desk.post_ok("tokens", member).await["secret"]);
         assert!(!screen(&member, "/ledger", None).await.1.contains("since the desk"));

@@ -62,8 +62,8 @@ fn no_part_of_a_body_or_a_filter_is_skipped() {
             (payment.replace('}', r#","deliver":"2 USD"}"#), "duplicate field `deliver`"),
             (format!("{payment} x"), "more than one JSON value"),
             (format!("[{payment}] x"), "trailing characters"),
-            (changed(&accept, json!({ "deliver": "4 BOND" })).to_string(), "deliver: has no meaning"),
-            (changed(&accept, json!({ "expires_in": "1h" })).to_string(), "expires_in: has no meaning"),
+            (changed(&accept, json!({ "deliver": "4 BOND" })).to_string(), "deliver: is not valid here"),
+            (changed(&accept, json!({ "expires_in": "1h" })).to_string(), "expires_in: is not valid here"),
             (changed(&propose("M"), json!({ "expires_in": "5M" })).to_string(), "minutes or months"),
         ] {
             let problem = answer(desk.send("POST", "settlements", &[], body).await).await;

@@ -196,7 +196,7 @@ fn results_of_a_later_program_are_refused() {
     run_process(async {
         let client = ledger.client_builder().node(ledger.node()).connect().unwrap();
         let fault = Desk::open(client, options(folder.path(), "first")).unwrap_err().to_string();
-        assert!(fault.contains("results.sqlite: it has format 2"), "{fault}");
+        assert!(fault.contains("results.sqlite: the file has format 2"), "{fault}");
     });
 }
 

@@ -352,7 +352,7 @@ fn a_file_of_a_later_format_is_refused() {
     assert_eq!(std::mem::replace(&mut bytes[63], 2), 1);
     std::fs::write(&file, bytes).unwrap();
     let refused: Option<DeskFault> = run_process(TestDesk::with(&ledger, options(folder.path(), "first"))).err();
-    assert!(refused.unwrap().to_string().contains("it has format 2, and this program reads 1"));
+    assert!(refused.unwrap().to_string().contains("has format 2, but this binary supports formats up to 1"));
 }
 
 #[test]

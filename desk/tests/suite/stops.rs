@@ -34,7 +34,7 @@ fn a_stop_binds_every_route_of_a_second_desk_and_stays_out_of_sight() {
             assert_eq!(other.post("settlements?dry_run=true", instruction.clone()).await["code"], 419);
             assert_eq!(other.refusal(instruction).await, 419);
         }
-        assert_eq!(other.keep(pay("HELD", "10 USD")).await["reason"], "admin has kept it on hold");
+        assert_eq!(other.keep(pay("HELD", "10 USD")).await["reason"], "admin submitted it on hold");
         assert_eq!(other.keep(pay("CANCELLED", "10 USD")).await["state"], "cancelled");
         assert_eq!(
             other.get("settlements").await["settlements"].as_array().unwrap(),
@@ -58,7 +58,7 @@ fn a_stop_without_the_ledger_says_so_and_a_settlement_despite_it_is_an_exception
             futures::future::join_all(["P-1/cancel", "P-2/hold", "P-3/cancel"].map(|it| desk.change(it))).await
         {
             assert_eq!(stopped["local_only"], true);
-            assert!(stopped["reason"].as_str().unwrap().contains("Other desks do not know"), "{stopped}");
+            assert!(stopped["reason"].as_str().unwrap().contains("Other desks cannot see"), "{stopped}");
         }
         other.fund("MORE", "6000 USD").await;
         other.settle(json!([pay("P-1", "2000 USD"), pay("P-2", "2000 USD")])).await;

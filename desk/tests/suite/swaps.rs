@@ -124,17 +124,12 @@ fn a_swap_needs_the_keys_rights_limits_and_funds_of_both() {
             (&alice, reversed("T"), 418, "`accept`"),
             (&of_alice, swap("T"), 320, "bob"),
             (&of_alice, reversed("T"), 320, "may not act"),
-            (&limited, swap("T"), 320, "so much BOND"),
-            (&desk, receiving("51 BOND"), 400, "bob has to deliver 51 BOND, and has 50 BOND free"),
-            (
-                &desk,
-                changed(&swap("T"), json!({ "deliver": "1001 USD" })),
-                400,
-                "alice has to deliver 1001.00 USD",
-            ),
-            (&desk, receiving("1 NEW@bob"), 400, "bob has to deliver 1 NEW"),
+            (&limited, swap("T"), 320, "that much BOND"),
+            (&desk, receiving("51 BOND"), 400, "bob must deliver 51 BOND, but has 50 BOND available"),
+            (&desk, changed(&swap("T"), json!({ "deliver": "1001 USD" })), 400, "alice must deliver 1001.00 USD"),
+            (&desk, receiving("1 NEW@bob"), 400, "bob must deliver 1 NEW"),
             (&desk, changed(&swap("T"), json!({ "expires_in": "1h" })), 307, "expires_in"),
-            (&desk, changed(&swap("T"), json!({ "counterparty": "alice" })), 307, "the party itself"),
+            (&desk, changed(&swap("T"), json!({ "counterparty": "alice" })), 307, "must differ from the party"),
         ] {
             for path in ["settlements?dry_run", "settlements"] {
                 let problem = at.post(path, instruction.clone()).await;
@@ -203,7 +198,7 @@ fn a_row_that_cannot_swap_locks_nothing() {
             assert_eq!(results(&alice, query, file).await, ["418"]);
         }
         let short = reports(&desk, "", &file.replace("swap", "trade").replace("1 BOND", "51 BOND")).await;
-        assert_eq!(short[0]["problem"]["detail"], "bob has to deliver 51 BOND, and has 50 BOND free");
+        assert_eq!(short[0]["problem"]["detail"], "bob must deliver 51 BOND, but has 50 BOND available");
         assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
         assert_eq!(results(&desk, "", file).await, ["settled"]);
         assert_eq!(steps(&desk, "S").await, 1);

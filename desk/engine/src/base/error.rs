@@ -219,8 +219,8 @@ pub enum DeskFault {
     },
     /// The ledger was restored or formed anew while the desk ran.
     #[error(
-        "{}. Restart the desk to run this check. If the ledger is missing settlements that the desk has reported, \
-         the desk asks for --new-journal",
+        "{}. The desk makes this comparison at startup, and asks for --new-journal if the ledger is missing \
+         settlements that the desk has reported",
         .0.message
     )]
     OtherIncarnation(Problem),

@@ -64,7 +64,7 @@ impl Warnings {
             Some(None) => return Vec::new(),
             Some(Some(forgotten)) => {
                 parties.retain(|party| !self.follower.has_all_of(party, forgotten.before_batch.min(batch)));
-                format!("the ledger has pruned the references from before {}", time_text(forgotten.until))
+                format!("the ledger has pruned references from before {}", time_text(forgotten.until))
             }
             None => "the ledger does not report whether it has pruned references".to_owned(),
         };

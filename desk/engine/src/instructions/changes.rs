@@ -358,7 +358,7 @@ fn has_ended(entry: &QueuedInstruction, change: &KeptChange) -> EngineError {
     let how = match &entry.end {
         Some((InstructionEnd::Settled { transaction, .. }, _)) => format!("has settled in transaction {transaction}"),
         Some((InstructionEnd::Cancelled(by), _)) => format!("was cancelled by {by}"),
-        Some((InstructionEnd::Expired(_), _)) | None => format!("expired after {}", entry.last_day),
+        Some((InstructionEnd::Expired(_), _)) | None => format!("has expired after {}", entry.last_day),
     };
     EngineError::InstructionEnded(format!(
         "{:?} {how}, so it cannot be {}",

@@ -119,7 +119,7 @@ fn only_damage_gets_the_advice_of_a_new_journal() {
     let other = Connection::open(&journal).unwrap();
     other.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; DELETE FROM counted").unwrap();
     let locked = refusal();
-    assert!(locked.contains("Another program") && !locked.contains("--new-journal"), "{locked}");
+    assert!(locked.contains("Another process") && !locked.contains("--new-journal"), "{locked}");
     drop(other);
     for content in ["", "no database at all"] {
         fs::write(&journal, content).unwrap();

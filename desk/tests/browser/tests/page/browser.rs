@@ -88,7 +88,7 @@ impl Browser {
     pub async fn with_example() -> Self {
         let browser = Self::open().await;
         browser.click("#example").await;
-        browser.until("#attention", "Nothing needs a person").await;
+        browser.until("#attention", "Nothing needs attention").await;
         browser.follow("Blotter").await;
         browser.until("#positions", "1000000 BOND").await;
         browser

@@ -54,12 +54,12 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
     for (party, symbol, decimals, amount) in [("alice", "USD", "2", "50000.00"), ("bob", "BOND", "0", "50")] {
         browser.follow("Parties").await;
         browser.send(&[("name", party)]).await;
-        browser.confirm("will make a key").await;
+        browser.confirm("will create a key").await;
         browser.until("table", party).await;
         browser
             .send(&[("issuer", party), ("symbol", symbol), ("asset-name", "An asset"), ("decimals", decimals)])
             .await;
-        browser.confirm("for ever").await;
+        browser.confirm("can never be changed").await;
         browser.until(".columns + .columns table", symbol).await;
         browser.go("/new?action=issue").await;
         browser.send(&[("party", party), ("deliver", amount), ("deliver_asset", symbol)]).await;
@@ -85,7 +85,7 @@ async fn two_parties_swap_by_hand_and_the_proof_holds_offline() {
     browser.click("[value=accept]").await;
     browser.confirm("would accept").await;
     browser.until("h1", "T-1 settled").await;
-    browser.until("#proof", "Anybody can check this file offline").await;
+    browser.until("#proof", "Anyone can verify this file offline").await;
     let life = browser.until("#life", "Settled").await;
     assert!(
         ["50000.00 USD", "alice, locked", "48999.50 USD", "45 BOND"].iter().all(|shown| life.contains(shown)),
@@ -127,14 +127,14 @@ async fn the_blotter_follows_by_itself_while_the_leader_dies_and_all_restarts() 
     browser.confirm("would reject").await;
     browser.until("h1", "Before rejected").await;
     browser.follow("Ledger").await;
-    let nodes = browser.until("#nodes", "leads").await;
-    let leader = nodes.lines().find(|line| line.contains("leads")).unwrap()[..1].to_owned();
+    let row = browser.until("#nodes tr:has(.badge.settled)", "leader").await;
+    let leader = row[..1].to_owned();
     browser.kill_node(&leader);
-    browser.until(&format!("[data-node='{leader}']"), "does not answer").await;
-    browser.until("#nodes", "leads").await;
+    browser.until(&format!("[data-node='{leader}']"), "not responding").await;
+    browser.until("#nodes .badge.settled", "leader").await;
     browser.look("ledger").await;
     browser.follow("Parties").await;
-    browser.until("#silent", &format!("Node {leader} does not answer")).await;
+    browser.until("#silent", &format!("Node {leader} is not responding")).await;
     propose(&browser, "alice", "After", "20").await;
     browser.click("[value=withdraw]").await;
     browser.confirm("would withdraw").await;
@@ -167,7 +167,7 @@ async fn wrong_input_is_named_and_kept_and_what_users_wrote_stays_text() {
         ("bob", "1,000", "#deliver-hint", "Commas are ambiguous"),
         ("bob", "0.001", "#deliver-hint", "decimals"),
         ("bbo", "1", "#counterparty-hint", "bbo"),
-        ("bob", "999999999999", ".problem", "has 100000000.00 USD free"),
+        ("bob", "999999999999", ".problem", "has 100000000.00 USD available"),
     ] {
         enter_payment(&browser, "alice", to, "P-1", dollars).await;
         browser.until(place, why).await;
@@ -187,7 +187,7 @@ async fn wrong_input_is_named_and_kept_and_what_users_wrote_stays_text() {
     browser.look("problem").await;
     browser.click(".who button").await;
     browser.send(&[("token", "guessed")]).await;
-    browser.until("#token-hint", "does not know").await;
+    browser.until("#token-hint", "does not recognise").await;
     browser.look("sign-in").await;
     browser.close().await;
 }
@@ -197,7 +197,7 @@ async fn a_key_stays_in_the_browser_and_a_lost_race_is_shown() {
     let browser = Browser::with_example().await;
     browser.follow("Parties").await;
     browser.send(&[("key", "browser"), ("name", "carol")]).await;
-    browser.confirm("This browser will keep").await;
+    browser.confirm("This browser will store").await;
     browser.until("[data-key]", "in this browser").await;
     browser.look("parties").await;
     assert_eq!(std::fs::read_to_string(browser.downloaded("carol.key").await).unwrap().len(), 65);
@@ -255,7 +255,7 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
             .to_vec();
     file.extend((1..=10_000).flat_map(|number| format!("T-{number};Alice;Bob;2;BOND;1.200,50;USD\r\n").into_bytes()));
     file.extend(b"T-0;Alice;Bbo;2;BOND;1,00;USD\r\n");
-    for (name, state) in [("trades.csv", "checked, not settled"), ("again.csv", "settled before")] {
+    for (name, state) in [("trades.csv", "checked, not settled"), ("again.csv", "already settled")] {
         drop_file(&browser, name, &file).await;
         browser.until("h1", state).await;
         browser.until("#lines", "1200.50 USD").await;
@@ -273,8 +273,8 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
     assert!(browser.until("#positions", "980000 BOND").await.contains("12005000.00 USD"));
     browser.look("full-blotter").await;
     browser.click("#settlements a").await;
-    browser.until("#proof", "Anybody can check").await;
-    assert_eq!(browser.until("#life", "only its own amounts").await.matches("\n2 BOND").count(), 2);
+    browser.until("#proof", "Anyone can verify").await;
+    assert_eq!(browser.until("#life", "only this settlement's amounts").await.matches("\n2 BOND").count(), 2);
     browser.look("shared-settlement").await;
     browser.follow("Ledger").await;
     browser.look("busy-ledger").await;
@@ -294,7 +294,7 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
 async fn keep(browser: &Browser, reference: &str, parameters: &str, state: &str) {
     browser.go(&format!("/instructions/new?{parameters}")).await;
     browser.send(&[("reference", reference)]).await;
-    browser.confirm("will keep").await;
+    browser.confirm("will queue").await;
     browser.until("h1", &format!("{reference} {state}")).await;
 }
 
@@ -311,7 +311,7 @@ async fn a_person_clears_what_today_shows() {
     browser.until("h1", "Settings").await;
     browser.follow("Parties").await;
     browser.send(&[("token", "checker"), ("party", "alice")]).await;
-    browser.confirm("only the business of alice").await;
+    browser.confirm("only the activity of alice").await;
     let checker = browser.until("#secret", "seriatim_").await;
 
     enter_payment(&browser, "alice", "bob", "PAY-7", "50000000").await;
@@ -339,14 +339,14 @@ async fn a_person_clears_what_today_shows() {
     )
     .await;
     browser.follow("Today").await;
-    browser.until("#lacking_funds", "has 0.00 USD free").await;
+    browser.until("#lacking_funds", "has 0.00 USD available").await;
     browser.look("today").await;
 
     browser.click("[aria-label='Amend B-1']").await;
     browser.fill(&[("receive", "1000.50 USD")]).await;
     browser.look("amend").await;
     browser.send(&[]).await;
-    browser.confirm("You amend").await;
+    browser.confirm("You are about to amend").await;
     browser.until("h1", "B-1 settled").await;
     browser.click("#settlement").await;
     browser.until("#life", "Settled").await;
@@ -357,7 +357,7 @@ async fn a_person_clears_what_today_shows() {
     drop_file(&browser, "large.csv", file).await;
     browser.until("h1", "checked, not settled").await;
     browser.click("[value=settle]").await;
-    browser.until("h1", "waits for approval").await;
+    browser.until("h1", "awaiting approval").await;
     browser.click(".who button").await;
     browser.until("h1", "Sign in").await;
     browser.send(&[("token", &checker)]).await;
@@ -367,7 +367,7 @@ async fn a_person_clears_what_today_shows() {
     browser.until("#approval", "1200000.00 USD").await;
     browser.look("file-approval").await;
     browser.click("#confirm").await;
-    browser.until("#approval", "Nothing of this file waits").await;
+    browser.until("#approval", "No instruction in this file is awaiting").await;
     browser.follow("Today").await;
     browser.until("#sums", "3 of 4 settled").await;
     browser.click("[value=approve]").await;
