@@ -8,7 +8,7 @@ use super::settling::{Settling, TimedSettlement, assert_settled_once, longest_ga
 use super::stage::{Running, Stage, errors, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../../docs/runbooks/upgrades.md");
-const SECTIONS: &[&str] = &["Restart one node after another", "Move the leadership"];
+const SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];
 /// Votes can split, but rarely this often in a row.
 const ELECTIONS_AFTER_CRASH_MAX: u64 = 5;
 

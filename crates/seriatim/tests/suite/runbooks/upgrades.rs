@@ -11,7 +11,7 @@ use super::settling::{Settling, assert_settled_once};
 use super::stage::{Stage, errors, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../../docs/runbooks/upgrades.md");
-const SECTIONS: &[&str] = &["Restart one node after another", "Upgrade"];
+const SECTIONS: &[&str] = &["Rolling restart", "Upgrade"];
 const RAISE: &str = "seriatim admin raise-protocol --endpoint a:7400,b:7400,c:7400";
 
 const NEWEST: u8 = Protocol::NEWEST.number();
