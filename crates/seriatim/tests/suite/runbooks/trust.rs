@@ -11,9 +11,12 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::clients::{commit_something, eventually};
 use super::roles::{attested, key_file, owned, prover, wait_for_node_keys};
-use super::stage::{LEDGER, Running, Stage, errors};
+use super::stage::{LEDGER, Running, Stage, commands_of, errors, sections_of};
 
 const PAGE: &str = include_str!("../../../../../docs/applications/trust.md");
+/// The sections with commands. One test runs the first three, and another runs the rest.
+const SECTIONS: &[&str] =
+    &["Create a trust file", "Update the trust file", "Verify the ledger", "Verify a receipt", "Verify a proof"];
 
 /// Runs a command in the stage's directory, with node a as its endpoint unless it names one.
 async fn run(stage: &Stage, line: &str) -> Output {
@@ -102,7 +105,7 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     ] {
         assert!(verified.contains(part), "{part}: {verified}");
     }
-    stage.all_ran();
+    stage.all_ran_in(&SECTIONS[..3]);
     refused(&stage, "verify ledger --cluster other", "is for ledger \"venue\"").await;
     refused(&stage, "verify ledger --require-provers 2", "are not attested").await;
     let supply = shown(&stage, "verify ledger --save-replay early.copy").await["supply"].clone();
@@ -151,6 +154,50 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     done(&stage, "admin backup backup").await;
     let backup = shown(&stage, "verify backup backup").await;
     assert_eq!(backup["has_trusted_head"], true, "{backup}");
+}
+
+#[test]
+fn every_section_with_commands_is_tested() {
+    for (title, text) in sections_of(PAGE) {
+        assert_eq!(SECTIONS.contains(&title), !commands_of(text).is_empty(), "{title}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
+    let mut stage = Stage::new(PAGE);
+    let _nodes = stage.start_cluster(&[]).await;
+    wait_for_node_keys(&stage).await;
+    let (file, key) = key_file(&stage, "prover.key").await;
+    done(&stage, &format!("admin add-prover {key}")).await;
+    let proving = stage.path("proving").display().to_string();
+    let _prover = prover(&stage, "prover", &file, &proving, &stage.hosts[&'f'].http).await;
+    done(&stage, "trust init").await;
+    for name in ["alice", "bob"] {
+        let party = done(&stage, &format!("wallet --key {name}.key keygen")).await;
+        done(&stage, &format!("wallet name {name} {}", party.trim())).await;
+    }
+    done(&stage, "wallet --key alice.key describe USD Dollar --decimals 2").await;
+    done(&stage, "wallet --key alice.key issue USD 5000.00").await;
+    let paid = shown(&stage, "wallet --key alice.key transfer bob 1000.50 USD --reference T-1").await;
+    stage.replacements.push(("TRANSACTION", paid["transaction"].as_str().unwrap().to_owned()));
+    wait_until_attested(&stage, &key).await;
+
+    for (_, text) in sections_of(PAGE).filter(|(title, _)| SECTIONS[3..].contains(title)) {
+        let commands = commands_of(text);
+        let [fetch, verify] = [commands[0], commands[1]].map(|line| stage.arguments('d', line).join(" "));
+        // a busy node may miss one round of signatures
+        let printed = eventually(|| async {
+            done(&stage, &fetch).await;
+            let output = run(&stage, &verify).await;
+            println!("{verify}: {}", errors(&output));
+            output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+        })
+        .await;
+        assert!(printed.starts_with("settled: alice pays bob 1000.50 USD"), "{printed}");
+        assert_eq!(run(&stage, &verify.replace("1000.50", "1000.51")).await.status.code(), Some(1));
+    }
+    stage.all_ran_in(&SECTIONS[3..]);
 }
 
 async fn start_alone(stage: &Stage) -> Running {
