@@ -202,13 +202,13 @@ fn the_tests_on_the_page_of_testing_run() {
 
 /// The page says what each role cannot do, and each such row must name the test that proves it.
 #[test]
-fn the_tests_on_the_page_of_security_run_and_every_row_names_one() {
-    let named = tests_named_on("docs/operating/security.md");
+fn the_tests_in_the_threat_model_run_and_every_row_names_one() {
+    let named = tests_named_on("docs/concepts/threat-model.md");
     assert!(named.len() > 50, "{named:?}");
     assert_eq!(not_run(&named), Vec::<&(String, String)>::new());
-    let page = std::fs::read_to_string(root().join("docs/operating/security.md")).unwrap();
-    let (_, promises) = page.split_once("## What each can do, and cannot").unwrap();
-    let rows = promises.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| It cannot"));
+    let page = std::fs::read_to_string(root().join("docs/concepts/threat-model.md")).unwrap();
+    let (_, promises) = page.split_once("## Guarantees by role").unwrap();
+    let rows = promises.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| The attacker cannot"));
     let unproven: Vec<&str> = rows.filter(|row| !row.contains("` in `")).collect();
     assert_eq!(unproven, Vec::<&str>::new());
 }
