@@ -102,7 +102,7 @@ browser() {
 }
 
 packages() {
-    typed README.md 'deploy/package/build'
+    deploy/package/build
     SERIATIM_PROGRAM="$target_dir/optimised/seriatim" deploy/package/test
 }
 

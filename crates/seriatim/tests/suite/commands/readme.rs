@@ -1,4 +1,4 @@
-//! Runs the first steps of the README exactly as printed, one shell per terminal.
+//! Runs the quickstart exactly as printed, one shell per terminal.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -93,9 +93,9 @@ impl Drop for Terminal {
 }
 
 #[test]
-fn the_first_steps_of_the_readme_work_as_they_are_typed() {
+fn the_quickstart_works_as_it_is_typed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
-    let page = fs::read_to_string(root.join("README.md")).unwrap();
+    let page = fs::read_to_string(root.join("docs/getting-started/quickstart.md")).unwrap();
     let blocks = blocks(&page);
     let of = |words: &str| {
         let found: Vec<_> = blocks.iter().filter(|block| block.iter().any(|line| line.contains(words))).collect();
@@ -146,18 +146,20 @@ fn the_first_steps_of_the_readme_work_as_they_are_typed() {
     first.interrupt();
 }
 
-/// CI runs the commands that need a build.
+/// CI runs each block, unless the block is an excerpt from a deployment guide, which has its own test.
 #[test]
-fn every_other_block_of_the_readme_is_typed_by_ci() {
+fn every_block_of_the_readme_is_tested() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
-    let page = fs::read_to_string(root.join("README.md")).unwrap();
-    let ci = [".ci/run", "scripts/ci.sh"].map(|file| fs::read_to_string(root.join(file)).unwrap()).concat();
-    let here = ["seriatim dev", "accept $TERMS"];
-    for block in
-        blocks(&page).iter().filter(|block| !here.iter().any(|words| block.iter().any(|line| line.contains(words))))
-    {
+    let read = |file: &str| fs::read_to_string(root.join(file)).unwrap();
+    let (page, ci) = (read("README.md"), read("scripts/ci.sh"));
+    let guides = read("deploy/compose/README.md") + &read("deploy/kubernetes/README.md");
+    for block in blocks(&page) {
+        let is_excerpt = blocks(&guides).iter().any(|original| {
+            let mut commands = original.iter().map(|line| line.split(" #").next().unwrap().trim_end());
+            block.iter().all(|line| commands.any(|command| command == *line))
+        });
         let typed = ci.lines().filter_map(|line| line.trim().strip_prefix("typed README.md '")?.split('\'').next());
         let typed = typed.filter(|words| block.iter().any(|line| line.contains(words))).count();
-        assert_eq!(typed, 1, "{block:?}");
+        assert!(is_excerpt || typed == 1, "{block:?}");
     }
 }
