@@ -66,7 +66,7 @@ fn a_wrong_instruction_names_its_field_and_moves_nothing() {
             (json!({ "deliver": "1 EUR" }), "deliver", "EUR@ISSUER"),
             (json!({ "deliver": "100" }), "deliver", "a space"),
             (json!({ "deliver": 100 }), "deliver", "string"),
-            (json!({ "counterparty": "bbo" }), "counterparty", "nobody is called"),
+            (json!({ "counterparty": "bbo" }), "counterparty", "unknown name"),
             (json!({ "counterparty": "alice" }), "counterparty", "must differ"),
             (json!({ "reference": null }), "reference", "missing"),
             (json!({ "reference": "x".repeat(141) }), "reference", "140"),

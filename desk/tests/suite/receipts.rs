@@ -84,9 +84,9 @@ fn a_changed_statement_of_a_receipt_is_refused_or_named_as_unchecked() {
         };
         assert!(refusal("/settlement/legs/0/amount", json!("10050 USD")).contains("has \"100.50 USD\""));
         assert!(refusal("/settlement/references/1/party", json!("alice")).contains("references[1]"));
-        assert!(refusal("/transaction_canonical", Value::Null).contains("lacks the transaction"));
+        assert!(refusal("/transaction_canonical", Value::Null).contains("does not include the transaction"));
         let other = desk.get("settlements/W/receipt").await["earlier_transactions"].clone();
-        assert!(refusal("/earlier_transactions", other).contains("another settlement"));
+        assert!(refusal("/earlier_transactions", other).contains("a different settlement"));
 
         let mut mine = AddressBook::default();
         mine.name_party("Bob", Key::from_seed([8; 32]).party()).unwrap();

@@ -388,7 +388,7 @@ fn the_page_shows_a_statement_and_its_files_only_to_those_who_see_the_party() {
         assert!(text(open("/statements?from=2026-01-01+00%3A01").await).await.contains("Opening balance"));
         let link = screen.rsplit("href=\"/settlements/").next().unwrap().split('"').next().unwrap();
         assert!(text(open(&format!("/settlements/{link}")).await).await.contains("=SUM(A1)"));
-        assert!(text(open("/statements?from=soon").await).await.contains("This is a date or a time"));
+        assert!(text(open("/statements?from=soon").await).await.contains("This is not a valid date or time"));
         for (format, part) in [
             ("csv", ",bob,BOND,-5,-5,0,45,'=SUM(A1),alice,"),
             ("semt.002", "<AggtBal><ShrtLngInd>LONG</ShrtLngInd><Qty><Qty><Qty><Unit>45<"),

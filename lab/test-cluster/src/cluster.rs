@@ -102,8 +102,7 @@ impl TestCluster {
     pub async fn spawn_node_with(&mut self, node: NodeId, edit: impl Fn(&mut NodeConfig)) {
         self.sockets.entry(node).or_insert_with(reserve_sockets);
         // a thread of this process may still be closing the stopped node's sockets and disks
-        let is_closing =
-            |fault: &str| ["cannot be listened on", "is in use by process"].iter().any(|it| fault.contains(it));
+        let is_closing = |fault: &str| ["cannot listen on", "is in use by process"].iter().any(|it| fault.contains(it));
         let started = eventually(|| async {
             let mut config = self.config(node);
             edit(&mut config);

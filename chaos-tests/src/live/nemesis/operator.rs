@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{DETECTION_TIMEOUT, LiveNemesis, names};
 
 /// What a node says on a disk that is not the member's.
-const COPY_MESSAGE: &str = "copy of its disk";
+const COPY_MESSAGE: &str = "cloned disk";
 
 impl LiveNemesis<'_> {
     /// Two members change places for good.

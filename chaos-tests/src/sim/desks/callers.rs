@@ -303,7 +303,7 @@ impl Callers {
                 (self.auditor.venue.ever_since(since, is_shown), shown.to_string())
             }
             Some(Err(problem)) if problem.kind == ProblemKind::NotFound => {
-                let warns = problem.message.contains("forgot");
+                let warns = problem.message.contains("pruned references");
                 let is_unused = |era: &Era, batch| {
                     let mut used = era.books.of_order(order.number, batch).filter(|it| it.is_named_by(trader));
                     used.all(|booking| warns && self.auditor.may_be_forgotten(era, booking))

@@ -22,7 +22,7 @@ scenarios! {
     a_restored_learner_stops_no_voter, RemovalOnOneClaim => "was removed from the cluster";
     a_removal_needs_a_majority_of_the_other_voters, RemovalOnOneClaim => "on one claim";
     parallel_restores_accept_no_writes, ParallelRestoreUnchecked => "accepts writes";
-    the_original_disk_returns_after_an_old_copy, OriginalDiskRejected => "older or a second copy";
+    the_original_disk_returns_after_an_old_copy, OriginalDiskRejected => "rolled-back or cloned disk";
 }
 
 impl Scenario {

@@ -255,7 +255,7 @@ async fn a_rolled_back_disk_is_not_repaired(seed: u64) -> Verdict {
     cluster.crash(id);
     cluster.disk(id).fill_from(&copy);
     scenario.restart_corrupt(id).await;
-    let is_refused = || cluster.stopped().get(&id).is_some_and(|reason| reason.contains("older or a second copy"));
+    let is_refused = || cluster.stopped().get(&id).is_some_and(|reason| reason.contains("rolled-back or cloned disk"));
     require(within(SECOND * 15, is_refused).await, "the rolled-back disk takes part")
 }
 

@@ -84,7 +84,7 @@ groups:
           summary: "Node {{ $labels.instance }} has not completed a scrub pass for two days"
           description: Corruption may go unnoticed. Check `--scrub-interval`, or raise `--scrub-bytes-per-second` for a large ledger.
       - alert: SeriatimDeskDown
-        # see: [desk](../desk/overview.md#run-it)
+        # see: [desk](../desk/operations.md#run-a-desk)
         expr: up{component="desk"} == 0
         for: 1m
         labels: {severity: critical}

@@ -38,7 +38,7 @@ impl DayModel {
     pub(super) fn refused(&mut self, start: CallStart, step: DayStep, before: &Versions, error: &EngineError) {
         let (CallStart { number, .. }, detail) = (start, error.detail());
         self.narrow(number, |version| before.contains(version), &format!("has {step:?} refused"));
-        if detail.contains("another token has to approve") {
+        if detail.contains("another token must approve") {
             self.world.tally("an author is refused the approval");
         }
         if !matches!(error, EngineError::InstructionEnded(_)) {

@@ -137,7 +137,7 @@ mod tests {
         let problem = response.into_body().collect().await.unwrap().to_bytes();
         let problem: Value = serde_json::from_slice(&problem).unwrap();
         assert_eq!((&problem["code"], &problem["retry"]), (&json!(318), &json!("never")), "{problem}");
-        assert!(problem["detail"].as_str().unwrap().ends_with("does not take DELETE"), "{problem}");
+        assert!(problem["detail"].as_str().unwrap().ends_with("does not support DELETE"), "{problem}");
         assert!(problem["advice"].as_str().unwrap().contains("`Allow`"), "{problem}");
         server.stop().await;
     }

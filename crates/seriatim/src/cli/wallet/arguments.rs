@@ -32,7 +32,7 @@ The same swap in one transaction, by exchanging files:
 
 Specify a party by its hexadecimal key, its checksummed address (`party1…`), or its name in the address book, such as
 \"Société Générale\", an LEI or a BIC. References and names that look identical are treated as equal (see
-docs/desk/overview.md). Specify an asset as SYMBOL@ISSUER, or as SYMBOL alone if it is in the address book or this
+docs/desk/api.md). Specify an asset as SYMBOL@ISSUER, or as SYMBOL alone if it is in the address book or this
 party issues it.
 
 An amount with a decimal point, such as 1000.50, is in whole units, and requires that the issuer has set the asset's

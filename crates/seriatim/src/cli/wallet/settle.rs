@@ -54,7 +54,7 @@ pub(super) struct SettleArguments {
     /// Show how each line is interpreted, without settling anything
     #[arg(long)]
     dry_run: bool,
-    /// Write a result file (CSV or ISO 20022) with the outcome of each line; - for standard output
+    /// Write a response file (CSV or ISO 20022) with the outcome of each line; - for standard output
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
     /// The decimal separator, if the file is ambiguous
@@ -181,7 +181,7 @@ fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow:
             output.display()
         );
     }
-    let unwritable = || format!("the result file cannot be written to {}", output.display());
+    let unwritable = || format!("the response file cannot be written to {}", output.display());
     let Ok(existing) = fs::metadata(output) else {
         return File::create_new(output).and_then(|_| fs::remove_file(output)).with_context(unwritable);
     };
@@ -339,7 +339,7 @@ async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow
     // standard error may be the pipe that has been closed
     drop(writeln!(io::stderr(), "{}", summary(&counts, arguments.dry_run)));
     answers.finish().context(
-        "the result file is incomplete. Run the same command again to rewrite it, which settles nothing twice",
+        "the response file is incomplete. Run the same command again to rewrite it, which settles nothing twice",
     )?;
     listing.finish().context("the printed results are incomplete")?;
     Ok(if counts.contains_key(&LineStatus::Failed) { ExitCode::FAILURE } else { ExitCode::SUCCESS })

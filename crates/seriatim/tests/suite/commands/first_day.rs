@@ -151,7 +151,7 @@ async fn a_command_reports_an_endpoint_at_which_nothing_listens() {
     wallets.run_ok("alice", &["keygen"]).await;
     let reported = in_time(wallets.run_failing("alice", &["balance"])).await;
     assert!(
-        reported.contains("127.0.0.1:1: nobody listens there") && reported.contains("What to do:"),
+        reported.contains("127.0.0.1:1: connection refused") && reported.contains("What to do:"),
         "{reported}"
     );
     assert!(!reported.contains("ConnectError"), "{reported}");
@@ -327,7 +327,7 @@ async fn a_wallet_takes_and_shows_names_decimals_and_references() {
     // as scripts have always written it
     wallets.run_ok("alice", &["transfer", "bob", "100", "USD"]).await;
     assert_eq!(wallets.json("alice", &["balance"]).await[0]["free"], "199900");
-    assert!(wallets.run_failing("alice", &["transfer", "bbo", "1", "USD"]).await.contains("nobody is called"));
+    assert!(wallets.run_failing("alice", &["transfer", "bbo", "1", "USD"]).await.contains("unknown name"));
 
     let propose = ["propose", "bob", "1000.50", "USD", "5", "BOND@bob", "--reference", "T-1"];
     let terms = wallets.json("alice", &propose).await["terms"]["id"].as_str().unwrap().to_owned();

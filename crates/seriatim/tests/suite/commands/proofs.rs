@@ -67,7 +67,11 @@ async fn commands_verify_a_ledger_and_an_attestation_and_show_a_batch() {
     );
     std::fs::write(&later, b"no copy").unwrap();
     let damaged = run(&[&ledger[..], &["--replay-copy", &later]].concat()).await;
-    assert!(!damaged.status.success() && text(&damaged).contains("not what was written"), "{}", text(&damaged));
+    assert!(
+        !damaged.status.success() && text(&damaged).contains("truncated, corrupt or not a prover checkpoint"),
+        "{}",
+        text(&damaged)
+    );
     // evidence with one changed bit no longer matches its attestation
     let mut changed = std::fs::read(&evidence).unwrap();
     let last = changed.len() - 100;

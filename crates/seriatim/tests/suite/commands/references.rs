@@ -136,15 +136,15 @@ async fn a_desk_with_an_empty_journal_answers_every_pruned_reference_and_moves_n
     assert_eq!(second.get("settlements/W").await["status"], "withdrawn");
     assert_eq!(second.post("settlements", &instruction("pay", "T")).await["code"], 419);
     let absent = second.get("settlements/N").await;
-    assert!(absent["code"] == 306 && !absent.to_string().contains("forgotten"), "{absent}");
+    assert!(absent["code"] == 306 && !absent.to_string().contains("pruned"), "{absent}");
 
     let trades = "reference,side,counterparty,quantity,security,amount,currency\nT,buy,bob,1.00,BOND,10.00,USD\n";
     let repeated = FILE.rsplit_once("pay,N").unwrap().0;
     for file in [repeated, trades] {
         let tried = second.text("files?party=alice&dry_run=true", Some(file.to_owned())).await;
-        assert!(tried.contains("has settled before"), "{tried}");
+        assert!(tried.contains("already settled"), "{tried}");
         let answer = second.text("files?party=alice", Some(file.to_owned())).await;
-        assert!(answer.contains(",settled,") && !answer.contains("forgotten"), "{answer}");
+        assert!(answer.contains(",settled,") && !answer.contains("pruned"), "{answer}");
     }
     let again = wallet(&cluster, folder.path(), &["transfer", "bob", "10.00", "USD", "--reference", "P"]).await;
     assert!(errors(&again).contains("NoteRepeated"), "{}", errors(&again));
@@ -155,7 +155,7 @@ async fn a_desk_with_an_empty_journal_answers_every_pruned_reference_and_moves_n
 
     let status = text(&admin(&cluster, &["status"]).await);
     assert!(status.contains("references: remembered for ever\n"), "{status}");
-    for (period, why) in [("9s", "is shorter than history"), ("1h", "--allow-repeats")] {
+    for (period, why) in [("9s", "is shorter than the history retention period"), ("1h", "--allow-repeats")] {
         assert!(errors(&admin(&cluster, &["keep-references", period]).await).contains(why), "{period}");
     }
     assert!(admin(&cluster, &["keep-references", "1h", "--allow-repeats", "--json"]).await.status.success());

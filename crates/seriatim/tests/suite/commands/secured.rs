@@ -136,7 +136,7 @@ async fn dev_with_governors_takes_a_signed_change_from_a_client_without_a_certif
     for key in strings(&dev.printed["governor_key_files"]) {
         anybody(&["admin", "sign", path(&file), "--key-file", &key]).await;
     }
-    assert_eq!(anybody(&["admin", "submit", path(&file)]).await, "change 2 of the governors is in effect\n");
+    assert_eq!(anybody(&["admin", "submit", path(&file)]).await, "governance change 2 is in effect\n");
 
     let flags = tls_flags(&certificates, "operator");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();

@@ -63,12 +63,12 @@ async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
         assert_eq!(expect(&format!("settled --reference {reference} --of alice {legs}")).await.0, end == "accept");
     }
     for (wrong, why) in [
-        (legs.replace("1000.50", "1000.51"), "the amount is another"),
+        (legs.replace("1000.50", "1000.51"), "the amount differs"),
         (legs.replace("1000.50", "100050"), "decimal point"),
         (legs.replace("1000.50", "1.000,50"), "commas"),
-        (legs.replace("USD@alice", "USD@bob"), "another issuer"),
-        (legs.replace("alice bob", "alice carol"), "nobody is called"),
-        ("--leg alice bob 1000.50 USD@alice".to_owned(), "state them all"),
+        (legs.replace("USD@alice", "USD@bob"), "a different issuer"),
+        (legs.replace("alice bob", "alice carol"), "unknown name"),
+        ("--leg alice bob 1000.50 USD@alice".to_owned(), "specify every leg"),
         (format!("{legs} --reference T-1"), "no settlement with the reference"),
     ] {
         let (holds, said) = expect(&format!("settled {wrong}")).await;
@@ -158,7 +158,7 @@ async fn a_file_whose_readable_part_was_changed_is_refused() {
         (node, "/record/outcome", json!("rejected"), "record.outcome"),
         (node, "/record", json!({ "amount": "9000000 USD" }), "\"record.amount\" cannot be checked"),
         (node, "/signed_head/head/size", json!(1), "signed_head.head.size"),
-        (node, "/transaction_canonical", Value::Null, "lacks the transaction"),
+        (node, "/transaction_canonical", Value::Null, "does not include the transaction"),
         (
             node,
             "/transaction_canonical",

@@ -173,7 +173,7 @@ async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransac
         Ok(node) => node,
         Err(NodeExit { status, errors }) => {
             assert!(matches!(status.code(), Some(1 | EXIT_FATAL)), "{status}: {errors}");
-            let advised = ["data directory", "needs a new node", "Start the version", "put back the file"];
+            let advised = ["data directory", "needs a new node", "Start the version", "Restore the original key file"];
             assert!(advised.iter().any(|advice| errors.contains(advice)), "{errors}");
             return DamageReaction::Refused;
         }

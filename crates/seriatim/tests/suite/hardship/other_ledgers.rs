@@ -68,7 +68,7 @@ async fn a_node_refuses_calls_for_another_ledger_and_counts_them() {
         assert_eq!(problems.map(|problem| problem.map(|it| LedgerMismatch::of(&it).unwrap())), [expected; 5]);
     }
     assert!(metrics(&node).await.contains("\nseriatim_misaddressed_calls_total 10\n"));
-    assert_eq!(node.log().matches("refused a client's call for another ledger").count(), 1);
+    assert_eq!(node.log().matches("refused a client request for another ledger").count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

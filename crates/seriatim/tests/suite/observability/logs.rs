@@ -58,11 +58,11 @@ fn a_leader_logs_once_that_a_member_is_silent_and_once_that_it_is_back() {
     let committed =
         || Scrape::read(&get(&nodes[leader], "/metrics").unwrap()).sum("seriatim_raft_committed_index", &[]);
     kill_process(paused, Signal::STOP).unwrap();
-    await_line("a member does not answer");
+    await_line("a member is not responding");
     let at_first_line = committed();
     wait_until("the member has missed many entries", || committed() > at_first_line + 500.0);
     kill_process(paused, Signal::CONT).unwrap();
-    await_line("a member answers again");
+    await_line("a member is responding again");
     let text = log();
     let lines: Vec<&str> = text.lines().skip(before).collect();
     assert!(lines.len() <= 6, "{lines:#?}");

@@ -189,7 +189,10 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     drop(validator);
     drop(client);
     let verified = stage.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
-    assert!(verified.contains("add up to the head") && verified.contains("used so far: 1, 2, 3"), "{verified}");
+    assert!(
+        verified.contains("match the head's digest") && verified.contains("used so far: 1, 2, 3"),
+        "{verified}"
+    );
     stage.run_ok("seriatim verify backup /backups/monday --cluster venue --head head.json").await;
     let mut new = restore(&mut stage, &head).await;
 

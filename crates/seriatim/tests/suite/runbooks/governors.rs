@@ -88,8 +88,8 @@ async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change()
         stage.replacements.push((file, stage.path(file).display().to_string()));
     }
     let [_a, b, _c] = stage.start_cluster(&[]).await;
-    assert!(done(&stage, "status").await.contains("to move others' funds: 1. For more, appoint governors"));
-    refused(&stage, "require-certificates 2", "the ledger would stop: node 1 gets only 1 of 2").await;
+    assert!(done(&stage, "status").await.contains("to move others' funds: 1. To increase this, appoint governors"));
+    refused(&stage, "require-certificates 2", "the ledger would stop: node 1 can obtain only 1 of 2").await;
     let (validator, validator_key) = start_validator(&stage).await;
     let load = BackgroundLoad::start(stage.client("abc"));
     load.wait_for_progress().await;
@@ -105,9 +105,9 @@ async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change()
     let outcomes = load.stop().await;
     assert_outcomes_unchanged(&stage.client("abc"), &outcomes).await;
     assert_same_ledger(&stage, "abc").await;
-    assert!(!done(&stage, "status").await.contains("certificates, with which"));
+    assert!(!done(&stage, "status").await.contains("certificates, so it cannot settle"));
     drop(validator);
-    let warning = "WARNING: node 1 gets only 1 of 2 certificates";
+    let warning = "WARNING: node 1 can obtain only 1 of 2 required validator certificates";
     eventually(|| async { done(&stage, "status").await.contains(warning).then_some(()) }).await;
     stage.all_ran();
 }
@@ -123,12 +123,12 @@ async fn appoint(stage: &mut Stage, validator_key: &str) {
     refused(
         stage,
         &format!("{two} {validator_key} --required 2 --prepare early.txt"),
-        "key of a governor and of",
+        "a governor cannot share the key",
     )
     .await;
     refused(stage, &format!("{two} --required 2"), "--prepare <FILE>").await;
     let key = fs::read(stage.path("ann.key")).unwrap();
-    refused(stage, &format!("{two} --required 2 --prepare ann.key"), "holds no change").await;
+    refused(stage, &format!("{two} --required 2 --prepare ann.key"), "not a change file").await;
     assert!(fs::read(stage.path("ann.key")).unwrap() == key && !stage.path("early.txt").exists());
 
     // every step twice
@@ -144,17 +144,17 @@ async fn appoint(stage: &mut Stage, validator_key: &str) {
         assert!(words.contains(part), "{words}");
     }
     refused(stage, "submit appoint.txt", "Still to sign: 1 of").await;
-    refused(stage, "keep-history 1day --prepare appoint.txt", "is signed already").await;
-    refused(stage, "sign appoint.txt --key-file validator.key", "is no governor").await;
+    refused(stage, "keep-history 1day --prepare appoint.txt", "is already signed").await;
+    refused(stage, "sign appoint.txt --key-file validator.key", "is not a governor").await;
     let text = fs::read_to_string(stage.path("appoint.txt")).unwrap();
     fs::write(stage.path("edited.txt"), text.replace("from 1 to 2", "from 1 to 3")).unwrap();
     refused(stage, "sign edited.txt --key-file bob.key", "the file was altered").await;
     fs::write(stage.path("appoint.txt"), text.replace('\n', "\r\n")).unwrap();
     stage.run_ok("seriatim admin sign appoint.txt --key-file bob.key").await;
-    assert!(post(stage, "appoint.txt").await.contains("only an operator appoints"));
+    assert!(post(stage, "appoint.txt").await.contains("only an operator can appoint"));
     for _ in 0..2 {
         let printed = stage.run_ok("seriatim admin submit appoint.txt --endpoint a:7400").await;
-        assert_eq!(printed, "change 1 of the governors is in effect\n");
+        assert_eq!(printed, "governance change 1 is in effect\n");
     }
     let status = stage.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(
@@ -173,11 +173,11 @@ async fn change_a_setting(stage: &mut Stage, validator_key: &str) {
     for (line, why) in [
         ("keep-history 30days", "--prepare FILE"),
         ("remove 3", "--prepare FILE"),
-        ("require-certificates 2 --prepare no.txt", "would change nothing"),
+        ("require-certificates 2 --prepare no.txt", "would have no effect"),
         ("require-certificates 3 --prepare no.txt", "the ledger would stop"),
         (&format!("remove-validator {validator_key} --prepare no.txt"), "the ledger would stop"),
-        ("approve-restore --prepare no.txt", "no restore waits"),
-        ("keep-history 30days --prepare appoint.txt", "holds an earlier change"),
+        ("approve-restore --prepare no.txt", "no restore is awaiting"),
+        ("keep-history 30days --prepare appoint.txt", "contains an earlier change"),
     ] {
         refused(stage, line, why).await;
     }
@@ -195,7 +195,7 @@ async fn change_a_setting(stage: &mut Stage, validator_key: &str) {
     assert!(done(stage, "sign history.txt --key-file cat.key").await.contains("more than 400 days is PAID AGAIN"));
     assert!(post(stage, "history.txt").await.contains("1 of the governors have signed"));
     sign(stage, "history.txt", &["ann"]).await;
-    assert!(post(stage, "history.txt").await.contains("change 3 of the governors is in effect"));
+    assert!(post(stage, "history.txt").await.contains("governance change 3 is in effect"));
     assert_eq!(get(stage, "/v1/governance")["settings"]["keep_history_ms"], 30 * 86_400_000_u64);
     let page = get(stage, "/v1/governance/changes?from=3");
     assert_eq!(page["changes"][0]["effects"][0], "keeps history for 30 days instead of for ever");
@@ -217,21 +217,21 @@ async fn replace_a_node(stage: &mut Stage) -> Running {
     assert!(words.contains(&format!("removes validator {lost_key}")), "{words}");
     let (b, other) = (stage.grpc('b'), public_key(stage, "other.key").await);
     refused(stage, &format!("join 4 {b} --node-key {other} --prepare no.txt"), &format!("has the key {new_key}")).await;
-    refused(stage, &format!("join 5 {b} --prepare no.txt"), "node 4 of the ledger \"venue\" answers").await;
+    refused(stage, &format!("join 5 {b} --prepare no.txt"), "found node 4 of the ledger \"venue\"").await;
     refused(stage, &format!("join 4 {b}"), "--prepare FILE").await;
 
     stage.run_ok("seriatim admin sign replace.txt --key-file ann.key").await;
     stage.run_ok("seriatim admin sign replace.txt --key-file cat.key").await;
     let printed = stage.run_ok("seriatim admin submit replace.txt --endpoint a:7400,c:7400").await;
     assert!(printed.ends_with("  seriatim admin remove 2\n  seriatim admin join 4 HOST:PORT\n"), "{printed}");
-    eventually(|| async { done(stage, "status").await.contains("the members differ").then_some(()) }).await;
+    eventually(|| async { done(stage, "status").await.contains("the cluster membership differs").then_some(()) }).await;
     stage.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
     stage.run_ok("seriatim admin join 4 b:7400 --endpoint a:7400,c:7400").await;
     stage.wait_for_voters('a', &[1, 3, 4]).await;
     stage.ready('b').await;
     assert_eq!(shown(stage, "status").await["member_steps"], json!([]));
     let again = format!("join 2 {} --node-key {other} --prepare no.txt", stage.grpc('b'));
-    refused(stage, &again, "number 2 was used").await;
+    refused(stage, &again, "node id 2 has been used").await;
     node
 }
 
@@ -240,11 +240,11 @@ async fn replace_a_governor(stage: &mut Stage) {
     stage.replacements.push(("DAN-KEY", key.trim().to_owned()));
     stage.run_ok("seriatim admin replace-governor CAT-KEY DAN-KEY --prepare rotate.txt --endpoint a:7400").await;
     sign(stage, "rotate.txt", &["ann", "cat"]).await;
-    refused(stage, "submit rotate.txt", "to show that their keys exist").await;
+    refused(stage, "submit rotate.txt", "to prove that they hold their keys").await;
     sign(stage, "rotate.txt", &["dan"]).await;
     done(stage, "submit rotate.txt").await;
     done(stage, "void-changes --prepare later.txt").await;
-    refused(stage, "sign later.txt --key-file cat.key", "is no governor").await;
+    refused(stage, "sign later.txt --key-file cat.key", "is not a governor").await;
     assert_eq!(shown(stage, "status").await["governance"]["changes"], 5);
 }
 

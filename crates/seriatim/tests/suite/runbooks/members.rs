@@ -82,7 +82,7 @@ async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
     // used numbers are refused: that of a removed node, and that of a node whose disk was lost
     for number in ["5", "2"] {
         let refused = run(&["admin", "add-learner", number, "f:7400", "--endpoint", stage.grpc('a')]).await;
-        assert!(errors(&refused).contains("choose a number that was never used"), "{}", errors(&refused));
+        assert!(errors(&refused).contains("choose an id that was never used"), "{}", errors(&refused));
     }
     stage.wait_for_voters('a', &[1, 3, 4, 6]).await;
     load.wait_for_progress().await;

@@ -119,7 +119,7 @@ async fn a_removed_node_gets_no_vote_from_an_empty_node_and_exits_once_a_majorit
     assert!(undo_removal(&stage, data(&stage, 'b')).await.unwrap().contains("nothing to undo"));
     let undone = spawn(&stage, "undone", ('b', data(&stage, 'b')), "--cluster venue --id 2");
     assert_eq!(exit_code(&stage, "undone", undone, "node 2 was removed from the cluster").await, Some(0));
-    assert!(undo_removal(&stage, data(&stage, 'f')).await.unwrap_err().contains("holds no node's data"));
+    assert!(undo_removal(&stage, data(&stage, 'f')).await.unwrap_err().contains("contains no node data"));
 }
 
 async fn undo_removal(stage: &Stage, data: &Path) -> Result<String, String> {
@@ -218,9 +218,9 @@ async fn an_old_copy_of_a_disk_ends_and_stays_out_when_the_leader_is_gone() {
     commit_something(&stage.client("a")).await;
     drop(two);
     let old = |name| spawn(&stage, name, ('b', &copied), "--cluster venue --id 2");
-    assert_eq!(exit_code(&stage, "old", old("old"), "the member has acknowledged").await, Some(70));
+    assert_eq!(exit_code(&stage, "old", old("old"), "the node has acknowledged").await, Some(70));
     let status = admin(&stage, 'a', &["status"]).await.unwrap();
-    assert!(status.contains("WARNING: a process was refused: node 2 runs on an older"), "{status}");
+    assert!(status.contains("WARNING: a peer was refused: node 2 is running on a rolled-back"), "{status}");
     drop(one);
     let _three = stage.spawn_first(3, &[]);
     assert!(undo_removal(&stage, &copied).await.unwrap_err().contains("only a removal can be undone"));
@@ -276,7 +276,7 @@ async fn a_restarted_member_detects_an_old_copy_before_any_election() {
     let term =
         eventually(|| async { Some(stage.own_status('c').await["term"].clone()).filter(|term| *term != 0) }).await;
     let old = spawn(&stage, "old", ('b', &copied), "--cluster venue --id 2");
-    assert_eq!(exit_code(&stage, "old", old, "start 2 did not happen on it").await, Some(70));
+    assert_eq!(exit_code(&stage, "old", old, "no record of the node's start number 2").await, Some(70));
     assert_eq!(stage.own_status('c').await["term"], term, "nobody was elected");
 }
 
@@ -288,11 +288,14 @@ async fn a_clone_cannot_replace_a_running_or_rebooting_member() {
     [&equal, &older].into_iter().for_each(|to| copy(data(&stage, 'c'), to));
     three.resume();
     let clone = |name, data: &Path| spawn(&stage, name, ('f', data), "--cluster venue --id 3");
-    assert_eq!(exit_code(&stage, "equal", clone("equal", &equal), "copy of its disk").await, Some(70));
+    assert_eq!(exit_code(&stage, "equal", clone("equal", &equal), "cloned disk").await, Some(70));
     drop(three);
     let three = stage.start_first(3).await;
     drop(three);
-    assert_eq!(exit_code(&stage, "older", clone("older", &older), "start 2 did not happen on it").await, Some(70));
+    assert_eq!(
+        exit_code(&stage, "older", clone("older", &older), "no record of the node's start number 2").await,
+        Some(70)
+    );
     let _three = stage.start_first(3).await;
     commit_something(&stage.client("c")).await;
     assert_same_ledger(&stage, "abc").await;

@@ -126,7 +126,7 @@ async fn check_pruned_reads_are_refused(stage: &mut Stage) {
     let refused = stage.run_on('d', "seriatim proof show 1 --cluster venue --endpoint a:7400").await;
     assert_eq!(refused.status.code(), Some(1));
     let why = errors(&refused);
-    assert!(why.contains("308 PositionUnavailable: the earliest batch that is kept is "), "{why}");
+    assert!(why.contains("308 PositionUnavailable: the earliest retained batch is "), "{why}");
     for letter in FIRST.chars() {
         let before = earliest(stage, letter).await;
         let reported = refusal(stage, letter).await;
@@ -142,7 +142,7 @@ async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key:
     let without = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", stage.grpc('a'), "--node-key", node_keys];
     let refused = run(&[&without[..], &["--prover-key", prover_key]].concat()).await;
     let why = errors(&refused);
-    assert!(why.contains("has forgotten its first batches") && why.contains("--replay-copy FILE"), "{why}");
+    assert!(why.contains("has pruned its first batches") && why.contains("--replay-copy FILE"), "{why}");
     let trust = stage.path("trust.toml").display().to_string();
     stage.replacements.push(("trust.toml", trust.clone()));
     // a copy is usable only until the ledger prunes the batches after it
@@ -203,9 +203,9 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let refused = run(&["admin", "keep-references", "10years", "--endpoint", stage.grpc('a')]).await;
     assert!(errors(&refused).contains("is PAID AGAIN") && !refused.status.success(), "{}", errors(&refused));
     let printed = stage.run_ok("seriatim admin keep-references 10years --allow-repeats --endpoint a:7400").await;
-    assert!(printed.starts_with("references are remembered for 10years: "), "{printed}");
+    assert!(printed.starts_with("references are retained for 10years: "), "{printed}");
     let printed = stage.run_ok("seriatim admin keep-references everything --endpoint a:7400").await;
-    assert_eq!(printed, "references are remembered for ever\n");
+    assert_eq!(printed, "references are retained for ever\n");
 
     // keeping everything stops the pruning, but does not restore what was pruned
     let printed = stage.run_ok("seriatim admin keep-history everything --endpoint a:7400,b:7400,c:7400").await;

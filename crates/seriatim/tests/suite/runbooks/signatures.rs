@@ -107,7 +107,7 @@ async fn a_node_that_spoils_a_signature_is_named_by_the_prover_and_the_commands(
     // the audit begins at the liar, and goes on at the other members
     let evidence = path(&stage, "evidence");
     let verify = ["verify", "ledger", "--cluster", LEDGER, "--node-key", &node_keys, "--prover-key", &prover];
-    let lie = format!("node {liar} lied about batch {batch}");
+    let lie = format!("node {liar} served false data for batch {batch}");
     let verified = run(&[&verify[..], &["--endpoint", &liar, "--save-evidence", &evidence]].concat()).await;
     assert!(verified.status.success() && text(&verified).contains(&lie), "{}", text(&verified));
     let shown = run(&["proof", "show", &batch.to_string(), "--endpoint", &all]).await;

@@ -88,8 +88,8 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     }
     wait_until_attested(&stage, &old_key).await;
 
-    refused(&stage, "verify ledger", "make it with `seriatim trust init`").await;
-    refused(&stage, &format!("trust init --fingerprint {}", "1".repeat(40)), "it is another ledger").await;
+    refused(&stage, "verify ledger", "create it with `seriatim trust init`").await;
+    refused(&stage, &format!("trust init --fingerprint {}", "1".repeat(40)), "this is a different ledger").await;
     let first = shown(&stage, "admin status").await["fingerprint"].as_str().unwrap().to_owned();
     stage.replacements.push(("FINGERPRINT", first.clone()));
     stage.run_ok("seriatim trust init --endpoint a:7400 --fingerprint FINGERPRINT").await;
@@ -116,8 +116,8 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     done(&stage, "key governor.key").await;
     done(&stage, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
     sign_and_submit(&stage, "appoint.txt").await;
-    let named = refused(&stage, "verify ledger", "has got its first governors").await;
-    refused(&stage, &format!("trust update --accept {first}"), "has got its first governors").await;
+    let named = refused(&stage, "verify ledger", "has appointed its first governors").await;
+    refused(&stage, &format!("trust update --accept {first}"), "has appointed its first governors").await;
     done(&stage, &format!("trust update --accept {}", named["found_fingerprint"].as_str().unwrap())).await;
 
     let (new_file, new_key) = key_file(&stage, "prover-2.key").await;
@@ -140,7 +140,7 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     assert_eq!(whole["supply"][0]["minor_units"], "8");
     let rest = shown(&stage, "verify ledger --replay-copy early.copy").await;
     assert_eq!(rest["supply"], whole["supply"]);
-    assert!(rest["taken_on_trust"].to_string().contains("that the copy is the state"), "{rest}");
+    assert!(rest["taken_on_trust"].to_string().contains("that the checkpoint is the state"), "{rest}");
     let newcomer = shown(&stage, "trust init --trust newcomer.toml").await;
     done(&stage, &format!("trust show --fingerprint {}", newcomer["fingerprint"].as_str().unwrap())).await;
     refused(&stage, &format!("trust show --fingerprint {first}"), "the fingerprint is not").await;
@@ -257,8 +257,8 @@ async fn a_backup_or_a_copy_of_another_ledger_with_the_same_name_is_named() {
         commit_something(&stage.client("a")).await;
     }
     done(&stage, "trust init").await;
-    refused(&stage, "verify backup first", "may be of another ledger").await;
-    refused(&stage, "verify ledger --replay-copy first.copy", "the copy is of another ledger").await;
+    refused(&stage, "verify backup first", "may belong to another ledger").await;
+    refused(&stage, "verify ledger --replay-copy first.copy", "the checkpoint belongs to another ledger").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

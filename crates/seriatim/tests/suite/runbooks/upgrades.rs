@@ -73,7 +73,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
             let early = run(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
             assert!(!early.status.success());
             let why = errors(&early);
-            assert!(why.contains("310") && why.contains("the program of node 3 knows version 1 only"), "{why}");
+            assert!(why.contains("310") && why.contains("node 3 supports only up to version 1"), "{why}");
         }
     }
     wait_for_versions(&stage, 1, NEWEST).await;
@@ -113,7 +113,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     let old = stage.spawn_first(3, &[]);
     eventually(|| async {
         let printed = std::fs::read_to_string(&log).unwrap();
-        printed[logged_before..].contains("this program knows version").then_some(())
+        printed[logged_before..].contains("but this binary supports").then_some(())
     })
     .await;
     drop(old);

@@ -280,7 +280,7 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
     browser.look("busy-ledger").await;
 
     drop_file(&browser, "doubtful.csv", b"reference;payer;payee;amount;currency\nP-1;alice;bob;1,500;USD\n").await;
-    browser.until("legend", "has two readings").await;
+    browser.until("legend", "is ambiguous").await;
     browser.look("question").await;
     browser.click("[value=comma]").await;
     browser.click("#next button").await;

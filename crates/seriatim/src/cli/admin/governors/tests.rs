@@ -135,7 +135,7 @@ fn a_refusal_names_what_is_wrong_with_a_file() {
         (text[..text.len() - 60].to_owned(), "truncated"),
         (text.replace("\n-----END", "00\n-----END"), "is corrupt"),
         (text.replace("CHANGE-1-", "CHANGE-3-"), "does not support the file's format version"),
-        (forged.text(), "is false"),
+        (forged.text(), "is invalid: the change was altered"),
         (impossible.text(), "4 of 3 governors"),
     ];
     for (text, expected) in table {

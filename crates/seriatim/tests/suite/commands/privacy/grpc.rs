@@ -67,7 +67,7 @@ pub(super) async fn call(channel: Channel, method: &str, request: Vec<u8>) -> An
                 [(ProblemKind::Unauthenticated, 401), (ProblemKind::Forbidden, 403), (ProblemKind::NotFound, 404)];
             let status = refusals.into_iter().find(|(kind, _)| *kind == problem.kind).map_or(400, |(_, status)| status);
             // nodes tell each other of a refusal in words only
-            let status = if problem.message.contains(" is for a node: ") { 403 } else { status };
+            let status = if problem.message.contains(" is restricted to a node: ") { 403 } else { status };
             Answer { status, body: format!("{problem:?}").into_bytes() }
         }
     }

@@ -46,7 +46,7 @@ async fn the_wallet_reads_with_its_key_and_only_an_auditor_verifies_the_ledger()
     command(&venue, None, &["trust", "init", "--trust", &trust]).await.unwrap();
     command(&venue, None, &["trust", "update", "--trust", &trust]).await.unwrap();
     let verify = ["verify", "ledger", "--trust", &trust];
-    assert!(command(&venue, None, &verify).await.unwrap_err().contains("is for an auditor"));
+    assert!(command(&venue, None, &verify).await.unwrap_err().contains("is restricted to an auditor"));
     eventually(|| async { command(&venue, Some(Role::Auditor), &verify).await.ok() }).await;
     assert!(command(&venue, Some(Role::Operator), &["admin", "status"]).await.unwrap().contains("\nprivate: "));
 }
@@ -61,7 +61,7 @@ async fn running_clients_go_on_when_their_ledger_becomes_private_and_outsiders_a
     assert!(admin(&["status"]).await.unwrap().contains("\nopen: "));
     assert!(admin(&["make-private"]).await.unwrap_err().contains("--confirm"));
     admin(&["make-private", "--confirm"]).await.unwrap();
-    assert_eq!(admin(&["make-private"]).await.unwrap(), "the ledger is private already\n");
+    assert_eq!(admin(&["make-private"]).await.unwrap(), "the ledger is already private\n");
 
     let usd = account.asset("USD".parse().unwrap());
     let Outcome::Committed { batch, record } =
@@ -123,7 +123,7 @@ async fn a_desk_reads_for_a_party_that_signs_elsewhere_while_it_has_its_pass() {
     let (dave, token) = (Key::from_seed([4; 32]), venue.administrators_token());
     let give = async || json!({ "pass": venue.pass(&dave, Duration::from_secs(3_600)).await.to_string() });
     let refusal = |call: &str, body: &str| String::from_utf8(venue.desk(&token, call, body).body).unwrap();
-    assert!(refusal("POST /v1/passes", &give().await.to_string()).contains("does not follow its party"));
+    assert!(refusal("POST /v1/passes", &give().await.to_string()).contains("does not follow this party"));
     venue.administer("POST /v1/parties", &json!({ "name": "dave", "address": dave.party().address(), "follow": true }));
     for call in [
         "GET /v1/parties/dave/balances",
@@ -131,7 +131,7 @@ async fn a_desk_reads_for_a_party_that_signs_elsewhere_while_it_has_its_pass() {
         "GET /v1/settlements/own?party=dave",
         "GET /v1/settlements",
     ] {
-        assert!(refusal(call, "").contains("no valid pass of dave"), "{call}: {}", refusal(call, ""));
+        assert!(refusal(call, "").contains("no valid read credential for dave"), "{call}: {}", refusal(call, ""));
     }
 
     let prepared = venue.administer("POST /v1/prepare/pass", &json!({ "party": "dave" }));

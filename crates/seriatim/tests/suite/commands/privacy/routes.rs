@@ -221,7 +221,7 @@ async fn on_an_open_ledger_a_confined_token_sees_no_more() {
     );
     let faults = faults_of_desk(&venue);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
-    assert!(screen_of_shared_payment(&venue, "alike", "marked-bob").await.contains("of the same parties."));
+    assert!(screen_of_shared_payment(&venue, "alike", "marked-bob").await.contains("between the same parties."));
     assert_counterparties_are_separated(&venue);
 }
 
