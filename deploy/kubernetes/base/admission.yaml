@@ -13,7 +13,7 @@ metadata:
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
 spec:
   backoffLimit: 60
-  # `kubectl apply` cannot change a Job, so the finished one makes way for the next.
+  # `kubectl apply` cannot modify a Job, so the finished Job is deleted to allow the next one.
   ttlSecondsAfterFinished: 60
   template:
     metadata:

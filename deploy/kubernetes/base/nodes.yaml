@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: seriatim
     app.kubernetes.io/component: node
 spec:
-  # Leaves a majority of three nodes or more.
+  # Preserves quorum in a cluster of three or more nodes.
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
@@ -80,7 +80,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # Covers preStop and the shutdown: answers (2 s), leadership transfer (5 s), open calls (5 s), disks (30 s).
+      # Covers preStop and shutdown: pending responses (2 s), leadership transfer (5 s), open requests (5 s), storage (30 s).
       terminationGracePeriodSeconds: 75
       affinity:
         podAntiAffinity:
@@ -117,7 +117,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # This file holds the node's number.
+            # This file holds the node id.
             - {name: SERIATIM_CONFIG, value: /etc/seriatim/$(POD_NAME).toml}
             - {name: SERIATIM_ADVERTISE, value: "$(POD_NAME).seriatim-nodes:7400"}
             - {name: SERIATIM_HTTP_ADVERTISE, value: "$(POD_NAME).seriatim-nodes:7480"}

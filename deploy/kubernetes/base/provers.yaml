@@ -1,5 +1,5 @@
 # Generated from the Helm chart by deploy/kubernetes/generate.py.
-# The prover's copy of its replay, which saves it from reading the whole ledger after a restart.
+# Stores the prover checkpoint, so that the prover need not reread the whole ledger after a restart.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -42,7 +42,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # The prover writes its copy when it stops.
+      # The prover writes a checkpoint when it stops.
       terminationGracePeriodSeconds: 60
       containers:
         - name: prover

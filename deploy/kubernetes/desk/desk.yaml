@@ -68,7 +68,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # The next start finishes what is under way.
+      # The desk resumes in-flight work when it restarts.
       terminationGracePeriodSeconds: 45
       containers:
         - name: desk
@@ -102,7 +102,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A ready desk has caught up with the ledger, and follows it.
+          # A ready desk has caught up with the ledger and is receiving updates.
           readinessProbe:
             httpGet: {path: /health/ready, port: http}
             periodSeconds: 5
