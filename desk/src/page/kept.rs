@@ -114,7 +114,7 @@ fn facts(view: &KeptView) -> Markup {
 fn deed(step: &KeptStep) -> Markup {
     let fields = |json| serde_json::from_str::<serde_json::Map<_, _>>(json).ok();
     let Some((deed, fields)) = step.what.split_once(": ").and_then(|(deed, json)| Some((deed, fields(json)?))) else {
-        return written(&step.what);
+        return written(&action_label(&step.what));
     };
     let field = |(name, value): (&String, &serde_json::Value)| match value.as_str() {
         Some("") => format!("no {}", field_words(name)),
@@ -122,6 +122,18 @@ fn deed(step: &KeptStep) -> Markup {
         None => format!("{} {value}", field_words(name)),
     };
     written(&format!("{deed}: {}", fields.iter().map(field).collect::<Vec<_>>().join(", ")))
+}
+
+/// The label for a history action. The API's values are fixed, because programs compare them.
+fn action_label(what: &str) -> String {
+    match what {
+        "kept it" => "queued it".to_owned(),
+        "kept it, on hold" => "queued it on hold".to_owned(),
+        "let it expire" => "marked it expired".to_owned(),
+        "saw its offer end" => "recorded that its offer ended".to_owned(),
+        "saw its offer expire" => "recorded that its offer expired".to_owned(),
+        _ => what.strip_prefix("found it ").map_or_else(|| what.to_owned(), |state| format!("marked it {state}")),
+    }
 }
 
 pub(super) fn field_words(name: &str) -> String {
@@ -152,7 +164,8 @@ pub(super) fn near_matches(view: &KeptView, most: usize) -> Markup {
                 }
                 tbody {
                     @for difference in &near.differences {
-                        tr { th scope="row" { (field_words(difference.field)) } td { (amount(&difference.ours)) } td { (amount(&difference.theirs)) } }
+                        @let theirs = if difference.field == "common_reference" { "different" } else { difference.theirs.as_str() };
+                        tr { th scope="row" { (field_words(difference.field)) } td { (amount(&difference.ours)) } td { (amount(theirs)) } }
                     }
                 }
             }

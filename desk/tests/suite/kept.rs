@@ -67,7 +67,7 @@ fn an_instruction_settles_on_its_date_and_expires_after_its_last_day() {
         desk.move_to(EAST).await;
         let settled = desk.until_state("P-1", "settled").await;
         assert_eq!(desk.get("settlements/P-1").await["transaction"], settled["settlement"]["transaction"]);
-        assert_eq!(texts(&settled["history"], "/what"), ["queued it", "marked it not due", "settled it"]);
+        assert_eq!(texts(&settled["history"], "/what"), ["kept it", "found it not due", "settled it"]);
         assert!(
             desk.until_state("P-2", "expired").await["reason"]
                 .as_str()

@@ -103,7 +103,16 @@ fn an_instruction_is_kept_and_changed_through_reviews() {
             assert_eq!(state(&desk, "K").await, after);
         }
         let (_, shown) = screen(&desk, "/instruction?party=alice&reference=K", None).await;
-        in_order(&words(&shown), &["K settled", "adminput it on hold", "adminamended it: deliver 20.00 USD"]);
+        in_order(
+            &words(&shown),
+            &[
+                "K settled",
+                "adminqueued it on hold",
+                "marked it lacking funds",
+                "adminput it on hold",
+                "adminamended it: deliver 20.00 USD",
+            ],
+        );
         let link = shown.split_once("id=\"settlement\" href=\"").unwrap().1.split('"').next().unwrap();
         assert!(read(&desk, link).await.contains("20.00 USD"));
         let (_, late) = screen(&desk, "/instruction/review", Some("reference=K&change=cancel")).await;

@@ -234,7 +234,7 @@ impl Book {
             InstructionEnd::Settled { is_netted: false, .. } => (KeptState::Settled, "settled it"),
             InstructionEnd::Settled { is_netted: true, .. } => (KeptState::Settled, "settled it by netting"),
             InstructionEnd::Cancelled(_) => (KeptState::Cancelled, "cancelled it"),
-            InstructionEnd::Expired(_) => (KeptState::Expired, "marked it expired"),
+            InstructionEnd::Expired(_) => (KeptState::Expired, "let it expire"),
         };
         if entry.state == KeptState::Cancelled {
             // before the references stop being queued, so that the gate is never open
@@ -468,7 +468,7 @@ impl Book {
         if state != KeptState::Settling && state != open.entry.state {
             open.entry.state = state;
             if !matches!(state, KeptState::AwaitingApproval | KeptState::OnHold) {
-                open.entry.note(self.now, DESK, format!("marked it {}", state.words()));
+                open.entry.note(self.now, DESK, format!("found it {}", state.words()));
             }
             self.changed.insert(number);
         }

@@ -186,7 +186,7 @@ impl Intake {
             for mut draft in new {
                 self.add_controls(caller, &mut draft, false);
                 let Draft { entry, used, offered, chains, hold, .. } = draft;
-                let (number, what) = (entry.number, if hold.is_some() { "queued it on hold" } else { "queued it" });
+                let (number, what) = (entry.number, if hold.is_some() { "kept it, on hold" } else { "kept it" });
                 book.insert(entry);
                 book.edit(number, caller.name(), what, |_entry| {});
                 book.merge_controls(number, &chains);

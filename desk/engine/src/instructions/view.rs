@@ -111,7 +111,7 @@ pub struct FieldDifference {
     pub field: &'static str,
     /// The value in this instruction.
     pub ours: String,
-    /// The value in the counterparty's instruction.
+    /// The value in the counterparty's instruction. For `common_reference`, this is always `another one`.
     pub theirs: String,
 }
 
@@ -135,7 +135,7 @@ pub struct KeptStep {
     pub time: String,
     /// The name of a token, or `the desk`.
     pub by: String,
-    /// The action, such as `put it on hold`.
+    /// The action, such as `kept it` (queued the instruction) or `put it on hold`.
     pub what: String,
 }
 
@@ -428,7 +428,7 @@ impl Renderer {
             SideField::Cash => ("cash", self.amount(&side.cash).await?),
             SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
             // only its link is known
-            SideField::CommonReference => ("common_reference", "a different reference".to_owned()),
+            SideField::CommonReference => ("common_reference", "another one".to_owned()),
         })
     }
 

@@ -150,12 +150,12 @@ impl Book {
         let is_own_doing = open.attempt == Some(AttemptKind::Retraction) || open.stops > 0;
         let (what, suspension) = match record.event {
             _ if is_offered => ("offered it on the ledger", None),
-            EventKind::Rejected => ("recorded that its offer ended", Some("its offer was rejected")),
+            EventKind::Rejected => ("saw its offer end", Some("its offer was rejected")),
             EventKind::Withdrawn if is_own_doing => ("withdrew its offer", None),
-            EventKind::Withdrawn => ("recorded that its offer ended", Some("its offer was withdrawn")),
-            EventKind::Expired => ("recorded that its offer expired", None),
+            EventKind::Withdrawn => ("saw its offer end", Some("its offer was withdrawn")),
+            EventKind::Expired => ("saw its offer expire", None),
             EventKind::Proposed | EventKind::Paid | EventKind::Issued | EventKind::Settled => (
-                "recorded that its offer ended",
+                "saw its offer end",
                 Some(
                     "its offer ended during a gap in the journal, and may have settled. Reconcile it with the \
                     counterparty",
