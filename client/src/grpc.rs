@@ -116,7 +116,7 @@ fn failed_read(address: &str, is_secured: bool, status: &Status) -> Problem {
     match problem(address, status) {
         // a status with a source is the connection's failure, not the node's answer
         broken if broken.kind == ProblemKind::OutcomeUnknown && status.source().is_some() => {
-            let hint = if is_secured { "" } else { " (if it uses TLS, give --tls-ca, or `ClientBuilder::tls`)" };
+            let hint = if is_secured { "" } else { " (if it uses TLS, set --tls-ca or `ClientBuilder::tls`)" };
             Problem::new(ProblemKind::Unreachable, format!("{address}: the connection broke{hint}"))
         }
         problem => problem,

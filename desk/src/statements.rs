@@ -150,7 +150,7 @@ struct MovementGapView {
     until_batch: u64,
     /// The earliest possible time of a movement in the gap.
     since: String,
-    /// The latest possible time of an event in the gap.
+    /// The latest possible time of a movement in the gap.
     until: String,
 }
 

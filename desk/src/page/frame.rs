@@ -111,7 +111,7 @@ pub(super) fn main(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup 
                     p .banner { bdi { (super::parts::sentence(&why)) } " See " a href="/parties" { "Parties" } "." }
                 }
                 @if !token.is_confined && !desk.engine.names().warnings().is_empty() {
-                    p .banner { "A key is missing, or a name now refers to a different party. See " a href="/parties" { "Parties" } "." }
+                    p .banner { "A key is missing, or a party name or asset symbol has been reassigned. See " a href="/parties" { "Parties" } "." }
                 }
             }
             (screen.body)

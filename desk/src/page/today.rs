@@ -102,7 +102,7 @@ async fn settled_despite_stop(visit: &Visit) -> Option<Markup> {
         .filter(|page| !page.instructions.is_empty())?;
     Some(html! {
         section #exceptions .card {
-            .heading { h2 { "Settled despite a stop" } a href="/instructions?exception=true" { "Show all" } }
+            .heading { h2 { "Settled despite a hold, cancellation, amendment or missing approval" } a href="/instructions?exception=true" { "Show all" } }
             (kept_list::exceptions(visit, &page.instructions).await)
         }
     })

@@ -54,7 +54,7 @@ fn an_instruction_means_one_thing_or_fails() {
         ("<Dt>2025-11-17</Dt>", "<DtTm>2027-01-15T24:00:00</DtTm>", " on 2027-01-16"),
         ("2025-11-17", "2025-11-17 or later", "is not a date"),
         ("<Dt><Dt>2025-11-17</Dt></Dt>", "<DtCd><Cd>WISS</Cd></DtCd>", "SttlmDt/DtCd/Cd: is not a date"),
-        ("</CdtDbtInd>", "</CdtDbtInd><ValDt><Dt>2027-02-01</Dt></ValDt>", "SttlmAmt/ValDt: is not"),
+        ("</CdtDbtInd>", "</CdtDbtInd><ValDt><Dt>2027-02-01</Dt></ValDt>", "SttlmAmt/ValDt: differs from"),
         ("APMT", "FREE", "SttlmAmt/Amt: would not be paid"),
         ("TRAD", "REPU", "SctiesTxTp/Cd: \"REPU\""),
         ("</SctiesTxTp>", "</SctiesTxTp><SttlmTxCond><Cd>RPTO</Cd></SttlmTxCond>", "SttlmTxCond/Cd: \"RPTO\""),

@@ -192,7 +192,7 @@ fn accepted(testimony: &Testimony, replay: &mut Replay) -> Vec<Chunk> {
     let chunks = collect::chunks(testimony, replay);
     for chunk in &chunks {
         if let Err(finding) = replay.accept(chunk) {
-            panic!("the workload is not what it says: {finding}");
+            panic!("the generated workload is invalid: {finding}");
         }
     }
     chunks

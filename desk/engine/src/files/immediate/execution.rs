@@ -44,7 +44,7 @@ impl FileSession {
         report.understood = Some(plan.sentence.clone());
         match (self.decide(line, plan, &mut report).await, line.answered_by) {
             (Ok(()), Some(answer)) if report.status == LineStatus::Open => {
-                report.remark(&format!("until line {answer} answers it"));
+                report.remark(&format!("open until line {answer} is executed"));
                 report
             }
             (Ok(()), _) => report,
@@ -203,7 +203,7 @@ impl FileSession {
                 let detail = match (*how == TradeDifference::Date, *how == TradeDifference::QuantityKind) {
                     (true, _) => format!("line {line} has the settlement date {date}"),
                     (_, true) => format!("this line and line {line} disagree on whether the quantity is a face amount"),
-                    _ => format!("line {line} says that {legs}"),
+                    _ => format!("line {line} states that {legs}"),
                 };
                 (LineReason::Differs(*how), EngineError::TradeMismatch(detail))
             }

@@ -35,9 +35,8 @@ impl Names {
         let invalid = |why: &dyn std::fmt::Display| Problem::bad_request("pass", why.to_string());
         let (party, now) = (pass.content.party, self.client.now());
         let ledger = self.client.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
-        let (cluster, incarnation) = ledger.ok_or_else(|| {
-            invalid(&"this ledger is open, and its protocol version does not support read credentials")
-        })?;
+        let (cluster, incarnation) =
+            ledger.ok_or_else(|| invalid(&"this ledger is not private, and is too old to support read credentials"))?;
         pass.content.check(cluster, incarnation, now).map_err(|fault| invalid(&fault))?;
         if !pass.claim().holds() {
             return Err(invalid(&ledger::pass::PassFault::FalseSignature));
