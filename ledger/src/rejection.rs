@@ -119,6 +119,9 @@ pub struct RejectionEntry {
     pub advice: &'static str,
 }
 
+// JSON receipts contain the meaning and advice of a recorded rejection, and released verifiers compare both with their
+// own text. Do not reword the numbers from 200, or 120, which is recorded if a faulty validator certifies an overflowing
+// command.
 rejections! {
     /// The bytes are not the canonical encoding of one transaction.
     100 Malformed {} => "Encode the transaction with a client library for this protocol version, without trailing bytes.";
@@ -241,7 +244,7 @@ rejections! {
     120 Overflow {
         /// The asset that the quantities refer to.
         asset: AssetType,
-    } => "Use smaller quantities.";
+    } => "Use smaller quantities: their sums have to fit, too.";
     /// The inputs and supply changes of an asset do not add up to its outputs.
     121 NotConserved {
         /// The asset whose inputs and outputs differ.
