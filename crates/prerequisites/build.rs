@@ -42,7 +42,7 @@ fn z3_folder() -> Result<Option<String>, String> {
     };
     Err(format!(
         "libz3 {VERSION_MIN} or newer is needed, and {found}. Install libz3-dev where the system has that version \
-         (Debian 13, Ubuntu 25.04), or run: pip install z3-solver. {LIBRARY_PATH} names its folder where it is elsewhere"
+         (Debian 13, Ubuntu 25.04), or run: pip install z3-solver. If it is elsewhere, set {LIBRARY_PATH} to its directory"
     ))
 }
 
@@ -73,7 +73,7 @@ fn main() {
         missing("a C++ compiler (or CXX, to name one)", "g++");
     }
     if cfg!(feature = "rocksdb") && !may_have_libclang() {
-        missing("libclang (or LIBCLANG_PATH, to name its folder)", "clang libclang-dev");
+        missing("libclang (or set LIBCLANG_PATH to its directory)", "clang libclang-dev");
     }
     if cfg!(feature = "jemalloc") && setting("JEMALLOC_OVERRIDE").is_none() && !runs("make") {
         missing("make", "make");

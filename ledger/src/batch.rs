@@ -71,7 +71,7 @@ fn read_change<R: Read>(reader: &mut R) -> io::Result<Option<ConfigurationChange
         ));
     }
     let change = (tag > 0).then(|| ConfigurationChange::deserialize_reader(reader)).transpose()?;
-    if tag == change_tag(change.as_ref()) { Ok(change) } else { fault(format!("unknown change tag {tag}")) }
+    if tag == change_tag(change.as_ref()) { Ok(change) } else { fault(format!("the change does not match tag {tag}")) }
 }
 
 fn change_tag(change: Option<&ConfigurationChange>) -> u8 {

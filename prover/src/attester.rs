@@ -167,7 +167,7 @@ impl Attester {
         let files = ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.archiving);
         if let Some(copy) = &options.copy {
             let taken = files.import_copy(copy).map_err(io("importing the prover checkpoint"))?;
-            tracing::info!(taken, copy = %copy.display(), "loaded a prover checkpoint");
+            tracing::info!(taken, copy = %copy.display(), "read a prover checkpoint");
         }
         let all = dependencies.client(options.cluster).connect()?;
         let node = |((address, _), client): (&(String, _), Client)| NodeClient { address: address.clone(), client };

@@ -155,7 +155,7 @@ problems! {
     /// The node is starting: it is reading its disks, looking for the other members, or forming a new cluster with them.
     324 Starting (Elsewhere, None, Unavailable, 503) => "Use another node, or wait. If startup is slow, see the node's log for the cause.";
     /// The attestation does not extend the attestation chain of a configured prover.
-    325 AttestationRefused (Never, None, FailedPrecondition, 409) => "Check that the prover's key is configured (`seriatim admin add-prover`). The prover then resumes after its last attestation in the ledger.";
+    325 AttestationRefused (Never, None, FailedPrecondition, 409) => "See the message for the cause, and check that the prover's key is configured (`seriatim admin add-prover`). The prover then resumes after its last attestation in the ledger.";
     /// One side of the connection refused the other's TLS certificate, so nothing was sent.
     326 CertificateRefused (Elsewhere, None, Unavailable, 503) => "Both TLS certificates must be unexpired, come from the cluster's CA and have the right role. The server's must also contain the host name that the client connects to (`seriatim cert issue`, docs/operating/security.md).";
     /// The `Idempotency-Key` was already used with a different payload.

@@ -133,7 +133,7 @@ async fn outcomes(
             Ok((results.iter().any(is_transient).then_some(Extension(Transient)), view).into_response())
         }
         (true, true) | (false, false) => {
-            Err(Problem::bad_request("body", "must contain either \"transactions\" or \"submissions\"").into())
+            Err(Problem::bad_request("body", "must contain exactly one of \"transactions\" and \"submissions\"").into())
         }
     }
 }

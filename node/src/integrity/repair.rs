@@ -301,9 +301,7 @@ impl Integrity {
         } else {
             return Ok(());
         };
-        Err(format!(
-            "{cause}. Replace the node with one with a new disk and a new node id (docs/runbooks/members.md)"
-        ))
+        Err(format!("{cause}. Replace the node, using a new disk and a new node id (docs/runbooks/members.md)"))
     }
 
     fn finish_repair(&self) {

@@ -175,7 +175,7 @@ impl RunningMetrics {
     fn write_stages(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let stages = &self.replica.gateway().transaction_metrics().stages;
         let times: Vec<(Labels<'_>, Distribution)> = by("stage", stages.named(), |times| times.distribution());
-        let help = "Time in each stage: admission per admitted group, queueing and response per submission, other stages per \
+        let help = "Time in each stage: admission per scheduling turn, queueing and response per submission, other stages per \
              bundle";
         writer.histograms("stage", help, &times)
     }

@@ -149,7 +149,7 @@ enum AdminCommand {
     },
     /// Activate the next protocol version, once every member runs a binary that supports it
     ///
-    /// This cannot be undone. Binaries that do not support the new version can no longer join the cluster, so the
+    /// This cannot be undone. Binaries that do not support the new version can no longer run in the cluster, so the
     /// command is refused while any member still runs one.
     RaiseProtocol {
         #[command(flatten)]

@@ -147,7 +147,8 @@ pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
         "# Errors\n\n\
          Use this page to look up what an error means, whether a retry is safe, and how to fix it.\n\
          `seriatim explain CODE` prints the same information for one error.\n\
-         Every error has a number, which is never reused.\n\n\
+         Every error has a number, which is never reused.\n\
+         In errors 200 to 299, \"the order\" means the log, and a \"place in the order\" is a log position.\n\n\
          * **Below 300:** the transaction broke a ledger rule. Every replica reports the same error.\n\
          * **300 to 399:** a node refused the request, or a node or the network failed.\n  \
          The transaction itself may be valid.\n\

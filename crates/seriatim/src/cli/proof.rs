@@ -54,7 +54,7 @@ pub(crate) struct ShowArguments {
     batch: u64,
     #[command(flatten)]
     endpoints: Endpoints,
-    /// The ledger's name [default: that of the ledger which the nodes serve]
+    /// The ledger's name [default: the name that the nodes report]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
     /// Draw the dependency graph into this SVG file

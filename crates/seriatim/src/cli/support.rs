@@ -186,7 +186,7 @@ fn http_addresses(status: &Value) -> Vec<String> {
 async fn metrics(trust: ServerTrust<'_>, address: &str) -> anyhow::Result<String> {
     let asked = timeout(ANSWER_TIMEOUT, get(trust, address, "/metrics"));
     let (status, body) = asked.await.with_context(|| format!("{address} did not respond"))??;
-    anyhow::ensure!(status.is_success(), "{address} answered {status}");
+    anyhow::ensure!(status.is_success(), "{address} returned {status}");
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 

@@ -91,10 +91,10 @@ pub(crate) struct LoadArguments {
     /// Voting nodes of the temporary cluster
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=5))]
     nodes: u8,
-    /// Validator processes of the temporary cluster; without any, the nodes check transactions themselves
+    /// Number of validators in the temporary cluster. With 0, the nodes validate transactions themselves
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(..=16))]
     validators: u8,
-    /// Prover processes of the temporary cluster; with any, all attestations are verified at the end
+    /// Number of provers in the temporary cluster. Their attestations are verified at the end
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u8).range(..=4))]
     provers: u8,
     /// Give the temporary cluster two governors, and require two certificates

@@ -49,7 +49,8 @@ service::settings! {
         #[arg(long, env = "SERIATIM_REPLAY_COPY", value_name = "FILE")]
         replay_copy: PathBuf,
         /// This prover's previous public key, after a key rotation. The prover resumes after the previous key's last
-        /// attestation, so keep that key registered until it has resumed [default: resume from the latest checkpoint]
+        /// attestation, so keep that key registered until the new key has attested a batch [default: resume from the
+        /// latest checkpoint]
         #[arg(long, env = "SERIATIM_SUCCEEDS", value_name = "KEY")]
         succeeds: String,
         /// Minimum interval between attestations. Each attestation is a log entry [default: 250]

@@ -50,7 +50,7 @@ pub(super) fn write(file: &ProofFile, output: &Path, as_json: bool) -> anyhow::R
         let waiting = if is_attested {
             ""
         } else {
-            ". No prover has attested it yet. If the ledger has provers, fetch the proof again later"
+            ". It is not fully attested yet. If the ledger has provers, fetch the proof again later"
         };
         eprintln!("proof written to {}{waiting}", output.display());
     }
