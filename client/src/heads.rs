@@ -53,7 +53,7 @@ impl fmt::Display for TrustedNodes {
 
 /// A text that does not describe trusted nodes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected a ledger name, the number of required signatures, and the node keys: {0}")]
+#[error("expected a cluster id in hexadecimal, the number of required signatures, and the node keys: {0}")]
 pub struct TrustedNodesSyntax(String);
 
 impl FromStr for TrustedNodes {

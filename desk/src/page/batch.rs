@@ -198,7 +198,7 @@ fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
 fn table(desk: &Desk, records: &[OutcomeRecord], transactions: &[ReceivedTransaction]) -> Markup {
     html! {
         table .stacked {
-            thead { tr { th { "Sequence" } th { "Transaction" } th { "Signed by" } th { "Contents" } th { "Outcome" } } }
+            thead { tr { th { "No." } th { "Transaction" } th { "Signed by" } th { "Contents" } th { "Outcome" } } }
             tbody {
                 @for (place, (record, sent)) in records.iter().zip(transactions).enumerate().take(ROWS_MAX) {
                     tr {
