@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
+use ledger::change::DecodedChange;
 use ledger::check::LedgerIdentity;
 use ledger::entry::ConfigurationChange;
 use ledger::protocol::Protocol;
@@ -599,7 +600,12 @@ impl Replica {
         deadline: Instant,
     ) -> Result<(), gateway::ConfigureFault> {
         gateway::configure(&self.0.dependencies, change.clone(), deadline).await?;
-        tracing::info!(?change, "the configuration was changed through this node");
+        let change = match DecodedChange::claimed(&change) {
+            DecodedChange::Plain(change) => format!("{change:?}"),
+            DecodedChange::Setting(setting) => format!("{setting:?}"),
+            DecodedChange::Signed(signed) => json::governance::effects(&signed.change).join("; "),
+        };
+        tracing::info!(%change, "the configuration was changed through this node");
         Ok(())
     }
 

@@ -35,18 +35,24 @@ pub(super) use status::status_json;
 #[command(after_help = "\
 Examples:
   seriatim admin status --endpoint a:7400
-  seriatim admin join 4 d:7400                                           adds a fourth voting node
-  seriatim admin transfer-leader 2 && seriatim admin remove 1            moves leadership to node 2 and removes node 1
-  seriatim admin backup /backups/monday --endpoint b:7400                backs up the ledger from node b
+  # adds a fourth voting node
+  seriatim admin join 4 d:7400
+  # moves leadership to node 2 and removes node 1
+  seriatim admin transfer-leader 2 && seriatim admin remove 1
+  # backs up the ledger from node b
+  seriatim admin backup /backups/monday --endpoint b:7400
   seriatim admin add-validator 67dc93… && seriatim admin require-certificates 2
 
 On a ledger with governors (docs/runbooks/governors.md):
-  seriatim admin add-validator 67dc93… --prepare change.txt              writes the change into a file
-  seriatim admin sign change.txt --key-file governor.key                 each governor signs it offline
-  seriatim admin submit change.txt                                       anyone can submit it
+  # writes the change into a file
+  seriatim admin add-validator 67dc93… --prepare change.txt
+  # each governor signs it offline
+  seriatim admin sign change.txt --key-file governor.key
+  # anyone can submit it
+  seriatim admin submit change.txt
 
-You can send commands to any node, which forwards them to the leader if necessary. Add or remove one node at a time.
-Never reuse a node id, even if the node has lost its disk.")]
+You can send commands to any node, which forwards them to the leader if necessary. Add or remove one
+node at a time. Never reuse a node id, even if the node has lost its disk.")]
 pub(crate) struct AdminArguments {
     #[command(flatten)]
     endpoints: NamedEndpoints,
@@ -73,7 +79,7 @@ enum AdminCommand {
     /// Add a node as a learner, which replicates the ledger but does not vote
     AddLearner {
         /// Id of the new node, which must never have been used in this ledger
-        #[arg(value_name = "NUMBER")]
+        #[arg(value_name = "ID")]
         node: u64,
         /// Address at which the other nodes reach the new node
         #[arg(value_name = "HOST:PORT")]
@@ -89,7 +95,7 @@ enum AdminCommand {
     /// Add a node as a learner, wait until it has caught up, and promote it. Safe to retry, even after a leader change
     Join {
         /// Id of the new node, which must never have been used in this ledger
-        #[arg(value_name = "NUMBER")]
+        #[arg(value_name = "ID")]
         node: u64,
         /// Address at which the other nodes reach the new node
         #[arg(value_name = "HOST:PORT")]
@@ -167,7 +173,7 @@ enum AdminCommand {
         #[command(flatten)]
         preparation: Preparation,
     },
-    /// Set the retention period of references. By default they are retained indefinitely
+    /// Set how long settlement references are retained for duplicate detection. The default is indefinitely
     ///
     /// A retained reference cannot settle again, even if its history has been pruned. After the retention period, an
     /// instruction with the same reference CAN BE PAID AGAIN. The same applies to settled terms. The period cannot be
@@ -240,6 +246,9 @@ enum AdminCommand {
     /// Prepare a change that approves a restore and replaces the lost nodes with the restored node
     #[command(mut_arg("prepare", required))]
     ApproveRestore {
+        /// Also admit these new nodes, which must be running. Required if the ledger needs their validator certificates
+        #[arg(long, value_name = "ID=HOST:PORT,…")]
+        join: Option<MemberList>,
         #[command(flatten)]
         preparation: Preparation,
     },
@@ -293,14 +302,14 @@ fn parse_retention(text: &str) -> Result<Retention, String> {
 #[derive(Debug, Args)]
 struct NodeNumber {
     /// Node id
-    #[arg(value_name = "NUMBER")]
+    #[arg(value_name = "ID")]
     node: u64,
 }
 
 #[derive(Debug, Args)]
 struct MemberArguments {
     /// Node id
-    #[arg(value_name = "NUMBER")]
+    #[arg(value_name = "ID")]
     node: u64,
     #[command(flatten)]
     preparation: Preparation,
@@ -389,7 +398,9 @@ impl AdminCommand {
             Self::ReplaceGovernor { old, new, preparation } => {
                 (preparation, Edit::ReplaceGovernor { old: *old, new: *new })
             }
-            Self::ApproveRestore { preparation } => (preparation, Edit::ApproveRestore),
+            Self::ApproveRestore { join, preparation } => {
+                (preparation, Edit::ApproveRestore(join.clone().unwrap_or_default()))
+            }
             Self::VoidChanges { preparation } => (preparation, Edit::VoidChanges),
             Self::Status
             | Self::Members

@@ -11,18 +11,20 @@ use serde_json::json;
 use super::backups::{RecoveryArguments, failed, time_of};
 use super::progress;
 
-/// Restore a backup as the first node of a new cluster that continues the ledger
+/// Restore a ledger from a backup onto the first node of a new cluster
 ///
 /// The backup is verified during the restore. Make sure that the old cluster never runs again, or the ledger will fork.
 /// Transactions that the old cluster acknowledged after the backup was taken are lost.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim restore /backups/monday --cluster venue --id 4 --advertise d:7400 --data-dir /var/lib/seriatim
-  seriatim node --cluster venue --id 4 --listen 0.0.0.0:7400 --advertise d:7400 --data-dir /var/lib/seriatim
+  seriatim restore /backups/monday --cluster venue --id 4 --advertise d:7400 \\
+      --data-dir /var/lib/seriatim
+  seriatim node --cluster venue --id 4 --listen 0.0.0.0:7400 --advertise d:7400 \\
+      --data-dir /var/lib/seriatim
 
-More nodes join as usual: `seriatim node --id 5 --members 4=d:7400 …`, then `seriatim admin join 5 e:7400`.
-Never reuse a node id. `seriatim verify backup` lists the ids that have been used. See
+More nodes join as usual: `seriatim node --id 5 --members 4=d:7400 …`, then `seriatim admin join 5
+e:7400`. Never reuse a node id. `seriatim verify backup` lists the ids that have been used. See
 docs/runbooks/backup-and-restore.md for the full procedure.")]
 pub(crate) struct RestoreArguments {
     /// A backup directory, or a repository written by `seriatim backups`
@@ -34,7 +36,7 @@ pub(crate) struct RestoreArguments {
     #[arg(long, value_name = "NAME")]
     cluster: String,
     /// Id of the new node, which must never have been used in this ledger
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
     /// Advertised address of the new node. Start the node with the same address
     #[arg(long, value_name = "HOST:PORT")]
@@ -92,8 +94,8 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
         println!(
             "the ledger has governors, and accepts no transactions until they have approved its state \
              {state}:\n  \
-             seriatim admin approve-restore --prepare FILE --endpoint {address}\n\
-             start the second node with these options (further nodes list two members and omit \
+             seriatim admin approve-restore --join ID=HOST:PORT,… --prepare FILE --endpoint {address}\n\
+             first start the second node with these options (for later nodes, list two members and omit \
              --accept-state):\n  \
              --members {node}={address} --accept-state {state}",
             node = successor.node,

@@ -16,11 +16,17 @@ async fn printed(line: String) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Backs a governed cluster up into a directory, and from another node into a repository. Returns both.
+fn addresses(stage: &Stage, hosts: [char; 3]) -> String {
+    hosts.map(|host| stage.grpc(host)).join(",")
+}
+
+/// Backs a governed cluster up into a directory, and from another node into a repository. Returns both. As in the package
+/// guide, the cluster requires two certificates and its nodes are the only validators.
 async fn back_up_and_lose(stage: &Stage) -> [String; 2] {
-    let _old = stage.start_cluster(&[]).await;
+    let _old = stage.start_cluster(&["--validators", &addresses(stage, ['a', 'b', 'c'])]).await;
     let governors = [public_key(stage, "ann.key").await, public_key(stage, "bob.key").await].join(",");
     done(stage, &format!("appoint-governors {governors} --required 2 --prepare appoint.txt")).await;
+    done(stage, "require-certificates 2 --prepare appoint.txt").await;
     sign(stage, "appoint.txt", &["ann", "bob"]).await;
     done(stage, "submit appoint.txt").await;
     commit_something(&stage.client("abc")).await;
@@ -45,7 +51,8 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
     let d = stage.hosts[&'d'].clone();
     let node = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir {}", d.grpc, d.data.display());
     assert!(printed(format!("restore {repository} {node}")).await.contains(&format!("--accept-state {state}")));
-    let line = format!("node {node} --listen {} --http-listen {}", d.grpc, d.http);
+    let validators = addresses(&stage, ['d', 'e', 'f']);
+    let line = format!("node {node} --validators {validators} --listen {} --http-listen {}", d.grpc, d.http);
     let _d = stage.spawn("d", line.split(' ').map(str::to_owned).collect());
     eventually(|| async { (stage.own_status('d').await["health"] == "awaiting the governors").then_some(()) }).await;
     assert!(http_get(&d.http, "/health/ready").is_none());
@@ -55,7 +62,7 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
         |(host, settings)| {
             let line = format!(
                 "seriatim node --cluster venue --id {settings} --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
-                 0.0.0.0:7480 --advertise {host}:7400"
+                 0.0.0.0:7480 --advertise {host}:7400 --validators d:7400,e:7400,f:7400"
             );
             stage.spawn_line(host, &line)
         },
@@ -63,11 +70,20 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
     for host in ['e', 'f'] {
         stage.own_status(host).await;
     }
-    let words = stage.run_ok("seriatim admin approve-restore --prepare restore.txt --endpoint d:7400").await;
+    let alone =
+        format!("admin approve-restore --prepare {} --endpoint {}", stage.path("restore.txt").display(), d.grpc);
+    let refused = errors(&seriatim(alone.split(' ').map(str::to_owned).collect()).await);
+    assert!(refused.contains("requires 2 validator keys, but only 1") && refused.contains("--join"), "{refused}");
+    let words = stage
+        .run_ok("seriatim admin approve-restore --join 5=e:7400,6=f:7400 --prepare restore.txt --endpoint d:7400")
+        .await;
     assert!(words.contains(&state), "{words}");
+    // `join --prepare` can still extend an approval, as in earlier releases
+    let file = stage.path("extended.txt").display().to_string();
+    printed(format!("admin approve-restore --join 5={} --prepare {file} --endpoint {}", stage.grpc('e'), d.grpc)).await;
+    let extended = printed(format!("admin join 6 {} --prepare {file} --endpoint {}", stage.grpc('f'), d.grpc)).await;
+    assert!(extended.contains("node 5") && extended.contains("node 6"), "{extended}");
     for line in [
-        "join 5 e:7400 --prepare restore.txt --endpoint d:7400",
-        "join 6 f:7400 --prepare restore.txt --endpoint d:7400",
         "sign restore.txt --key-file ann.key",
         "sign restore.txt --key-file bob.key",
         "submit restore.txt --endpoint d:7400",
@@ -76,6 +92,8 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
     ] {
         stage.run_ok(&format!("seriatim admin {line}")).await;
     }
+    let log = std::fs::read_to_string(stage.path("d.log")).unwrap();
+    assert!(log.contains("approves a restore to batch") && !log.contains("RemoveProvers"), "{log}");
     stage.wait_for_leader("def").await;
     commit_something(&stage.client("ef")).await;
     assert_same_ledger(&stage, "def").await;

@@ -5,6 +5,7 @@ use ledger::Party;
 use ledger::governance::{GovernedChange, GovernedSettings, Quorum};
 use ledger::protocol::Protocol;
 use proto::Problem;
+use service::settings::MemberList;
 
 use super::refusal;
 
@@ -37,7 +38,8 @@ pub(in crate::cli::admin) enum SettingsEdit {
     },
     MakePrivate,
     RaiseProtocol,
-    ApproveRestore,
+    /// Also admits the listed nodes.
+    ApproveRestore(MemberList),
     VoidChanges,
 }
 
@@ -92,7 +94,7 @@ impl SettingsEdit {
                     ))
                 })?;
             }
-            Self::ApproveRestore | Self::VoidChanges => {}
+            Self::ApproveRestore(_) | Self::VoidChanges => {}
         }
         Ok(())
     }

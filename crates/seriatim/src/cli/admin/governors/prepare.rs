@@ -9,6 +9,7 @@ use ledger::LogTime;
 use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange};
 use proto::Problem;
 use proto::convert::Cluster;
+use service::settings::MemberList;
 
 use super::edit::{SettingsEdit, admit_node, remove_node};
 use super::file::ChangeFile;
@@ -24,7 +25,7 @@ pub(in crate::cli::admin) struct Preparation {
     /// unsigned change, the two are combined
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli::admin) prepare: Option<PathBuf>,
-    /// Prepare the change even if too few validators are running to provide the certificates that it requires
+    /// Prepare the change even if settlement would stop because too few validators are running
     #[arg(long, requires = "prepare")]
     pub(in crate::cli::admin) allow_stop: bool,
 }
@@ -53,7 +54,7 @@ pub(in crate::cli::admin) async fn prepare(
             })?;
             file.signed.change.clone()
         }
-        None if status.awaits_governors() && !matches!(edit, SettingsEdit::ApproveRestore) => {
+        None if status.awaits_governors() && !matches!(edit, SettingsEdit::ApproveRestore(_)) => {
             return Err(refusal(
                 "a restore is awaiting the governors' approval: start the change file with `seriatim admin \
                  approve-restore`",
@@ -68,8 +69,8 @@ pub(in crate::cli::admin) async fn prepare(
             None => key_of(endpoints, cluster, *node, address.as_deref(), *key).await?,
         });
     }
-    if matches!(edit, SettingsEdit::ApproveRestore) {
-        approve_restore(endpoints, status, cluster, &mut change).await?;
+    if let SettingsEdit::ApproveRestore(joining) = &edit {
+        approve_restore(endpoints, status, cluster, joining, &mut change).await?;
     }
     edit.apply(&mut change)?;
     if let Some(file) = earlier {
@@ -110,11 +111,13 @@ fn now() -> LogTime {
     LogTime::from_unix_millis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Replaces the lost cluster's nodes by the restored one's.
+/// Replaces the lost nodes with the restored node and the joining nodes. This is one step, because a change file must always
+/// leave enough validator keys, and the lost nodes may have been the only validators.
 async fn approve_restore(
     endpoints: &Endpoints,
     status: &GovernanceStatus,
     cluster: &Cluster,
+    joining: &MemberList,
     change: &mut GovernedChange,
 ) -> Result<(), Problem> {
     if !status.awaits_governors() {
@@ -129,6 +132,17 @@ async fn approve_restore(
     for member in &cluster.members {
         let key = key_of(endpoints, cluster, member.node, None, None).await?;
         admit_node(member.node, key, before, after)?;
+    }
+    for (node, address) in joining.iter() {
+        let key = key_of(endpoints, cluster, node, Some(address.as_str()), None).await?;
+        admit_node(node, key, before, after)?;
+    }
+    let (required, available) = (after.validators.required, after.validators.keys.len());
+    if available < usize::from(required) {
+        return Err(refusal(format!(
+            "the ledger requires {required} validator keys, but only {available} would remain without the lost \
+             nodes: start the other new nodes, and list them with --join ID=HOST:PORT,…"
+        )));
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ pub(in crate::cli::admin) struct SubmitArguments {
     /// The change file, signed by the governors
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Submit the change even if too few validators are running to provide the certificates that it requires
+    /// Submit the change even if settlement would stop because too few validators are running
     #[arg(long)]
     allow_stop: bool,
 }
