@@ -34,9 +34,9 @@ pub enum Property {
     SingleSpend,
     /// Invariant 2: only existing outputs are consumed, and only after their creation.
     KnownInputs,
-    /// Invariant 3: each asset is conserved except by its issuer.
+    /// Invariant 3: only the issuer changes an asset's supply.
     Conservation,
-    /// Invariant 4: no position outside bookkeeping is negative.
+    /// Invariant 4: no position is negative without an issuer's grant.
     NonNegativity,
     /// Invariant 5: every replica computes the same outcomes and heads.
     EqualReplicas,
@@ -117,8 +117,8 @@ impl Property {
         match self {
             Self::SingleSpend => "no output is consumed twice",
             Self::KnownInputs => "only existing outputs are consumed, after their creation",
-            Self::Conservation => "each asset is conserved except by its issuer",
-            Self::NonNegativity => "no position outside bookkeeping is negative",
+            Self::Conservation => "only the issuer changes an asset's supply",
+            Self::NonNegativity => "no position is negative without an issuer's grant",
             Self::EqualReplicas => "every replica computes the same outcomes and heads",
             Self::Acknowledgements => "an acknowledged outcome is never lost or changed",
             Self::OneOutcome => "a transaction has one outcome",

@@ -293,7 +293,7 @@ impl LiveReport {
     #[must_use]
     pub fn conclusion(&self) -> &'static str {
         match self.result() {
-            RunResult::Passed if self.setting.cluster.is_some() => "PASSED. Every check that was not skipped holds.",
+            RunResult::Passed if self.setting.cluster.is_some() => "PASSED. All checks that ran have passed.",
             RunResult::Passed => "Everything holds.",
             RunResult::Violated => "VIOLATED. The cluster broke at least one guarantee.",
             RunResult::Undecided => "COULD NOT BE CHECKED. No violation was found, but some checks did not complete.",

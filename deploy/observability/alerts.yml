@@ -12,7 +12,7 @@ groups:
           summary: No node is ready, usually because the cluster has lost quorum
           description: Settlement has stopped. Run `seriatim admin status` to find the missing nodes, then start them or repair the network. If all nodes are running, the status shows why they are not ready.
       - alert: SeriatimNodeDown
-        # see: [members](../runbooks/members.md#replace-a-lost-disk)
+        # see: [members](../runbooks/members.md#replace-a-node)
         expr: up{component="node"} == 0
         for: 1m
         labels: {severity: critical}
@@ -213,7 +213,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} cannot keep up with the ledger"
-          description: Changes are accumulating in memory faster than the node can flush them. At a fill ratio of 2.2, the node stops applying log entries until the disk catches up. Raise `--write-bytes-per-second` or use a faster disk.
+          description: Changes are accumulating in memory faster than the node can flush them. When they reach 2.2 times the flush threshold, the node stops applying log entries until the disk catches up. Raise `--write-bytes-per-second` or use a faster disk.
       - alert: SeriatimDiskFills
         # see: [pruning](../runbooks/pruning.md)
         expr: seriatim_disk_available_bytes < 0.15 * seriatim_disk_capacity_bytes

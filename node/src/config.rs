@@ -27,7 +27,7 @@ service::settings! {
     /// Settings of a node, as far as they are given.
     NodeSettings {
         /// Node id, 1 or higher. Never reuse an id, even after the node has lost its disk
-        #[arg(long, env = "SERIATIM_ID", value_name = "NUMBER")]
+        #[arg(long, env = "SERIATIM_ID", value_name = "ID")]
         id: u64,
         /// Ledger name, which is part of every transaction and cannot be changed. It must be unique, because ledgers
         /// with the same name accept each other's transactions
@@ -53,12 +53,11 @@ service::settings! {
         /// --advertise
         #[arg(long, env = "SERIATIM_MEMBERS", value_name = "1=HOST:PORT,2=HOST:PORT,…")]
         members: MemberList,
-        /// Form the cluster if it does not exist. With --members, this is safe on every node and at every start.
-        /// Without --members, a node with an empty disk forms a new ledger, so remove this flag once you add nodes
-        /// [default: false]
+        /// Form the cluster if it does not exist. Remove this flag once the cluster has formed, so that nodes with
+        /// empty disks never create a new ledger [default: false]
         #[arg(long, env = "SERIATIM_INITIALIZE", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
         initialize: bool,
-        /// Addresses of validators that do not announce themselves to the nodes
+        /// Addresses of validators that do not announce themselves. List the other nodes to use them as validators
         #[arg(long, env = "SERIATIM_VALIDATORS", value_name = "HOST:PORT,…")]
         validators: AddressList,
         /// The node usually validates bundles up to this size itself, which is faster than calling a validator. 0 sends
@@ -144,8 +143,8 @@ service::settings! {
         /// the others are unreachable [default: true if any of --members reports governors]
         #[arg(long, env = "SERIATIM_GOVERNED", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
         governed: bool,
-        /// Accept the state with this hash, as printed by `verify backup`, from the leader alone. Required for the
-        /// second node of a ledger with governors [default: two members must co-sign the state]
+        /// Accept the leader's snapshot without a co-signature if it has this state hash (see `verify backup`). Required
+        /// for the second node of a ledger with governors [default: two members must co-sign the state]
         #[arg(long, env = "SERIATIM_ACCEPT_STATE", value_name = "HASH")]
         accept_state: String,
         /// Shift this node's clock. Only for clock skew tests

@@ -51,11 +51,11 @@ pub enum ClientWorkload {
     Set,
     /// Transactions that commit together or not at all.
     Groups,
-    /// Commands, whose inputs the ledger chooses when it applies them.
+    /// Transactions whose inputs the ledger selects during execution.
     Commands,
     /// Transactions with invalid signatures.
     Forgeries,
-    /// Settlements with every strategy of the SDK, each from one position.
+    /// Settlements with each SDK contention strategy, starting from one unspent output.
     Strategies,
 }
 

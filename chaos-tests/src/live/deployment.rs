@@ -315,7 +315,7 @@ impl<'a> DeploymentCheck<'a> {
         } else {
             let heads: Vec<Head> = logs::after(log, &self.start.head).iter().map(|(head, ..)| *head).collect();
             self.findings.extend(attestations::check_heads(&client, name, &heads).await);
-            self.skipped.push("the evidence behind attestations: they were compared only with the heads. `seriatim verify ledger` replays it".to_owned());
+            self.skipped.push("replay of prover evidence: attestations were only compared with signed heads. Run `seriatim verify ledger` for a full replay".to_owned());
         }
         Ok(())
     }

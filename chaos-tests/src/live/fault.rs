@@ -33,7 +33,7 @@ pub enum Fault {
     DeafLeader,
     /// The leader is cut off from all nodes and clients.
     IsolateLeader,
-    /// A node's network cable is unplugged, so all its packets are dropped. Every second injection targets the leader.
+    /// A node's network cable is unplugged, so all its packets are dropped. Alternate injections target the leader.
     PullCable,
     /// A node loses its network address: it cannot send, and cannot be reached.
     LoseAddress,
@@ -79,7 +79,7 @@ pub enum Fault {
     RollBackDisk,
     /// A clone of a node's disk is started at another address while the node is down.
     CloneDisk,
-    /// A node is replaced, and then started again.
+    /// A node is restarted after its removal from the cluster.
     StartRemovedNode,
 }
 

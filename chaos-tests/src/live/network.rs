@@ -50,7 +50,7 @@ pub enum NetworkChoice {
     Auto,
     /// Namespaces; fails if they cannot be created.
     Namespaces,
-    /// All processes share the loopback interface, so links cannot be cut.
+    /// All processes share the loopback interface, so only the proxies can cut links.
     Loopback,
 }
 

@@ -216,7 +216,7 @@ async fn under_faults(
     let loaded_from = context.now();
     let watcher = StatusWatcher::start(&context, nodes);
     progress(&format!(
-        "{} clients running; injecting {} kinds of faults for {:?}",
+        "{} clients running; choosing from {} fault types for {:?}",
         options.clients,
         faults.len(),
         options.duration

@@ -240,7 +240,8 @@ fn verdicts(verdicts: &[CheckVerdict]) -> String {
 }
 
 fn faults(faults: &[FaultSpan]) -> String {
-    let mut text = "<h2>Faults</h2>\n<table><tr><th>From</th><th>For</th><th>What</th><th></th></tr>\n".to_owned();
+    let mut text =
+        "<h2>Faults</h2>\n<table><tr><th>Start</th><th>Duration</th><th>Fault</th><th></th></tr>\n".to_owned();
     for fault in faults {
         text.push_str(&format!(
             "<tr><td class=\"number\">{:.1} s</td><td class=\"number\">{:.1} s</td><td>{}</td><td>{}</td></tr>\n",

@@ -15,7 +15,8 @@ const BANDWIDTH_MIN: u64 = 100_000;
 #[command(about = None, long_about = None)]
 pub struct Topology {
     /// Emulate sites with this round-trip time, up to 500ms: 70ms for all links, or 70ms,1-2=10ms with an exception for
-    /// sites 1 and 2. Nodes and validators are assigned to the sites in turn. There are three sites, unless a pair names site 4 or 5
+    /// sites 1 and 2. Nodes and validators are assigned to the sites in turn. The default is three sites.
+    /// To add site 4 or 5, specify a link to it
     #[arg(long, value_name = "TIME", value_parser = |text: &str| PerLink::parse(text, round_trip))]
     rtt: Option<PerLink<Duration>>,
     /// Limit the bandwidth in each direction between two emulated sites, such as 100Mbit/s, or 1-3=1MB/s,2-3=1MB/s

@@ -21,7 +21,7 @@ const RIVALS_FOR_BATCHING: usize = 50;
 
 pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
     if races.is_empty() {
-        return html! { p .empty { "No recent transaction has lost a race for a position or a proposal." } };
+        return html! { p .empty { "No recent transactions have conflicted." } };
     }
     let rows = most_frequent(races, |race| (race.loser, race.prize));
     let winners: Vec<Option<Party>> =
@@ -30,7 +30,7 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
         most_frequent(races, |race| (race.loser, race.prize, race.winner)).first().map_or(1, |(_, lost)| lost.len());
     let party = |party: &Option<Party>| party.map_or_else(|| html! { "unknown" }, |party| party_markup(desk, &party));
     html! {
-        .scrolls tabindex="0" role="region" aria-label="Lost races" {
+        .scrolls tabindex="0" role="region" aria-label="Conflicts" {
             table .heat {
                 thead { tr { th { "Loser" } th { "Contended resource" } @for winner in &winners { th .winner { "to " (party(winner)) } } th { "Remedy" } } }
                 tbody {

@@ -155,7 +155,7 @@ pub(super) fn priorities() -> Vec<(String, String)> {
 pub(super) fn timing_fields(visit: &Visit, form: &FilledForm, is_trade: bool) -> Markup {
     html! {
         (form.date("settlement_date", "Settlement date", &format!("Time zone: {}. If empty, the instruction is due now.", visit.desk.engine.day().time_zone())))
-        (form.date("last_day", "Last day", "If empty, the desk tries for 30 days."))
+        (form.date("last_day", "Last day", "If empty, the instruction expires after 30 days."))
         @if is_trade {
             (form.field("common_reference", "Common reference", "A trade id shared by both firms, if there is one.", None))
             (form.field("tolerance", "Cash tolerance", "Buyer only. For example, 25.00 USD.", None))

@@ -62,7 +62,7 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
             }
         }
         section #races .card data-live {
-            h2 { "Lost races" }
+            h2 { "Conflicts" }
             @match &races { Ok(races) => (heat_map(desk, races)), Err(why) => (missing(why)) }
         }
     };

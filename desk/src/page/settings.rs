@@ -28,7 +28,7 @@ const TEXTS: [(&str, &str); FIELDS.len()] = [
     ("Time zone", "Determines the desk's business date. For example, Europe/Zurich."),
     (
         "Approval thresholds",
-        "Larger deliveries need approval from a second token. One per line, such as 1000000.00 USD.",
+        "Deliveries above the threshold must be approved with a different token. One per line, such as 1000000.00 USD.",
     ),
     (
         "Cash tolerances",

@@ -123,7 +123,7 @@ fn statement(desk: &Desk, made: &NamedStatement, asked: &FormValues) -> Markup {
             .pages { a #later href={ "/statements?" (asked.with("from", &time_text(statement.to)).query()) } { "Later movements →" } }
         }
         p #head .hint {
-            "Times are in " (desk.engine.day().time_zone()) ". This statement is as of head " (short(head.hash())) " of batch " (number(head.batch))
+            "Times are in " (desk.engine.day().time_zone()) ". This statement covers the ledger up to head " (short(head.hash())) " of batch " (number(head.batch))
             ", signed by " (counted(signatures, "node", "nodes")) "."
             @if !statement.is_final() { " Later batches may add movements to this period." }
         }

@@ -135,7 +135,7 @@ fn sums(visit: &Visit, day: &DaySums) -> Markup {
     let settled = states.first().filter(|sum| sum.state == KeptState::Settled);
     html! {
         @if total == 0 {
-            p .hint { "No instructions are open or have ended today. A queued instruction settles once it is due, \
+            p .hint { "There are no open instructions, and none closed today. A queued instruction settles once it is due, \
                 matched and funded." }
             @if visit.may(TokenRight::Settle) { a href="/instructions/new" { "Queue an instruction" } }
         } @else {

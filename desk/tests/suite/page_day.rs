@@ -72,7 +72,7 @@ fn today_shows_what_needs_a_person_with_reason_and_action_and_then_the_sums() {
         let carol = sign_in(&desk, carol).await;
         let seen = read(&carol, "/").await + &read(&carol, "/instructions").await;
         assert!(
-            seen.contains("No instructions are open") && seen.contains("No instructions have been queued"),
+            seen.contains("There are no open instructions") && seen.contains("No instructions have been queued"),
             "{seen}"
         );
         assert!(!seen.contains("alice") && !seen.contains("bob"), "{seen}");

@@ -124,7 +124,10 @@ impl Api {
     pub async fn snapshot(&self) -> Result<String, Problem> {
         let triggered = self.replica()?.sequencer().trigger_snapshot().await;
         triggered.map_err(|why| Problem::new(ProblemKind::ShuttingDown, why))?;
-        Ok("a snapshot is being taken; `admin status` shows its index when it is finished".to_owned())
+        Ok(
+            "a snapshot is being taken; `admin status --json` shows its `snapshot_index` when it is finished"
+                .to_owned(),
+        )
     }
 
     /// Adds and removes validators, and sets how many certificates a bundle needs. Safe to repeat.

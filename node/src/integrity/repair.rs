@@ -169,7 +169,7 @@ impl<'a> Repair<'a> {
                 last_quorum = Instant::now();
             }
             if let Some(progress) = self.fetcher.take_activity() {
-                self.dependencies.integrity.set_activity(format!("It needs a new copy of the state: {progress}"));
+                self.dependencies.integrity.set_activity(format!("The node needs a snapshot from a peer: {progress}"));
             }
             sleep(RENEWAL_INTERVAL).await;
         }
@@ -287,7 +287,7 @@ pub(super) async fn locate(
         true => fetcher.locate_vouched(&goal, progress).await,
         false => fetcher.locate_at_supplier(&goal, progress).await,
     };
-    located.map_err(|obstacle| format!("It needs a new copy of the state: {obstacle}"))
+    located.map_err(|obstacle| format!("The node needs a snapshot from a peer: {obstacle}"))
 }
 
 impl Integrity {

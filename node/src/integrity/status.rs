@@ -36,7 +36,7 @@ impl Integrity {
 
     pub(crate) fn tables_warning(&self) -> Option<String> {
         Some(format!(
-            "found corruption in the tables: {}. The node repairs them once a healthy copy is available \
+            "found corruption in the tables: {}. The node will repair its tables when a healthy peer is available \
              (docs/runbooks/corruption.md)",
             self.state().record.tables.as_ref()?
         ))

@@ -64,7 +64,7 @@ impl LiveNemesis<'_> {
         under_load.context("under load")?;
         at_start.context("started on a full disk")?;
         Ok(format!(
-            "{} exited, exited again when restarted on the full disk, and then recovered",
+            "{} exited as expected while its disk was full, and recovered once space was freed",
             names(&[position])
         ))
     }

@@ -106,7 +106,7 @@ impl LiveNemesis<'_> {
         let (said, name) = (process.log_tail(), names(&[position]));
         let status = ended.with_context(|| format!("the process at {name} kept running: {said}"))?;
         anyhow::ensure!(process.log_contains(words), "the process at {name} exited ({status}): {said}");
-        Ok(format!("the process at {name} exited ({status})"))
+        Ok(format!("the outdated node started on host {name} exited as expected ({status})"))
     }
 }
 

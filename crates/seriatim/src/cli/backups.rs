@@ -60,9 +60,9 @@ Examples:
   seriatim backups run s3://backups/venue --key-file backup.key --every 6h --keep 30days
   seriatim backups run /backups/venue --once
 
-Object storage is configured by environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL,
-AWS_ALLOW_HTTP; AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY; GOOGLE_APPLICATION_CREDENTIALS.
-See docs/runbooks/backup-and-restore.md for the full procedure.")]
+Object storage is configured by environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
+AWS_REGION, AWS_ENDPOINT_URL, AWS_ALLOW_HTTP; AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY;
+GOOGLE_APPLICATION_CREDENTIALS. See docs/runbooks/backup-and-restore.md for the full procedure.")]
 pub(super) struct BackupsRunArguments {
     #[command(flatten)]
     place: RepositoryArguments,

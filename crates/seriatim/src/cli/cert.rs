@@ -38,12 +38,14 @@ Examples:
   seriatim cert issue node/1 --authority ./authority --out ./node-1 --name a.example --name 10.0.0.1
   seriatim cert issue validator --authority ./authority --out ./validator
   seriatim cert issue operator --authority ./authority --out ~/.seriatim
-  seriatim cert issue desk --subject desk-7 --name desk-7.example --authority ./authority --out ./desk-7
-  seriatim node --id 1 --tls-ca authority/ca.crt --tls-certificate node-1/node-1.crt --tls-key node-1/node-1.key …
+  seriatim cert issue desk --subject desk-7 --name desk-7.example --authority ./authority \\
+      --out ./desk-7
+  seriatim node --id 1 --tls-ca authority/ca.crt --tls-certificate node-1/node-1.crt \\
+      --tls-key node-1/node-1.key …
 
 See docs/operating/security.md for the permissions of each role.")]
 pub(crate) struct IssueArguments {
-    /// Role of the process or person: node/NUMBER, validator, prover, desk, auditor, operator or client
+    /// Role of the process or person: node/ID, validator, prover, desk, auditor, operator or client
     #[arg(value_name = "ROLE")]
     role: Role,
     /// Directory of the CA

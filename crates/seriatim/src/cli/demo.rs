@@ -27,7 +27,9 @@ use super::{fresh_run, output, progress, typed, view};
 /// attestations by replaying the batches.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim demo\n  seriatim demo --seconds 60 --nodes 5 --report demo.json\n  seriatim demo --keep      leave the cluster running and print its addresses\n  seriatim demo day         simulate a settlement day and serve the desk's web UI",
+    after_help = "Examples:\n seriatim demo\n seriatim demo --seconds 60 --nodes 5 --report demo.json\n seriatim demo
+--keep leave the cluster running and print its addresses\n seriatim demo day simulate a settlement
+day and serve the desk's web UI",
     args_conflicts_with_subcommands = true
 )]
 pub(crate) struct DemoArguments {

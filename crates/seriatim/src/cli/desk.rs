@@ -38,11 +38,13 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "\
-Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
+Every option can also be set by the environment variable named above, or in a TOML file under the
+option's name.
 
 With `seriatim dev` running:
     seriatim desk
-    curl -H \"Authorization: Bearer $(cat data/desk/admin.token)\" http://127.0.0.1:7800/v1/parties -d '{\"name\": \"alice\"}'
+    curl -H \"Authorization: Bearer $(cat data/desk/admin.token)\" \\
+        http://127.0.0.1:7800/v1/parties -d '{\"name\": \"alice\"}'
 
 Explore the API at http://127.0.0.1:7800/docs/. See docs/desk/overview.md."
 )]

@@ -40,7 +40,11 @@ const READY_PAUSE: Duration = Duration::from_millis(50);
 /// of output is the URL of the desk's web UI. Press Ctrl-C to stop the cluster.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  seriatim dev\n  seriatim dev --example                          with Alice, Bob and their assets\n  seriatim dev --nodes 5 --data-dir ./ledger      keep the data between runs\n  seriatim dev --tls                              with certificates for every role\n  seriatim dev --private                          with a private ledger\n  seriatim dev --governors                        with two governors, who sign every change\n  seriatim dev --rtt 70ms                         across three emulated sites\n  seriatim dev --pairs 32                         with settlements running all the time"
+    after_help = "Examples:\n seriatim dev\n seriatim dev --example with Alice, Bob and their assets\n seriatim dev
+--nodes 5 --data-dir ./ledger keep the data between runs\n seriatim dev --tls with certificates for
+every role\n seriatim dev --private with a private ledger\n seriatim dev --governors with two
+governors, who sign every change\n seriatim dev --rtt 70ms across three emulated sites\n seriatim
+dev --pairs 32 with settlements running all the time"
 )]
 pub(crate) struct DevArguments {
     /// Number of voting nodes

@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Check the health of the node, validator, prover or desk on this machine.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Exit codes: 0 the check succeeded, 1 it failed or the process did not respond. The response is printed.
+Exit codes: 0 the check succeeded, 1 it failed or the process did not respond. The response is
+printed.
 
 Examples:
   seriatim health                                   is the node on this machine ready for clients?

@@ -9,8 +9,8 @@ use service::KeyFile;
 /// Print the public key of a key file, and create the file if it does not exist.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Use this command to create a governor's key, or to register a validator or prover before its first start. An existing
-file is never overwritten.
+Use this command to create a governor's key, or to register a validator or prover before its first
+start. An existing file is never overwritten.
 
 Example:
   seriatim admin add-validator $(seriatim key validator.key)

@@ -21,18 +21,21 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(42);
 /// Run a node: a Raft member that stores the ledger and serves clients.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
+Every option can also be set by the environment variable named above, or in a TOML file under the
+option's name.
 
 Examples:
-  A single-node cluster at the default addresses (after adding nodes, replace --initialize with --members):
+  A single-node cluster (after adding nodes, replace --initialize with --members):
     seriatim node --initialize
   The first of three nodes (give every node the same --members and --initialize):
     seriatim node --id 1 --cluster venue --members 1=a:7400,2=b:7400,3=c:7400 --initialize \\
                   --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480 --data-dir /var/lib/seriatim
   A node that joins the cluster later (start it, then run `seriatim admin join 4 d:7400`):
-    seriatim node --id 4 --cluster venue --members 1=a:7400,2=b:7400,3=c:7400 --listen 0.0.0.0:7400 --advertise d:7400
+    seriatim node --id 4 --cluster venue --members 1=a:7400,2=b:7400,3=c:7400 \\
+        --listen 0.0.0.0:7400 --advertise d:7400
 
-Exit codes: 0 stopped on request or removed from the cluster, 1 did not start, 70 stopped by a fatal error (see the node's log).")]
+Exit codes: 0 stopped on request or removed from the cluster, 1 did not start, 70 stopped by a fatal
+error (see the node's log).")]
 pub struct NodeArgs {
     #[command(flatten)]
     role: RoleArgs<NodeSettings>,

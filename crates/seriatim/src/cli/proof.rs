@@ -42,12 +42,14 @@ pub(crate) enum ProofCommand {
 #[command(after_help = "\
 Examples:
   seriatim proof show 17 --endpoint a:7400
-  seriatim proof show 17 --svg 17.svg      draws the dependency graph, with rejected transactions and the winners they lost to
-  seriatim proof show 17 --smt-lib 17      writes the proof obligations as SMT-LIB 2, for any solver. Each is proved
-                                           if `z3 17/*.smt2` or `cvc5` answers `unsat`
+  # draws the dependency graph, including conflicts between transactions
+  seriatim proof show 17 --svg 17.svg
+  # writes the proof obligations as SMT-LIB 2; `z3` or `cvc5` must answer `unsat` for each
+  seriatim proof show 17 --smt-lib 17
 
-Kinds of conflicts: read after write (spends or references an output that another transaction creates), write after write
-(both consume the same output), write after read (consumes an output that another references).")]
+Kinds of conflicts: read after write (spends or references an output that another transaction
+creates), write after write (both consume the same output), write after read (consumes an output
+that another references).")]
 pub(crate) struct ShowArguments {
     /// Number of the batch
     #[arg(value_name = "BATCH", value_parser = clap::value_parser!(u64).range(1..))]

@@ -27,19 +27,23 @@ use settings::{ProverConfig, ProverConfigSettings};
 /// Run a prover, which proves every batch and submits attestations to the ledger.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
+Every option can also be set by the environment variable named above, or in a TOML file under the
+option's name.
 
-The ledger accepts a prover's attestations once its key is registered. The prover's log and --ready-json show the key:
+The ledger accepts a prover's attestations once its key is registered. The prover's log and
+--ready-json show the key:
     seriatim prover --cluster venue --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover
     seriatim admin add-prover KEY --endpoint a:7400
-    seriatim admin require-provers 2 --endpoint a:7400        two of the configured provers must agree
+    # two of the configured provers must agree
+    seriatim admin require-provers 2 --endpoint a:7400
 
 If the ledger has pruned its first batches, start from another prover's checkpoint:
     curl -o replay.copy http://other:7680/v1/replay-copy
     seriatim prover --cluster venue --nodes a:7400 --replay-copy replay.copy
 
-You can restart a prover at any time. The ledger keeps running, and the prover resumes after its last attestation. See
-docs/concepts/proofs.md for what an attestation guarantees. To verify attestations, run `seriatim verify ledger`.")]
+You can restart a prover at any time. The ledger keeps running, and the prover resumes after its
+last attestation. See docs/concepts/proofs.md for what an attestation guarantees. To verify
+attestations, run `seriatim verify ledger`.")]
 pub(super) struct ProverArgs {
     #[command(flatten)]
     role: RoleArgs<ProverConfigSettings>,

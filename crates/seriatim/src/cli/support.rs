@@ -46,12 +46,14 @@ const PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "RUST_"];
 #[command(after_help = "\
 Examples:
   seriatim support-bundle --endpoint a:7400
-  seriatim support-bundle --endpoint a:7400 --tls-ca ca.crt --tls-certificate operator.crt --tls-key operator.key
-  seriatim support-bundle --config /etc/seriatim/node.toml --log /var/log/seriatim/node.log --http v1:7480,v2:7480
+  seriatim support-bundle --endpoint a:7400 --tls-ca ca.crt --tls-certificate operator.crt \\
+      --tls-key operator.key
+  seriatim support-bundle --config /etc/seriatim/node.toml --log /var/log/seriatim/node.log \\
+      --http v1:7480,v2:7480
   seriatim support-bundle --out - >bundle.tar.gz               for example from a container
 
-The contents of key files are redacted, as are settings and variables whose names suggest a secret. Review the bundle
-before you share it, because logs and settings identify machines and parties.")]
+The contents of key files are redacted, as are settings and variables whose names suggest a secret.
+Review the bundle before you share it, because logs and settings identify machines and parties.")]
 pub(crate) struct SupportArguments {
     #[command(flatten)]
     endpoints: Endpoints,

@@ -22,7 +22,8 @@ const NOTICE_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim trust init --endpoint a:7400 --fingerprint 48210-77315-…      with the fingerprint from another participant
+  # with the fingerprint from another participant
+  seriatim trust init --endpoint a:7400 --fingerprint 48210-77315-…
   seriatim trust update --endpoint a:7400,b:7400,c:7400
   seriatim verify proof T-1.proof --strict --trust trust.toml
 
@@ -222,10 +223,7 @@ pub(super) fn update_lines(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
         }
     }];
     if update.compared > 0 {
-        lines.push(format!(
-            "compared: the ledger contains {} of the heads recorded during offline verification",
-            update.compared
-        ));
+        lines.push(format!("compared: {} head(s) saved during offline verification match the ledger", update.compared));
     }
     let seen = |head: &Head| {
         format!("the head of batch {} ({}), recorded during offline verification", head.batch, time_of(head))

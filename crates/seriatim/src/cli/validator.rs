@@ -11,14 +11,16 @@ use super::role::{self, RoleArgs};
 /// Run a validator, which performs stateless transaction validation for the nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Every option can also be set by the environment variable named above, or in a TOML file under the option's name.
+Every option can also be set by the environment variable named above, or in a TOML file under the
+option's name.
 
-The ledger accepts a validator's certificates once its key is registered. The validator's log and --ready-json show
-the key:
+The ledger accepts a validator's certificates once its key is registered. The validator's log and
+--ready-json show the key:
     seriatim validator --cluster venue --nodes a:7400,b:7400,c:7400 --key-file validator.key
     seriatim admin add-validator KEY
 
-You can restart a validator at any time. While no validator is running, the nodes validate transactions themselves.")]
+You can restart a validator at any time. While no validator is running, the nodes validate
+transactions themselves.")]
 pub(super) struct ValidatorArgs {
     #[command(flatten)]
     role: RoleArgs<ValidatorSettings>,

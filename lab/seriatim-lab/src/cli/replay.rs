@@ -27,7 +27,10 @@ const VALIDITY: Duration = Duration::from_secs(4 * 3_600);
 /// clients, each transaction as soon as its inputs exist. Without --endpoints, the command starts a temporary cluster.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "The file holds one block in consensus serialization (raw bytes).\nKeys are derived from scripts. Outputs of earlier blocks are issued first, because a block does not contain their values.\n\nExamples:\n  seriatim replay --block block.raw\n  seriatim replay --block block.raw --clients 64 --report replay.json"
+    after_help = "The file holds one block in consensus serialization (raw bytes).\nKeys are derived from scripts.
+Outputs of earlier blocks are issued first, because a block does not contain their
+values.\n\nExamples:\n seriatim replay --block block.raw\n seriatim replay --block block.raw
+--clients 64 --report replay.json"
 )]
 pub(crate) struct ReplayArguments {
     /// The block file

@@ -183,11 +183,11 @@ fn status_text(
     }
     if set.known.is_empty() && set.required > 1 {
         text.push_str(
-            "no validator is known, and a node provides only one of the required certificates, so transactions \
+            "no validator address is known, and a node provides only one of the required certificates, so transactions \
              cannot settle",
         );
     } else if set.known.is_empty() {
-        text.push_str("no validator is known, so the nodes validate transactions themselves");
+        text.push_str("no validator address is known, so the nodes validate transactions themselves");
     } else {
         text.push_str(&columns(&table));
     }

@@ -17,8 +17,8 @@ use crate::cli::progress;
 /// user that runs the desk.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The backup contains unencrypted private keys. To restore it, stop the desk, move its data directory aside, and copy
-the backup into its place:
+The backup contains unencrypted private keys. To restore it, stop the desk, move its data directory
+aside, and copy the backup into its place:
     seriatim desk backup /backups/desk-monday
     cp -a /backups/desk-monday data/desk")]
 pub(super) struct DeskBackupArgs {

@@ -36,13 +36,14 @@ use summary::Summary;
 Examples:
   seriatim verify ledger --trust trust.toml --endpoint a:7400
   seriatim verify ledger … --from 100 --to 200
-  seriatim verify ledger … --save-replay today.copy                              saves a checkpoint for the next run:
+  # saves a checkpoint for the next run
+  seriatim verify ledger … --save-replay today.copy
   seriatim verify ledger … --replay-copy today.copy --resume --save-replay tomorrow.copy
 
-By default, the replay starts at the first batch. If the ledger has pruned its first batches, start from a checkpoint,
-either your own or any prover's (`curl -o replay.copy http://prover:7680/v1/replay-copy`). Attestations cover only the
-parts of the checkpoint that later batches use. The rest is not verified, and without provers none of the checkpoint
-is verified.
+By default, the replay starts at the first batch. If the ledger has pruned its first batches, start
+from a checkpoint, either your own or any prover's (`curl -o replay.copy
+http://prover:7680/v1/replay-copy`). Attestations cover only the parts of the checkpoint that later
+batches use. The rest is not verified, and without provers none of the checkpoint is verified.
 
 Exit codes: 0 all checks passed, 1 a check failed or could not be run.")]
 pub(crate) struct LedgerArguments {

@@ -25,9 +25,11 @@ use crate::cli::trust::{check_name, print_fault};
 #[command(after_help = "\
 Examples:
   seriatim verify backup /backups/monday
-  seriatim verify backup /backups/monday --trust trust.toml      also checks the trust file's keys and latest head
+  # also checks the trust file's keys and latest head
+  seriatim verify backup /backups/monday --trust trust.toml
 
-Exit codes: 0 the backup is complete and consistent, 1 it is not. With --json, the `fault` field gives the reason.")]
+Exit codes: 0 the backup is complete and consistent, 1 it is not. With --json, the `fault` field
+gives the reason.")]
 pub(crate) struct VerifyBackupArguments {
     /// A backup directory, or a repository written by `seriatim backups`
     #[arg(value_name = "BACKUP")]
@@ -94,7 +96,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
             println!("  contains batch {}, the newest in the trust file", file.trust().newest().head.batch);
         }
         if let Some(state) = contents.state {
-            println!("  state {state}, which governors sign to approve its restore");
+            println!("  state {state}, the hash that governors sign to approve a restore");
         }
         taken.print();
     }

@@ -21,13 +21,16 @@ use super::verdict::{FileReport, refusal};
 #[command(after_help = "\
 Examples:
   seriatim wallet receipt TRANSACTION --with-transaction --output r.receipt
-  seriatim verify receipt r.receipt --strict --trust trust.toml --expect settled --leg alice bob 1000.50 USD
-  seriatim verify receipt r.receipt --cluster venue --node-key 6ace85… --node-key da6de5… --node-key 0229e0… --require 2
-  curl -s http://a:7480/v1/receipts/TRANSACTION | seriatim verify receipt - --strict --trust trust.toml
+  seriatim verify receipt r.receipt --strict --trust trust.toml --expect settled \\
+      --leg alice bob 1000.50 USD
+  seriatim verify receipt r.receipt --cluster venue --node-key 6ace85… --node-key da6de5… \\
+      --node-key 0229e0… --require 2
+  curl -s http://a:7480/v1/receipts/TRANSACTION | seriatim verify receipt - --strict \\
+      --trust trust.toml
 
-Get the keys from the ledger's operators, not from the party that gives you the receipt.
-Exit codes: 0 the receipt is valid, 1 it is invalid or does not match --expect. A valid receipt may prove that nothing
-was paid, so use --expect to check the outcome.")]
+Get the keys from the ledger's operators, not from the party that gives you the receipt. Exit codes:
+0 the receipt is valid, 1 it is invalid or does not match --expect. A valid receipt may prove that
+nothing was paid, so use --expect to check the outcome.")]
 pub(crate) struct ReceiptArguments {
     /// Receipt file, in binary, hexadecimal or JSON; - reads standard input
     #[arg(value_name = "FILE")]

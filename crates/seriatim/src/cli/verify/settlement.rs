@@ -23,11 +23,12 @@ Examples:
   seriatim verify proof T-1.proof --strict --trust trust.toml
   seriatim verify proof T-1.proof --strict --trust trust.toml --expect settled --reference T-1 \\
       --leg alice bob 1000.50 USD --leg bob alice 5 BOND@bob
-  seriatim verify proof T-1.proof --cluster venue --node-key 6ace85… --node-key da6de5… --node-key 0229e0… --prover-key 67dc93…
+  seriatim verify proof T-1.proof --cluster venue --node-key 6ace85… --node-key da6de5… \\
+      --node-key 0229e0… --prover-key 67dc93…
 
-Get the keys from the ledger's operators, not from the party that gives you the file.
-Exit codes: 0 the proof is valid, 1 it is invalid or does not match --expect. A valid file may prove only a proposal,
-so use --expect to check the outcome.")]
+Get the keys from the ledger's operators, not from the party that gives you the file. Exit codes: 0
+the proof is valid, 1 it is invalid or does not match --expect. A valid file may prove only a
+proposal, so use --expect to check the outcome.")]
 pub(crate) struct SettlementProofArguments {
     /// Proof file; - reads standard input
     #[arg(value_name = "FILE")]

@@ -19,7 +19,7 @@ const TRUST_VARIABLE: &str = "SERIATIM_TRUST";
 /// The trust file of a verification.
 #[derive(Debug, Args)]
 pub(super) struct TrustFileArgument {
-    /// Trust file created by `seriatim trust init`, used instead of the key flags [env: SERIATIM_TRUST]
+    /// Trust file created by `seriatim trust init`, which lists the trusted public keys [env: SERIATIM_TRUST]
     #[arg(long, value_name = "FILE")]
     trust: Option<PathBuf>,
 }

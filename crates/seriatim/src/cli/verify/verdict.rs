@@ -125,7 +125,7 @@ impl<'a> FileReport<'a> {
             trusted.also("that the nodes computed the correct outcome (no prover attestation was checked)");
         }
         if transactions.iter().any(|it| it.signature_provers.is_empty()) {
-            trusted.also("that the validators verified the signatures of the transactions that are not in the file");
+            trusted.also("that the validators verified the signatures of all other transactions in the log");
         }
         if *self.book != AddressBook::default() {
             let path = self.arguments.book_path().display().to_string();

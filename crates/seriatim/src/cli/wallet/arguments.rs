@@ -16,7 +16,7 @@ use crate::cli::typed;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Alice swaps 100 of her CASH for 5 of Bob's BOND:
-  seriatim wallet keygen --key alice.key            (prints Alice's party; the same for bob.key)
+  seriatim wallet keygen --key alice.key            # prints Alice's public key; repeat for Bob
   seriatim wallet --key alice.key issue CASH 1000
   seriatim wallet --key bob.key issue BOND 50
   seriatim wallet --key alice.key propose BOB 100 CASH@ALICE 5 BOND@BOB
@@ -26,18 +26,20 @@ Alice swaps 100 of her CASH for 5 of Bob's BOND:
 
 The same swap in one transaction, by exchanging files:
   seriatim wallet --key alice.key offer BOB 100 CASH@ALICE 5 BOND@BOB -o offer.txt
-  seriatim wallet --key bob.key countersign offer.txt -o accepted.txt --expect ALICE 5 BOND@BOB 100 CASH@ALICE
+  seriatim wallet --key bob.key countersign offer.txt -o accepted.txt \\
+      --expect ALICE 5 BOND@BOB 100 CASH@ALICE
   seriatim wallet --key alice.key submit accepted.txt
   seriatim wallet outcome accepted.txt
 
-Specify a party by its hexadecimal key, its checksummed address (`party1…`), or its name in the address book, such as
-\"Société Générale\", an LEI or a BIC. References and names that look identical are treated as equal (see
-docs/desk/api.md). Specify an asset as SYMBOL@ISSUER, or as SYMBOL alone if it is in the address book or this
-party issues it.
+Specify a party by its hexadecimal key, its checksummed address (`party1…`), or its name in the
+address book, such as \"Société Générale\", an LEI or a BIC. References and names that differ only
+in look-alike characters are treated as equal (see docs/desk/api.md). Specify an asset as
+SYMBOL@ISSUER, or as SYMBOL alone if it is in the address book or this party issues it.
 
-An amount with a decimal point, such as 1000.50, is in whole units, and requires that the issuer has set the asset's
-decimals with `describe`. An amount without a decimal point is in minor units. In a terminal, the wallet asks you to
-confirm such an amount if the asset has decimals.")]
+An amount with a decimal point, such as 1000.50, is in major units (such as dollars), and requires
+that the issuer has set the asset's decimals with `describe`. An amount without a decimal point is
+in minor units. In a terminal, the wallet asks you to confirm such an amount if the asset has
+decimals.")]
 pub(crate) struct WalletArguments {
     /// File with the party's private key
     #[arg(long, env = "SERIATIM_KEY", value_name = "FILE", default_value = "wallet.key", global = true)]
@@ -113,7 +115,7 @@ pub(super) enum WalletCommand {
         #[arg(long, value_parser = clap::value_parser!(u8).range(..=i64::from(DECIMALS_MAX)))]
         decimals: u8,
     },
-    /// Add a party (`name bob party1…`) or an asset (`name USD@bank`) to the address book, or list it
+    /// Add a party (`name bob party1…`) or an asset (`name USD@bank`) to the address book, or list its entries
     #[command(alias = "names")]
     Name {
         /// The party's name, or SYMBOL@ISSUER

@@ -107,7 +107,7 @@ pub(super) async fn receipt(
     if as_json {
         println!("{}", json!({ "transaction": id.to_string(), "file": output, "signatures": signatures }));
     } else {
-        eprintln!("receipt written to {}: {signatures} nodes signed its head", output.display());
+        eprintln!("receipt written to {}: signed by {signatures} nodes", output.display());
     }
     Ok(ExitCode::SUCCESS)
 }

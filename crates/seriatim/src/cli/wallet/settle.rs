@@ -43,9 +43,10 @@ An example trade file in CSV:
   seriatim wallet --key alice.key settle trades.csv --dry-run
   seriatim wallet --key alice.key settle trades.csv --output answer.csv
 
-A trade settles once both parties have submitted it with the same reference, in either order. Resubmitting a file does
-not settle anything twice. Parties and symbols are looked up in the address book (`seriatim wallet name`). If an asset
-has a description, its amounts in a file are always in whole units, even without a decimal point.
+A trade settles once both parties have submitted it with the same reference, in either order.
+Resubmitting a file does not settle anything twice. Parties and symbols are looked up in the address
+book (`seriatim wallet name`). If an asset has a description, its amounts in a file are always in
+whole units, even without a decimal point.
 
 The exit code is 1 if any line fails. See docs/desk/files.md.")]
 pub(super) struct SettleArguments {

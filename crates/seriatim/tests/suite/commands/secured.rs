@@ -203,7 +203,7 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
     assert!(issued.status.success(), "{issued:?}");
     let plain = run(&["wallet", "--key", path(&key), "--endpoint", &endpoints[1], "balance"]).await;
     let said = String::from_utf8_lossy(&plain.stderr);
-    assert!(said.contains("317 Unreachable") && said.contains("pass --tls-ca"), "{said}");
+    assert!(said.contains("317 Unreachable") && said.contains("set --tls-ca"), "{said}");
     // the cluster verifies every attestation before it ends
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
 }

@@ -11,12 +11,14 @@ use crate::endurance::{self, EndurancePlan};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Three nodes, a validator and a prover run in the temporary directory (TMPDIR). The ledger is filled with large
-batches, its peak throughput is measured, and then single settlements are offered at a fixed rate. Meanwhile a
-follower and the prover are killed and restarted, a node is replaced, a backup is taken, and old history is pruned.
+Three nodes, a validator and a prover run in the temporary directory (TMPDIR). The ledger is filled
+with large batches, its peak throughput is measured, and then single settlements are offered at a
+fixed rate. Meanwhile a follower and the prover are killed and restarted, a node is replaced, a
+backup is taken, and old history is pruned.
 
-The run needs disk space of about six times one node's final size, which is --fill-mb plus 1.4 KB per settlement.
-Exit code 1 means that the ledger malfunctioned. A missed performance target is reported, but does not fail the run.
+The run needs disk space of about six times one node's final size, which is --fill-mb plus 1.4 KB
+per settlement. Exit code 1 means that the ledger malfunctioned. A missed performance target is
+reported, but does not fail the run.
 
 Examples:
   seriatim bench endurance --fill-mb 100 --duration 2m

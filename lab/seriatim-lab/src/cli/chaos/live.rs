@@ -27,7 +27,8 @@ use super::results;
 Examples:
   seriatim chaos run
   seriatim chaos run --nodes 5 --duration 10m --seed 7
-  seriatim chaos run --faults kill-leader --usual-log --duration 5m      measures the failover after a leader dies
+  # measures the failover after a leader dies
+  seriatim chaos run --faults kill-leader --usual-log --duration 5m
   seriatim chaos run --faults partition-leader,power-cut-all --workloads registers,groups")]
 pub(crate) struct RunArguments {
     /// How long to inject faults
@@ -49,8 +50,8 @@ pub(crate) struct RunArguments {
     /// Do not run a prover. By default a prover runs, and its attestations are verified by replay at the end
     #[arg(long)]
     no_prover: bool,
-    /// Retain as much of the Raft log as in production. By default nodes retain so little that a node needs a snapshot
-    /// to catch up after an outage
+    /// Retain as much of the Raft log as in production. By default, the test truncates the log early to force snapshot
+    /// transfers
     #[arg(long)]
     usual_log: bool,
     /// Number of concurrent clients. Each waits for a response before it sends its next request

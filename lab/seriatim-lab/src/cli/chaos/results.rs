@@ -45,7 +45,7 @@ fn print(report: &LiveReport) {
     }
     let totals = &report.totals;
     println!(
-        "  {} client calls: {} committed, {} rejected, {} refused, {} unknown, {} reads; {} batches",
+        "  {} client calls; transactions: {} committed, {} rejected, {} refused, {} unknown; {} reads; {} batches",
         totals.operations,
         totals.committed,
         totals.rejected,

@@ -23,17 +23,28 @@ use seriatim::cli::typed;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  seriatim chaos sim --seed 7                      one seed
-  seriatim chaos sim --seed 7 --trace              prints every event to standard error
-  seriatim chaos sim --seed 7 --leave-out 3,5      omits faults 3 and 5, as numbered by --shrink
-  seriatim chaos sim --seed 7 --faults SplitVote,CrashAll            with only these kinds of faults
-  seriatim chaos sim --seed 1 --count 500          seeds 1 to 500, on every core
-  seriatim chaos sim --desks --count 1000          firms that settle through desks
-  seriatim chaos sim --day --count 1000            desks that queue, match and net instructions
-  seriatim chaos sim --swaps --count 500           adds single-transaction swaps, some with a dishonest party
-  seriatim chaos sim --governors --count 500       ledgers with governors, and attackers with one stolen key
-  seriatim chaos sim --steal node --calm           the same attack without governors (expected to fail)
-  seriatim chaos sim --seed $(date +%s) --for 8h --keep failing-seeds.txt      a nightly run, with new seeds each time")]
+  # one seed
+  seriatim chaos sim --seed 7
+  # prints every event to standard error
+  seriatim chaos sim --seed 7 --trace
+  # omits faults 3 and 5, as numbered by --shrink
+  seriatim chaos sim --seed 7 --leave-out 3,5
+  # with only these kinds of faults
+  seriatim chaos sim --seed 7 --faults SplitVote,CrashAll
+  # seeds 1 to 500, on every core
+  seriatim chaos sim --seed 1 --count 500
+  # firms that settle through desks
+  seriatim chaos sim --desks --count 1000
+  # desks that queue, match and net instructions
+  seriatim chaos sim --day --count 1000
+  # adds single-transaction swaps, some with a dishonest party
+  seriatim chaos sim --swaps --count 500
+  # ledgers with governors, and attackers with one stolen key
+  seriatim chaos sim --governors --count 500
+  # the same attack without governors (expected to fail)
+  seriatim chaos sim --steal node --calm
+  # a nightly run, with new seeds each time
+  seriatim chaos sim --seed $(date +%s) --for 8h --keep failing-seeds.txt")]
 pub(crate) struct SimArguments {
     /// The first seed
     #[arg(long, default_value_t = 1)]

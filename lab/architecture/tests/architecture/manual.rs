@@ -1,5 +1,4 @@
 //! Checks the links in the manual, and the references to it from messages, alerts and scripts.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,9 +6,7 @@ use std::process::Command;
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
-}
+use super::root;
 
 /// The repository's text files that match a git pathspec, with their contents.
 fn files(pathspec: &str) -> Vec<(PathBuf, String)> {

@@ -1,6 +1,8 @@
 //! Compares ARCHITECTURE.md with the code: its crate table must match what Cargo builds.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod manual;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
