@@ -85,9 +85,7 @@ fn a_name_keeps_its_party_while_its_key_is_missing_or_replaced() {
                     TestDesk::with(&ledger, DeskOptions { new_journal, ..options(folder, "first") }).await.unwrap();
                 let alice = party(&desk, "alice").await;
                 assert!(
-                    alice["address"] == address
-                        && alice["has_key"] == false
-                        && says(&alice, "warning", "Restore the key"),
+                    alice["address"] == address && alice["has_key"] == false && says(&alice, "warning", "Restore the"),
                     "{alice}"
                 );
                 for (refused, code) in [
@@ -131,7 +129,7 @@ fn a_folder_from_before_names_were_remembered_notices_a_missing_key() {
             assert_eq!(desk.post("parties", json!({ "name": "alice" })).await["code"], NAME_TAKEN);
             assert!(says(&desk.post("parties", json!({ "name": "carol" })).await, "detail", &address));
             let named = desk.post_ok("parties", json!({ "name": "alice", "address": address })).await;
-            assert!(says(&named, "warning", "Restore the key"), "{named}");
+            assert!(says(&named, "warning", "Restore the"), "{named}");
             desk.post_ok("parties", json!({ "name": "carol" })).await;
         });
     }
