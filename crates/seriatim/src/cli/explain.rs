@@ -19,8 +19,10 @@ Examples:
   seriatim explain 206
   seriatim explain InputSpent
   seriatim explain --all
-  seriatim explain --limits          the fixed limits of transactions and requests
-  seriatim explain --settings        every setting of a node, validator, prover and desk")]
+  # the fixed limits of transactions and requests
+  seriatim explain --limits
+  # every setting of a node, validator, prover and desk
+  seriatim explain --settings")]
 pub(crate) struct ExplainArguments {
     /// Number or name of the error
     #[arg(value_name = "CODE", required_unless_present_any = ["all", "settings", "limits"], conflicts_with_all = ["all", "settings", "limits"])]

@@ -23,9 +23,12 @@ Exit codes: 0 the check succeeded, 1 it failed or the process did not respond. T
 printed.
 
 Examples:
-  seriatim health                                   is the node on this machine ready for clients?
-  seriatim health ready --within 2min               the same, waiting for up to two minutes
-  seriatim health live --http 127.0.0.1:7580        is the validator running?")]
+  # is the node on this machine ready for clients?
+  seriatim health
+  # the same, waiting for up to two minutes
+  seriatim health ready --within 2min
+  # is the validator running?
+  seriatim health live --http 127.0.0.1:7580")]
 pub(crate) struct HealthArguments {
     /// The health probe to query
     #[arg(value_enum, default_value_t = HealthProbe::Ready)]

@@ -50,7 +50,8 @@ Examples:
       --tls-key operator.key
   seriatim support-bundle --config /etc/seriatim/node.toml --log /var/log/seriatim/node.log \\
       --http v1:7480,v2:7480
-  seriatim support-bundle --out - >bundle.tar.gz               for example from a container
+  # for example from a container
+  seriatim support-bundle --out - >bundle.tar.gz
 
 The contents of key files are redacted, as are settings and variables whose names suggest a secret.
 Review the bundle before you share it, because logs and settings identify machines and parties.")]

@@ -29,7 +29,7 @@ The same swap in one transaction, by exchanging files:
   seriatim wallet --key bob.key countersign offer.txt -o accepted.txt \\
       --expect ALICE 5 BOND@BOB 100 CASH@ALICE
   seriatim wallet --key alice.key submit accepted.txt
-  seriatim wallet outcome accepted.txt
+  seriatim wallet --key bob.key outcome accepted.txt
 
 Specify a party by its hexadecimal key, its checksummed address (`party1…`), or its name in the
 address book, such as \"Société Générale\", an LEI or a BIC. References and names that differ only
