@@ -1,11 +1,11 @@
 //! The prover: follows a ledger, proves each batch, and submits attestations to be ordered.
 //!
 //! ```text
-//! nodes ─► evidence (two nodes) ─► signatures (workers) ─► replay (in order) ─► solver (workers) ─► run of batches ─► attestation ─► ledger
+//! nodes ─► evidence (two nodes) ─► signatures (workers) ─► replay (in order) ─► patterns (workers) ─► solver ─► run of batches ─► attestation ─► ledger
 //!    └───► heads (every node) ─► compared with what was proved
 //! ```
 //! The ledger keeps the attestations, so after a crash a prover continues after its last one there. On its own disk it keeps
-//! copies of the replay, so that it need not start at the first batch, and the patterns that it has proved.
+//! copies of the replay, so that it need not start at the first batch.
 //!
 //! Invariants:
 //! 1. Each attestation starts where the one before it in the ledger ended: no gap, no overlap.
@@ -54,7 +54,7 @@ pub struct AttesterOptions {
     pub cluster: ClusterId,
     /// The key that signs attestations. It has to be in the ledger's configuration.
     pub key: SigningKey,
-    /// The directory for copies of the replay, patterns, and refuted evidence.
+    /// The directory for copies of the replay and refuted evidence.
     pub data_dir: PathBuf,
     /// A copy of another prover's replay of this ledger, to start from if the directory has none. The history before it is
     /// not needed then.
@@ -68,7 +68,7 @@ pub struct AttesterOptions {
     pub interval: Duration,
     /// Without it, all of the past stays in memory.
     pub archiving: Option<Archiving>,
-    /// The threads that verify signatures and solve. With one, the replay runs on it too.
+    /// The threads that verify signatures and extract patterns. With one, the replay runs on it too.
     pub workers: NonZeroUsize,
 }
 

@@ -1,56 +1,45 @@
-//! The proved patterns, found by their whole keys.
+//! The proved patterns.
 //!
-//! Only proofs are kept. The cache is bounded by two generations: when the younger is full, the older is dropped, so
-//! patterns in use stay. Patterns loaded from disk are not trusted but proved again.
+//! The cache has two generations. When the younger is full, the older is dropped, so patterns in use stay cached. It
+//! exists only in memory: a pattern read from disk could not be trusted until it was proved again, which a restarted
+//! prover does anyway on first use.
 
 use std::collections::HashMap;
-use std::io;
 
 use foldhash::fast::RandomState;
 use ledger::Hash;
-use ledger::identifier::canonical_bytes;
 
-use crate::encode::encode;
-use crate::pattern::{Pattern, PatternKey};
-use crate::solver::{ObligationSolver, SolverAnswer};
+use crate::pattern::Pattern;
 
-/// Most patterns kept. Real traffic has hundreds. A key takes some hundred bytes.
-pub const PATTERNS_MAX: usize = 1 << 16;
+/// The bytes charged for an entry besides its pattern's heap memory. A hash table that has just grown is 7/16 full.
+const ENTRY_BYTES: usize = 3 * size_of::<(Pattern, Hash)>();
 
-/// A bounded set of proved patterns.
-#[derive(Debug, Clone)]
+/// A set of proved patterns with a memory limit.
+#[derive(Debug)]
 pub struct PatternCache {
-    young: HashMap<PatternKey, Hash, RandomState>,
-    old: HashMap<PatternKey, Hash, RandomState>,
-    generation_max: usize,
+    young: CacheGeneration,
+    old: CacheGeneration,
+    generation_bytes_max: usize,
 }
 
-/// The result of loading stored patterns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Loaded {
-    /// Patterns that were proved again.
-    pub proved: usize,
-    /// Patterns that were dropped, because they belong to other versions or could not be proved.
-    pub dropped: usize,
-}
-
-impl Default for PatternCache {
-    fn default() -> Self {
-        Self::new(PATTERNS_MAX)
-    }
+#[derive(Debug, Default)]
+struct CacheGeneration {
+    digests: HashMap<Pattern, Hash, RandomState>,
+    /// Does not decrease when an entry is removed, because the table keeps its size.
+    bytes: usize,
 }
 
 impl PatternCache {
-    /// Creates an empty cache for at most this many patterns. With 0 it stays empty.
+    /// Creates an empty cache. With a limit of 0, it stays empty.
     #[must_use]
-    pub fn new(patterns_max: usize) -> Self {
-        Self { young: HashMap::default(), old: HashMap::default(), generation_max: patterns_max.div_ceil(2) }
+    pub fn new(bytes_max: usize) -> Self {
+        Self { young: CacheGeneration::default(), old: CacheGeneration::default(), generation_bytes_max: bytes_max / 2 }
     }
 
-    /// Number of patterns.
+    /// The number of patterns.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.young.len().saturating_add(self.old.len())
+        self.young.digests.len() + self.old.digests.len()
     }
 
     /// Whether the cache is empty.
@@ -59,68 +48,64 @@ impl PatternCache {
         self.len() == 0
     }
 
-    /// The digest of a proved pattern. The whole key is compared.
-    pub fn find(&mut self, key: &PatternKey) -> Option<Hash> {
-        if let Some(digest) = self.young.get(key) {
+    /// The memory that counts against the limit, in bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.young.bytes + self.old.bytes
+    }
+
+    /// The digest of a pattern, if it is cached.
+    pub(crate) fn find(&mut self, pattern: &Pattern) -> Option<Hash> {
+        if let Some(digest) = self.young.digests.get(pattern) {
             return Some(*digest);
         }
-        let (key, digest) = self.old.remove_entry(key)?;
-        self.insert(key, digest);
+        let digest = self.old.digests.remove(pattern)?;
+        self.insert(pattern, digest);
         Some(digest)
     }
 
-    /// Removes all patterns.
-    pub fn clear(&mut self) {
-        self.young.clear();
-        self.old.clear();
+    pub(crate) fn clear(&mut self) {
+        (self.young, self.old) = Default::default();
     }
 
-    /// Adds a pattern. It must have been proved.
-    pub(crate) fn insert(&mut self, key: PatternKey, digest: Hash) {
-        if self.generation_max == 0 {
-            return;
-        }
-        if self.young.len() >= self.generation_max {
+    /// Whether the limit allows this pattern to be cached.
+    pub(crate) fn admits(&self, pattern: &Pattern) -> bool {
+        entry_bytes(pattern) <= self.generation_bytes_max
+    }
+
+    /// Adds a proved pattern that the cache [admits](Self::admits).
+    pub(crate) fn insert(&mut self, pattern: &Pattern, digest: Hash) {
+        assert!(self.admits(pattern), "the caller checks that the pattern fits");
+        if self.young.bytes + entry_bytes(pattern) > self.generation_bytes_max {
             self.old = std::mem::take(&mut self.young);
         }
-        self.young.insert(key, digest);
-    }
-
-    /// The keys of all patterns, to be stored. Equal caches have equal bytes.
-    #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
-        // sorted, because the maps have no stable order
-        let mut keys: Vec<&PatternKey> = self.young.keys().chain(self.old.keys()).collect();
-        keys.sort_unstable();
-        let keys: Vec<&[u8]> = keys.into_iter().map(PatternKey::as_bytes).collect();
-        canonical_bytes(&keys)
-    }
-
-    /// Loads stored patterns. Each is proved again before it is used; those of other versions are dropped.
-    ///
-    /// # Errors
-    /// The bytes are not a stored cache.
-    pub fn load(&mut self, bytes: &[u8], solver: &mut ObligationSolver) -> io::Result<Loaded> {
-        let kept: Vec<Vec<u8>> = borsh::from_slice(bytes)?;
-        let mut loaded = Loaded::default();
-        for bytes in &kept {
-            match PatternKey::from_bytes(bytes).filter(|key| is_lemma(key, solver)) {
-                Some(key) => {
-                    let digest = key.digest();
-                    self.insert(key, digest);
-                    loaded.proved += 1;
-                }
-                None => loaded.dropped += 1,
-            }
-        }
-        Ok(loaded)
+        self.young.bytes += entry_bytes(pattern);
+        self.young.digests.insert(pattern.clone(), digest);
     }
 }
 
-/// Whether the key's pattern can be proved from the key's bytes alone, with hypotheses that can hold.
-fn is_lemma(key: &PatternKey, solver: &mut ObligationSolver) -> bool {
-    let formula = key.pattern().as_ref().map(|pattern: &Pattern| encode(pattern, None));
-    formula.is_some_and(|formula| {
-        solver.can_hold(&formula) == Some(true) && solver.decide(&formula) == SolverAnswer::Proved
-    })
+fn entry_bytes(pattern: &Pattern) -> usize {
+    ENTRY_BYTES + pattern.heap_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pattern::{BalancePattern, Flow, Term};
+
+    #[test]
+    fn the_cache_stays_within_its_byte_limit_and_keeps_patterns_in_use() {
+        let pattern = |terms: usize| {
+            let term = Term { flow: Flow::Input, negative: false, unspent: true };
+            Pattern::Balance(BalancePattern { conserved: true, applied: true, terms: vec![term; terms] })
+        };
+        let mut cache = PatternCache::new(10_000);
+        for terms in 0..1_000 {
+            cache.insert(&pattern(terms), pattern(terms).digest());
+            assert_eq!(cache.find(&pattern(0)), Some(pattern(0).digest()));
+            assert!(cache.bytes() <= 10_000);
+        }
+        assert_eq!(cache.len(), 3, "only one large pattern fits in each generation");
+        assert!(!cache.admits(&pattern(2_000)));
+    }
 }

@@ -1,5 +1,5 @@
 //! The dependency graph of a chunk or batch: conflicts between transactions, the possible parallelism, and the
-//! components that are proved independently. Takes time linear in the number of named outputs.
+//! connected components. Takes time linear in the number of named outputs.
 
 use checker::{Chunk, Entry};
 use ledger::dependency::{Conflict, ConflictKind, Dependencies};
@@ -7,7 +7,7 @@ use ledger::effects::Effects;
 use ledger::rejection::Rejection;
 use ledger::{Intent, OutputId, RecordedOutcome, Sequence, TransactionId};
 
-use crate::abstraction::Abstraction;
+use crate::index::ChunkIndex;
 
 /// A transaction in the graph.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +49,8 @@ impl Graph {
     /// # Errors
     /// The evidence does not list every output that its transactions name.
     pub fn of(chunk: &Chunk) -> Result<Self, checker::Finding> {
-        let abstraction = Abstraction::of(chunk)?;
+        let index = ChunkIndex::of(chunk)?;
+        let components = index.components();
         let effects: Vec<Effects> = chunk.entries.iter().map(|entry| effects(chunk, entry)).collect();
         let named: Vec<(TransactionId, &Effects)> = chunk.entries.iter().map(Entry::id).zip(&effects).collect();
         let dependencies = Dependencies::of(&named);
@@ -62,8 +63,8 @@ impl Graph {
                 }
             }
         }
-        for (component, places) in abstraction.component_entries().enumerate() {
-            for place in places {
+        for (component, units) in components.iter().enumerate() {
+            for place in units.iter().flat_map(|unit| index.units[*unit].clone()) {
                 if let Some(node) = nodes.get_mut(place) {
                     node.component = component;
                 }
@@ -75,7 +76,7 @@ impl Graph {
             critical_path: dependencies.critical_path(),
             width: dependencies.width(),
             levels: levels.len(),
-            components: abstraction.components(),
+            components: components.len(),
         })
     }
 

@@ -1,36 +1,37 @@
-//! The prover: proves every chunk of the order by refutation. A pattern is proved once for all amounts, ids and
-//! places, and the proof is reused.
+//! The prover: decomposes each chunk of the log into small proof obligations, and has Z3 search each one for a
+//! counterexample. Obligations with the same pattern share one proof.
 //!
 //! ```text
-//! Chunk ─► Abstraction (components, windows, hypotheses) ─► Pattern ─► known? ─► reused
-//!    │                                                                   └─► formula ─► Z3 ─► lemma
-//!    └──► Replay (the linear checker)         both agree ─► PROVED ─► Attestation
+//! Chunk ─► instances (per transaction, asset and group) ─► canonical patterns ─► cached? ─► reused
+//!    │                                                                             └─► formula ─► Z3 ─► lemma
+//!    └──► Replay (the checker)                both agree ─► PROVED ─► Attestation
 //! ```
 //! Input: evidence (`checker::Chunk`). Output: reports with verdicts and explained counterexamples, signed
 //! attestations, obligations as SMT-LIB, and dependency graphs.
 //!
 //! Invariants:
-//! 1. A lemma is proved from the bytes of its key, and is found only by the whole key. Its hypotheses are computed from the
-//!    real numbers at every use.
-//! 2. Only proofs are kept. If the solver gives no answer, the verdict is inconclusive and names the transactions.
-//! 3. Nothing is proved that the linear checker rejects or that the solver can refute.
+//! 1. A lemma's formula is built from its pattern alone, and the cache compares whole patterns. The hypotheses are
+//!    computed from the evidence at every use.
+//! 2. The size of a canonical pattern does not grow with the size of a valid transaction, group or batch.
+//! 3. A chunk is proved only if the replay and the solver both accept it, and refuted only if the replay refutes it.
+//! 4. No verdict depends on wall-clock time.
 //!
-//! Some facts are assumed by the patterns and checked only by the replay: ids are the hashes of their content, the
-//! state before is the ledger's, which positions a command skips, the funds that a payer lacked, and commitments.
-//! Only [`attester`], the role of a prover, does I/O. A solver belongs to one OS thread.
+//! `docs/concepts/proofs.md` lists what the solver proves and what it assumes. Only [`attester`], the prover role, does
+//! I/O. A solver belongs to one OS thread.
 
 mod version;
 
+mod index;
 pub mod pattern;
 pub mod abstraction;
+pub mod decomposition;
 pub mod encode;
 pub mod solver;
 pub mod cache;
-pub mod step;
 pub mod prove;
 pub mod graph;
 pub mod attester;
 
-pub use pattern::{ENCODER_VERSION, Pattern, PatternKey};
+pub use pattern::{ENCODER_VERSION, Pattern};
 pub use prove::{Obligation, ProofReport, Prover, ProverSettings, TimedAnswer};
 pub use version::solver_version;

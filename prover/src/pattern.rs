@@ -1,78 +1,150 @@
-//! Patterns: a sequence of transactions without its ids, amounts and places.
+//! Patterns: proof obligations without ids, amounts and log positions.
 //!
-//! Outputs and transactions are numbered by first appearance. The order is total, so the numbering is canonical:
-//! sequences of the same shape have the same pattern, and a pattern has exactly one encoding, its key. The formula of
-//! a lemma is built only from the key. Facts about the numbers in it (conserved, negative, expired) are hypotheses of
-//! the lemma, which every use must satisfy.
+//! A transaction yields one [`TransactionPattern`], and one [`BalancePattern`] for each asset that it moves. An atomic
+//! group adds a [`GroupPattern`]. [`Pattern::canonical`] then removes the number and order of equivalent parts, so that
+//! a payment to 2 receivers and a payment to 2,000 share their proofs.
 
-use borsh::{BorshDeserialize, BorshSerialize};
+use borsh::BorshSerialize;
 use ledger::Hash;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 
 use crate::version::solver_version;
 
-/// Version of the patterns and of their encoding as formulas. Like the solver's version, it is part of every key.
-pub const ENCODER_VERSION: u16 = 3;
+/// Version of the patterns and of their encoding as formulas.
+pub const ENCODER_VERSION: u16 = 4;
 
-/// The transaction that consumed an output.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub enum Spender {
-    /// A transaction before the window, as recorded in the state before it.
-    Earlier,
-    /// The transaction of the window with this number.
-    Member(u16),
+/// The structure of one proof obligation.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
+pub enum Pattern {
+    /// A transaction has the claimed result and the claimed effect on its outputs.
+    Transaction(TransactionPattern),
+    /// A transaction changes the unspent total of one asset only by its supply change.
+    Balance(BalancePattern),
+    /// The outcomes of an atomic group follow from the results of its members.
+    Group(GroupPattern),
 }
 
-/// The claimed state of an output.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub enum FatePattern {
-    /// It was never created.
-    Absent,
-    /// It is live, and was created at the right place.
-    Live,
-    /// It was consumed.
-    Spent(Spender),
-    /// The claim is contradictory: it names a wrong place of creation, or a consumer that is impossible.
-    Impossible,
-}
-
-/// The content of an output without its amount. Assets are numbered by first appearance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub enum ContentPattern {
-    /// A positive position. Zero is possible only if a rule is violated.
-    Holding(u16),
-    /// A negative position.
-    Debt(u16),
-    /// An allocation, which is locked to terms.
-    Allocation(u16),
-    /// A grant, which has no value.
-    Grant,
-}
-
-impl ContentPattern {
-    /// The asset of which the output holds an amount, if any.
+impl Pattern {
+    /// The smallest equivalent pattern: it can be proved exactly if this pattern can.
+    ///
+    /// * A transaction's rules require something of all outputs, or of all outputs before the cited one. Neither
+    ///   repetition nor order matters in such a conjunction.
+    /// * Equal terms of a balance occur only as their sum, which has the same sign as each of them.
+    /// * Adjacent equal members of a group lie on the same side of its only failing member.
     #[must_use]
-    pub const fn asset(self) -> Option<u16> {
+    pub fn canonical(&self) -> Self {
         match self {
-            Self::Holding(asset) | Self::Debt(asset) | Self::Allocation(asset) => Some(asset),
-            Self::Grant => None,
+            Self::Transaction(full) => {
+                Self::Transaction(TransactionPattern { outputs: sorted_set(&full.outputs), ..*full })
+            }
+            Self::Balance(full) => Self::Balance(BalancePattern { terms: sorted_set(&full.terms), ..*full }),
+            Self::Group(full) => {
+                let mut members = full.members.clone();
+                members.dedup();
+                Self::Group(GroupPattern { members, ..*full })
+            }
+        }
+    }
+
+    /// The digest that identifies the pattern in attestations. It covers the encoder and solver versions.
+    #[must_use]
+    pub fn digest(&self) -> Hash {
+        let bytes = canonical_bytes(&(ENCODER_VERSION, solver_version(), self));
+        Hash::from_bytes(tagged_hash(b"seriatim pattern", &[&bytes]))
+    }
+
+    /// The heap memory of a clone, in bytes.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Transaction(pattern) => size_of_val(pattern.outputs.as_slice()),
+            Self::Balance(pattern) => size_of_val(pattern.terms.as_slice()),
+            Self::Group(pattern) => size_of_val(pattern.members.as_slice()),
         }
     }
 }
 
-/// An output of a pattern.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
+/// Takes linear time, because the item types have few values.
+fn sorted_set<T: Copy + Ord>(items: &[T]) -> Vec<T> {
+    let mut set = Vec::new();
+    for item in items {
+        if let Err(position) = set.binary_search(item) {
+            set.insert(position, *item);
+        }
+    }
+    set
+}
+
+/// One transaction, with the states of the outputs that it names.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
+pub struct TransactionPattern {
+    /// It passes stateless validation, apart from the rules that a [`BalancePattern`] covers.
+    pub admissible: bool,
+    /// The log time has reached its `valid_until`.
+    pub expired: bool,
+    /// It is signed with a head that the ledger does not have.
+    pub head_unknown: bool,
+    /// It is a command, and the outputs that it is claimed to consume are not a valid selection.
+    pub wrong_selection: bool,
+    /// Its claimed result.
+    pub claim: Claim,
+    /// Its inputs, then its references, then the outputs that it creates.
+    pub outputs: Vec<OutputPattern>,
+}
+
+/// The claimed result of executing one transaction, regardless of later members of its group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
+pub enum Claim {
+    /// It passes every check.
+    Passes,
+    /// It is rejected with this [code](ledger::Rejection::code).
+    Fails(u16),
+    /// It is not executed, because of its group.
+    Skipped,
+    /// The details of the outcome contradict the transaction.
+    Contradictory,
+}
+
+/// An output that a transaction names. The field order makes sorting preserve the order of the checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub struct OutputPattern {
-    /// The kind of contract that the output holds.
-    pub content: ContentPattern,
-    /// Its state before the window. Never `Impossible`, and spent only by an earlier transaction.
-    pub before: FatePattern,
-    /// Its claimed state after the window.
-    pub after: FatePattern,
+    /// Its position relative to the output that the rejection cites.
+    pub rank: Rank,
+    /// How the transaction uses it.
+    pub role: Role,
+    /// Whether it may be unlocked at the log time.
+    pub expiry: Expiry,
+    /// Its state before the transaction.
+    pub before: State,
+    /// The state that the transaction is claimed to have observed, if any.
+    pub observed: Option<State>,
+    /// Its claimed state after the transaction.
+    pub after: State,
+}
+
+/// The position of an output relative to the one that a rejection cites.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
+pub enum Rank {
+    /// It comes earlier, or no output is cited.
+    Before,
+    /// It is the cited output, and the rejection claims this state for it.
+    Cited(Option<State>),
+    /// It comes later.
+    After,
+}
+
+/// How a transaction uses an output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
+pub enum Role {
+    /// It consumes the output.
+    Input,
+    /// It requires the output to be unspent.
+    Reference,
+    /// It creates the output.
+    Created,
 }
 
 /// Whether an input may be unlocked at the log time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Expiry {
     /// It may, or it does not expire.
     Fits,
@@ -82,200 +154,104 @@ pub enum Expiry {
     TooLate,
 }
 
-/// An output that a transaction consumes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub struct InputPattern {
-    /// The output's number.
-    pub output: u16,
-    /// Whether it may be consumed at the log time.
-    pub expiry: Expiry,
+/// The state of an output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
+pub enum State {
+    /// It was never created.
+    Absent,
+    /// It was created by this writer, and is unspent.
+    Unspent(Writer),
+    /// It was consumed by this writer.
+    Spent(Writer),
 }
 
-/// An output that a transaction creates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub struct CreatedPattern {
-    /// The output's number.
-    pub output: u16,
-    /// The first reference of the transaction that permits a negative amount.
-    pub granted_by: Option<u16>,
+/// The transaction that last changed an output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
+pub enum Writer {
+    /// The transaction recorded in the output's prior state.
+    Earlier,
+    /// The transaction of this pattern.
+    This,
+    /// Any other transaction.
+    Other,
 }
 
-/// The result of checking a command's choice of outputs, or whether terms had settled.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub enum ChoiceCheck {
-    /// There is nothing to choose, or the chosen outputs cover the amount and all of them are needed.
-    Right,
-    /// The chosen outputs do not match the command.
-    Wrong,
-    /// The payer lacked funds. Taken from the claim; the replay checks it against the whole state.
-    Insufficient,
-    /// The payer's funds are in too many outputs. Taken from the claim, like the above.
-    TooFragmented,
-    /// Terms of the transaction had already settled. Taken from the claim, like the above.
-    TermsSettled,
-    /// A note of the transaction had already been committed. Taken from the claim, like the above.
-    NoteRepeated,
-}
-
-/// A claimed outcome; the numbers are those of [`ledger::Rejection`]. Inputs and references count from 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub enum OutcomePattern {
-    /// The transaction was committed.
-    Committed,
-    /// 200: the transaction had expired.
-    Expired,
-    /// 202: the transaction names a head that the ledger does not have.
-    HeadUnknown,
-    /// 203: this input is returned as expired too early.
-    NotYetExpired(u16),
-    /// 204: this input's allocation had expired.
-    AllocationExpired(u16),
-    /// 205: this input never existed.
-    InputUnknown(u16),
-    /// 206: this input was already spent, and by which transaction.
-    InputSpent(u16, Spender),
-    /// 207: this reference never existed.
-    ReferenceUnknown(u16),
-    /// 208: this reference was already spent, and by which transaction.
-    ReferenceSpent(u16, Spender),
-    /// 209: another member of the group failed. Its index, and the number of its reason.
-    GroupMemberRejected(u16, u16),
-    /// 210: the payer lacks funds.
-    Insufficient,
-    /// 211: the payer's funds are in too many outputs.
-    TooFragmented,
-    /// 212: the group's member with this index had already been sequenced.
-    GroupMemberSequenced(u16),
-    /// The evidence contradicts the transaction, or the reason cannot occur after ordering.
-    Impossible,
-    /// 213: terms of the transaction had already settled.
-    TermsSettled,
-    /// 214: a note of the transaction had already been committed.
-    NoteRepeated,
-}
-
-/// One transaction of a pattern.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub struct MemberPattern {
-    /// Every order-free rule holds, apart from conservation and constraints, which are part of the formula.
-    pub admissible: bool,
-    /// Inputs and supply changes equal outputs in each asset.
+/// The amounts of one asset in one transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
+pub struct BalancePattern {
+    /// Inputs and the supply change add up to the outputs. This is a hypothesis, computed outside the solver.
     pub conserved: bool,
-    /// The log time has reached its `valid_until`.
-    pub expired: bool,
-    /// It names a head that the ledger does not have.
-    pub head_unknown: bool,
-    /// The result of checking a command's choice, or whether its terms had settled.
-    pub choice: ChoiceCheck,
-    /// The outputs that it consumes.
-    pub inputs: Vec<InputPattern>,
-    /// The outputs that it references.
-    pub references: Vec<u16>,
-    /// The outputs that it creates.
-    pub outputs: Vec<CreatedPattern>,
-    /// The assets of its supply changes.
-    pub supply: Vec<u16>,
-    /// Its claimed outcome.
-    pub outcome: OutcomePattern,
-    /// The claimed states of its inputs, then of its references.
-    pub observations: Vec<Option<FatePattern>>,
+    /// The transaction passes, as its [`TransactionPattern`] proves.
+    pub applied: bool,
+    /// The amounts.
+    pub terms: Vec<Term>,
 }
 
-/// Whether a unit is a complete group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub enum UnitStanding {
-    /// A single transaction, or a complete group.
-    Whole,
-    /// The remaining members of a group, after the member with this index had already been sequenced.
-    Barred(u16),
-    /// An incomplete group.
-    Broken,
-    /// A failed group that contains a command. The evidence does not show the intermediate state that the command
-    /// saw. The formula takes its outcome as given, and the replay checks it.
-    Assumed,
+/// One amount of a balance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
+pub struct Term {
+    /// Where the amount comes from or goes to.
+    pub flow: Flow,
+    /// The amount is below zero.
+    pub negative: bool,
+    /// It belongs to an output that is unspent before the transaction.
+    pub unspent: bool,
 }
 
-/// A single transaction or a group.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
-pub struct UnitPattern {
-    /// Whether it is a complete group.
-    pub standing: UnitStanding,
-    /// One transaction, or all members of an atomic group.
+/// The source or destination of an amount.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
+pub enum Flow {
+    /// A consumed output.
+    Input,
+    /// The issuer's supply change.
+    Supply,
+    /// A created output that must not be negative.
+    Output,
+    /// A created negative position for which the transaction references a grant.
+    GrantedOutput,
+}
+
+/// The members of an atomic group.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
+pub struct GroupPattern {
+    /// Whether all members are present.
+    pub completeness: Completeness,
+    /// The members in order. At most one of them [fails](Claim::Fails), and only those after it are skipped, unless the
+    /// group is not complete.
     pub members: Vec<MemberPattern>,
 }
 
-/// A sequence of transactions without its numbers.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, BorshSerialize, BorshDeserialize)]
-pub struct Pattern {
-    /// The outputs, in the order of first appearance.
-    pub outputs: Vec<OutputPattern>,
-    /// The units in order.
-    pub units: Vec<UnitPattern>,
+/// Whether a batch contains all members of a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
+pub enum Completeness {
+    /// It does.
+    Complete,
+    /// The member with this index is the first that was sequenced earlier, so the rest cannot be executed.
+    Barred(u16),
+    /// Members are missing or out of order.
+    Broken,
 }
 
-/// The canonical bytes of a pattern, with the versions of encoder and solver. Lemmas are found only by the whole key,
-/// so a proof by another version is never reused.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct PatternKey(Box<[u8]>);
-
-impl PatternKey {
-    /// The encoding by which the cache finds the pattern.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-
-    /// Restores a key from stored bytes. `None` if they are not the key of a pattern with the present versions.
-    #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let key = Self(bytes.into());
-        let pattern = key.pattern()?;
-        (pattern.is_well_formed() && pattern.key() == key).then_some(key)
-    }
-
-    /// The digest that identifies the pattern in attestations.
-    #[must_use]
-    pub fn digest(&self) -> Hash {
-        Hash::from_bytes(tagged_hash(b"seriatim pattern", &[&self.0]))
-    }
-
-    /// The pattern that the bytes encode.
-    #[must_use]
-    pub fn pattern(&self) -> Option<Pattern> {
-        let (encoder, solver, pattern) = borsh::from_slice::<(u16, String, Pattern)>(&self.0).ok()?;
-        (encoder == ENCODER_VERSION && solver == solver_version()).then_some(pattern)
-    }
+/// A member of an atomic group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
+pub struct MemberPattern {
+    /// The result of executing it.
+    pub result: Claim,
+    /// Every outcome in the group that blames a member blames this one.
+    pub blamed: bool,
+    /// Its recorded outcome.
+    pub outcome: MemberOutcome,
 }
 
-impl Pattern {
-    /// The pattern's key.
-    #[must_use]
-    pub fn key(&self) -> PatternKey {
-        PatternKey(canonical_bytes(&(ENCODER_VERSION, solver_version(), self)).into())
-    }
-
-    /// The transactions of all units, in order.
-    pub fn members(&self) -> impl Iterator<Item = &MemberPattern> {
-        self.units.iter().flat_map(|unit| &unit.members)
-    }
-
-    /// Whether every number refers to something. A key from outside may contain any numbers.
-    #[must_use]
-    pub fn is_well_formed(&self) -> bool {
-        let outputs = self.outputs.len();
-        let listed = |output: u16| usize::from(output) < outputs;
-        self.units.iter().all(|unit| !unit.members.is_empty())
-            && self.outputs.iter().all(|output| {
-                !matches!(output.before, FatePattern::Impossible | FatePattern::Spent(Spender::Member(_)))
-            })
-            && self.members().all(|member| {
-                member.inputs.iter().all(|input| listed(input.output))
-                    && member.references.iter().all(|reference| listed(*reference))
-                    && member.outputs.iter().all(|created| {
-                        let granted = created.granted_by.is_none_or(|by| usize::from(by) < member.references.len());
-                        listed(created.output) && granted
-                    })
-                    && member.observations.len() == member.inputs.len().saturating_add(member.references.len())
-            })
-    }
+/// The recorded outcome of a group member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
+pub enum MemberOutcome {
+    /// It was committed.
+    Committed,
+    /// It was rejected for a reason of its own.
+    Rejected,
+    /// It was rejected because the blamed member failed with this code.
+    OtherRejected(u16),
+    /// It was rejected because the member with this index was sequenced earlier.
+    OtherSequenced(u16),
 }

@@ -1,68 +1,45 @@
-//! The proof of a chunk. The linear checker and the solver judge the same evidence independently. The chunk is proved
-//! only if both accept it.
+//! The proof of a chunk. The replay and the solver check the same evidence independently.
+//!
+//! | Replay | Solver | Verdict |
+//! |---|---|---|
+//! | accepts | proves | PROVED |
+//! | accepts | objects, or cannot decide | INCONCLUSIVE |
+//! | does not accept | any | the replay's verdict |
 
-mod ahead;
+mod explain;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use checker::attestation::{Findings, ProofStatistics, Versions};
-use checker::collect::Collected;
-use checker::replay::Accepted;
-use checker::{
-    Attestation, CHECKER_VERSION, Chunk, Counterexample, Finding, Invariant, Replay, Statement, Verdict, realtime,
-};
+use checker::{Attestation, CHECKER_VERSION, Chunk, Finding, Replay, Statement, Verdict};
 use ledger::Hash;
 use ledger::signature::SigningKey;
 
-pub(crate) use self::ahead::SolvedChunk;
-use crate::abstraction::{Abstraction, Window};
+use self::explain::explain;
+use crate::abstraction::Instance;
 use crate::cache::PatternCache;
-use crate::encode::{Amounts, Label, encode};
-use crate::pattern::{ENCODER_VERSION, FatePattern, OutcomePattern, Pattern, Spender};
+use crate::decomposition::{Decomposition, UsedPattern};
+use crate::encode::encode;
+use crate::pattern::{ENCODER_VERSION, Pattern};
 use crate::solver::{ObligationSolver, SolverAnswer, SolverSettings, SolverStatistics};
-use crate::step::{StepBounds, StepLemmas};
 use crate::version::solver_version;
 
 /// Settings of a prover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProverSettings {
-    /// Most units per window.
-    pub window_units: usize,
-    /// The same if a component has more than `chain_units` units, because many patterns of such a chain are new.
-    pub chain_window_units: usize,
-    /// Number of units above which a component counts as a long chain.
-    pub chain_units: usize,
-    /// Most patterns kept in the cache.
-    pub patterns_max: usize,
-    /// One in this many uses of known patterns is proved again with its real amounts; 0 for none. Each such audit
-    /// takes Z3 most of a millisecond.
+    /// The memory limit of the pattern cache. A pattern takes about 250 bytes.
+    pub cache_bytes_max: usize,
+    /// One in this many transactions is audited: proved in full and with its actual amounts, bypassing the cache.
+    /// 0 disables audits.
     pub audit_every: u64,
     /// The limits of the solver.
     pub solver: SolverSettings,
-    /// The largest shapes for which step lemmas are proved at the start.
-    pub steps: StepBounds,
 }
 
 impl Default for ProverSettings {
     fn default() -> Self {
-        Self {
-            window_units: 8,
-            chain_window_units: 1,
-            chain_units: 8,
-            patterns_max: crate::cache::PATTERNS_MAX,
-            audit_every: 5_000,
-            solver: SolverSettings::default(),
-            steps: StepBounds::default(),
-        }
-    }
-}
-
-impl ProverSettings {
-    /// Splits the components into windows. They are shorter if there is a long chain.
-    fn windows(&self, abstraction: &Abstraction<'_>) -> Vec<Window> {
-        let Self { window_units, chain_window_units, chain_units, .. } = *self;
-        abstraction.windows(if abstraction.longest() > chain_units { chain_window_units } else { window_units })
+        Self { cache_bytes_max: 16 * 1024 * 1024, audit_every: 5_000, solver: SolverSettings::default() }
     }
 }
 
@@ -77,6 +54,8 @@ pub struct SolverReport {
     pub statistics: ProofStatistics,
     /// The answers of the solver, in order.
     pub answers: Vec<TimedAnswer>,
+    /// The chunk's entries for which the solver was called, because of a cache miss or an audit.
+    pub solved_entries: BTreeSet<usize>,
 }
 
 /// An answer of the solver, with its duration.
@@ -99,8 +78,6 @@ pub struct TimedAnswer {
 pub struct Obligation {
     /// The digest of the pattern.
     pub pattern: Hash,
-    /// The transactions of the pattern, by their positions in the chunk.
-    pub entries: Vec<usize>,
     /// The negated claim as SMT-LIB 2. It is proved if a solver answers `unsat`.
     pub smt_lib: String,
 }
@@ -122,35 +99,33 @@ pub struct ProofReport {
     pub answers: Vec<TimedAnswer>,
 }
 
-/// A prover for the calling thread, with its solver, proved patterns and step lemmas.
+/// A prover for the calling thread, with its solver and its pattern cache.
 #[derive(Debug)]
 pub struct Prover {
-    settings: ProverSettings,
+    audit_every: u64,
     solver: ObligationSolver,
     cache: PatternCache,
-    steps: StepLemmas,
-    uses: u64,
-    has_failed_audit: bool,
 }
 
-/// The result for a window.
-enum WindowResult {
-    Proved(Hash),
-    Refuted(Box<Counterexample>),
-    Undecided(String),
+/// The verdict on evidence for which the replay and the solver have each given theirs.
+pub(crate) fn combine(by_replay: &Verdict, by_solver: &Verdict) -> Verdict {
+    match (by_replay, by_solver) {
+        (Verdict::Proved, Verdict::Refuted(objection)) => Verdict::Inconclusive(format!(
+            "the replay accepts the batch but the solver objects, which points to a fault in the prover. Objection: {objection}"
+        )),
+        (Verdict::Proved, _) => by_solver.clone(),
+        _ => by_replay.clone(),
+    }
 }
 
 impl Prover {
-    /// Creates a prover with an empty cache, and proves the step lemmas.
+    /// Creates a prover with an empty cache.
     #[must_use]
     pub fn new(settings: ProverSettings) -> Self {
         Self {
-            settings,
+            audit_every: settings.audit_every,
             solver: ObligationSolver::new(settings.solver),
-            cache: PatternCache::new(settings.patterns_max),
-            steps: StepLemmas::prove(&settings.steps, &SolverSettings::default()),
-            uses: 0,
-            has_failed_audit: false,
+            cache: PatternCache::new(settings.cache_bytes_max),
         }
     }
 
@@ -166,227 +141,144 @@ impl Prover {
         self.solver.statistics()
     }
 
-    /// Loads stored patterns. Each one is proved again.
-    ///
-    /// # Errors
-    /// The bytes are not a stored cache.
-    pub fn load(&mut self, bytes: &[u8]) -> std::io::Result<crate::cache::Loaded> {
-        self.cache.load(bytes, &mut self.solver)
-    }
-
     /// Judges a chunk by the replay and by the solver. If the replay accepts the chunk, it advances past it.
     pub fn judge(&mut self, chunk: &Chunk, replay: &mut Replay) -> ProofReport {
-        self.judge_with(chunk, |chunk| replay.accept(chunk))
-    }
-
-    /// The same for a chunk that was collected by this process.
-    pub fn judge_collected(&mut self, collected: &Collected, replay: &mut Replay) -> ProofReport {
-        self.judge_with(collected.chunk(), |_| replay.accept_collected(collected))
-    }
-
-    fn judge_with(&mut self, chunk: &Chunk, accept: impl FnOnce(&Chunk) -> Result<Accepted, Finding>) -> ProofReport {
         let started = Instant::now();
-        let by_replay = match accept(chunk) {
+        let by_replay = match replay.accept(chunk) {
             Ok(_) => Verdict::Proved,
             Err(finding) => finding.into(),
         };
         let solver = self.judge_by_solver(chunk, by_replay.is_proved());
-        let verdict = match (&by_replay, &solver.verdict) {
-            (Verdict::Proved, by_solver) => by_solver.clone(),
-            (by_replay, _) => by_replay.clone(),
-        };
+        let verdict = combine(&by_replay, &solver.verdict);
         let statistics = ProofStatistics { total_us: micros(started.elapsed()), ..solver.statistics };
         let SolverReport { verdict: by_solver, patterns, answers, .. } = solver;
         ProofReport { verdict, by_replay, by_solver, patterns, statistics, answers }
     }
 
-    /// Judges a chunk only by real time and by the solver. If the solver finds no answer for a transaction, its step
-    /// lemma replaces the answer, provided that the replay accepted the chunk.
+    /// Judges a chunk without the replay. If the replay has accepted it, stateless validation is not repeated.
     pub fn judge_by_solver(&mut self, chunk: &Chunk, replay_accepts: bool) -> SolverReport {
-        let started = Instant::now();
-        let before = self.solver.statistics();
+        self.judge_decomposed(chunk, &Decomposition::of(chunk, replay_accepts, self.audit_every))
+    }
+
+    /// Like [`Self::judge_by_solver`], for a chunk that is already decomposed.
+    pub(crate) fn judge_decomposed(&mut self, chunk: &Chunk, decomposition: &Decomposition) -> SolverReport {
+        let (started, before) = (Instant::now(), self.solver.statistics());
         let mut report = SolverReport {
             verdict: Verdict::Proved,
             patterns: BTreeSet::new(),
-            statistics: ProofStatistics {
-                transactions: count(chunk.entries.len()),
-                chunks: 1,
-                ..ProofStatistics::default()
-            },
+            statistics: ProofStatistics::default(),
             answers: Vec::new(),
+            solved_entries: BTreeSet::new(),
         };
-        if let Err(finding) = self.prove(chunk, replay_accepts, &mut report) {
+        if let Err(finding) = self.prove(chunk, decomposition, &mut report) {
             report.verdict = finding.into();
         }
         let after = self.solver.statistics();
-        report.statistics.solver_checks = after.checks - before.checks;
-        report.statistics.solver_unknown = after.unknown - before.unknown;
-        report.statistics.solver_us = micros(after.time.saturating_sub(before.time));
-        report.statistics.total_us = micros(started.elapsed());
+        report.statistics = ProofStatistics {
+            transactions: count(chunk.entries.len()),
+            chunks: 1,
+            components: count(decomposition.components),
+            windows: decomposition.patterns.iter().map(|used| count(used.uses.len())).sum(),
+            solver_checks: after.checks - before.checks,
+            solver_unknown: after.unknown - before.unknown,
+            undecided: u64::from(matches!(report.verdict, Verdict::Inconclusive(_))),
+            solver_us: micros(after.time.saturating_sub(before.time)),
+            total_us: micros(started.elapsed() + decomposition.took),
+            ..report.statistics
+        };
         report
     }
 
-    fn prove(&mut self, chunk: &Chunk, replay_accepts: bool, report: &mut SolverReport) -> Result<(), Finding> {
-        check_real_time(chunk)?;
-        let abstraction = Abstraction::of_judged(chunk, replay_accepts)?;
-        let windows = self.settings.windows(&abstraction);
-        report.statistics.components = count(abstraction.components());
-        report.statistics.windows = count(windows.len());
-        let mut open = None;
-        for window in &windows {
-            match self.window(&abstraction, window, replay_accepts, report) {
-                WindowResult::Proved(digest) => {
-                    report.patterns.insert(digest);
-                }
-                WindowResult::Refuted(counterexample) => return Err(Finding::Refuted(counterexample)),
-                WindowResult::Undecided(reason) => {
-                    report.statistics.undecided += 1;
-                    open.get_or_insert(reason);
-                }
-            }
-        }
-        open.map_or(Ok(()), |reason| Err(Finding::Inconclusive(reason)))
-    }
-
-    fn window(
+    fn prove(
         &mut self,
-        abstraction: &Abstraction<'_>,
-        window: &Window,
-        replay_accepts: bool,
+        chunk: &Chunk,
+        decomposition: &Decomposition,
         report: &mut SolverReport,
-    ) -> WindowResult {
-        match self.lemma(abstraction, window, report) {
-            WindowResult::Undecided(_) if window.entries.len() > 1 && window.pattern.units.len() > 1 => {
-                let mut last = None;
-                for single in abstraction.singles(window) {
-                    let decided = match self.lemma(abstraction, &single, report) {
-                        WindowResult::Undecided(reason) => self.by_steps(abstraction, &single, replay_accepts, reason),
-                        decided @ (WindowResult::Proved(_) | WindowResult::Refuted(_)) => decided,
-                    };
-                    match decided {
-                        WindowResult::Proved(digest) => {
-                            report.patterns.insert(digest);
-                            last = Some(digest);
-                        }
-                        WindowResult::Refuted(_) | WindowResult::Undecided(_) => return decided,
-                    }
-                }
-                last.map_or_else(
-                    || WindowResult::Undecided("a window without transactions".to_owned()),
-                    WindowResult::Proved,
-                )
+    ) -> Result<(), Finding> {
+        for used in &decomposition.patterns {
+            self.prove_pattern(chunk, used, report)?;
+        }
+        for instance in &decomposition.audits {
+            // a failed audit contradicts a cached lemma, so no other lemma is trusted either
+            self.audit(chunk, instance, report).inspect_err(|_| self.cache.clear())?;
+        }
+        decomposition.defect.clone().map_or(Ok(()), Err)
+    }
+
+    /// Proves a canonical pattern for each use until it is cached.
+    fn prove_pattern(&mut self, chunk: &Chunk, used: &UsedPattern, report: &mut SolverReport) -> Result<(), Finding> {
+        let UsedPattern { pattern, first, uses } = used;
+        for (done, entry) in uses.iter().enumerate() {
+            if let Some(digest) = self.cache.find(pattern) {
+                report.statistics.pattern_hits += count(uses.len() - done);
+                report.patterns.insert(digest);
+                break;
             }
-            WindowResult::Undecided(reason) => self.by_steps(abstraction, window, replay_accepts, reason),
-            decided @ (WindowResult::Proved(_) | WindowResult::Refuted(_)) => decided,
-        }
-    }
-
-    /// Decides a single transaction for which the solver found no answer. If the step lemma of its shape was proved,
-    /// the replay's conditions are equivalent to the serial rule, so the replay's verdict suffices.
-    fn by_steps(
-        &self,
-        abstraction: &Abstraction<'_>,
-        window: &Window,
-        replay_accepts: bool,
-        reason: String,
-    ) -> WindowResult {
-        let covered = |member: &crate::pattern::MemberPattern| {
-            self.steps.covers(member.inputs.len(), member.references.len(), member.outputs.len())
-        };
-        if replay_accepts
-            && window.pattern.units.len() == 1
-            && window.pattern.members().count() == 1
-            && window.pattern.members().all(covered)
-        {
-            return WindowResult::Proved(self.steps.digest());
-        }
-        let entries = window.entries.iter().filter_map(|place| abstraction.chunk().entries.get(*place));
-        let named: Vec<String> = entries.map(|entry| format!("{} = {}", entry.sequence, entry.id())).collect();
-        WindowResult::Undecided(format!("{reason}; undecided: transactions {}", named.join(", ")))
-    }
-
-    fn lemma(&mut self, abstraction: &Abstraction<'_>, window: &Window, report: &mut SolverReport) -> WindowResult {
-        let key = window.pattern.key();
-        if let Some(digest) = self.cache.find(&key) {
-            report.statistics.pattern_hits += 1;
-            self.uses += 1;
-            let due = self.settings.audit_every > 0 && self.uses.is_multiple_of(self.settings.audit_every);
-            return if due { self.audit(abstraction, window, digest, report) } else { WindowResult::Proved(digest) };
-        }
-        report.statistics.pattern_misses += 1;
-        // the formula is built from the key, so that the proof covers exactly what the key will find
-        let Some(pattern) = key.pattern() else {
-            return WindowResult::Undecided("a pattern that its key does not give back".to_owned());
-        };
-        let digest = key.digest();
-        match self.solve(&pattern, None, digest, report) {
-            SolverAnswer::Proved => {
-                self.cache.insert(key, digest);
-                WindowResult::Proved(digest)
+            report.statistics.pattern_misses += 1;
+            report.solved_entries.insert(*entry);
+            let (started, digest) = (Instant::now(), pattern.digest());
+            let answer = self.solver.decide(&encode(pattern, &[]));
+            report.answers.push(TimedAnswer::of(digest, first, &answer, started));
+            self.require_proved(chunk, first, answer)?;
+            report.patterns.insert(digest);
+            if self.cache.admits(pattern) {
+                self.check_hypotheses(chunk, first)?;
+                self.cache.insert(pattern, digest);
             }
-            SolverAnswer::Refuted(labels) => WindowResult::Refuted(Box::new(explain(abstraction, window, &labels))),
-            SolverAnswer::Unknown(reason) => WindowResult::Undecided(reason),
         }
+        Ok(())
     }
 
-    /// Proves a use of a known pattern again with its real amounts. If it is refuted, the lemma was wrong, and the whole
-    /// cache is dropped.
-    fn audit(
-        &mut self,
-        abstraction: &Abstraction<'_>,
-        window: &Window,
-        digest: Hash,
-        report: &mut SolverReport,
-    ) -> WindowResult {
+    fn audit(&mut self, chunk: &Chunk, instance: &Instance, report: &mut SolverReport) -> Result<(), Finding> {
         report.statistics.audits += 1;
-        let amounts = abstraction.amounts(window);
-        if self.solver.can_hold(&encode(&window.pattern, Some(&amounts))) == Some(false) {
-            self.cache.clear();
-            self.has_failed_audit = true;
-            return WindowResult::Undecided("the amounts do not satisfy the hypotheses of their pattern".to_owned());
+        report.solved_entries.insert(instance.entries.start);
+        let (started, digest) = (Instant::now(), instance.pattern.canonical().digest());
+        let answer = self.solver.decide(&encode(&instance.pattern, &instance.amounts));
+        report.answers.push(TimedAnswer { audit: true, ..TimedAnswer::of(digest, instance, &answer, started) });
+        self.require_proved(chunk, instance, answer)?;
+        self.check_hypotheses(chunk, instance)
+    }
+
+    /// Has the solver confirm that the actual amounts satisfy a balance's hypotheses, so that its proof is not vacuous. The
+    /// hypotheses of other patterns are independent facts, which cannot contradict each other.
+    fn check_hypotheses(&mut self, chunk: &Chunk, instance: &Instance) -> Result<(), Finding> {
+        let is_balance = matches!(instance.pattern, Pattern::Balance(_));
+        if is_balance && self.solver.can_hold(&encode(&instance.pattern, &instance.amounts)) != Some(true) {
+            return Err(undecided(chunk, instance, "its amounts were not shown to satisfy their pattern"));
         }
-        match self.solve(&window.pattern, Some(&amounts), digest, report) {
-            SolverAnswer::Proved => WindowResult::Proved(digest),
-            SolverAnswer::Refuted(labels) => {
-                self.cache.clear();
-                self.has_failed_audit = true;
-                WindowResult::Refuted(Box::new(explain(abstraction, window, &labels)))
+        Ok(())
+    }
+
+    fn require_proved(&mut self, chunk: &Chunk, instance: &Instance, answer: SolverAnswer) -> Result<(), Finding> {
+        match answer {
+            SolverAnswer::Proved => Ok(()),
+            SolverAnswer::Unknown(reason) => Err(undecided(chunk, instance, &reason)),
+            // only the full pattern shows which output or member is concerned
+            SolverAnswer::Refuted(_) => {
+                if let SolverAnswer::Refuted(labels) = self.solver.decide(&encode(&instance.pattern, &instance.amounts))
+                    && let Some(label) = labels.first()
+                {
+                    return Err(explain(chunk, instance, *label).into());
+                }
+                Err(undecided(chunk, instance, "a counterexample to its pattern was not confirmed"))
             }
-            SolverAnswer::Unknown(reason) => WindowResult::Undecided(reason),
         }
     }
 
-    fn solve(
-        &mut self,
-        pattern: &Pattern,
-        amounts: Option<&Amounts>,
-        digest: Hash,
-        report: &mut SolverReport,
-    ) -> SolverAnswer {
-        let started = Instant::now();
-        let answer = self.solver.decide(&encode(pattern, amounts));
-        report.answers.push(TimedAnswer {
-            pattern: digest,
-            transactions: pattern.members().count(),
-            audit: amounts.is_some(),
-            proved: answer == SolverAnswer::Proved,
-            took: started.elapsed(),
-        });
-        answer
-    }
-
-    /// The obligations of a chunk, one for each window.
+    /// The distinct obligations of a chunk.
     ///
     /// # Errors
-    /// The evidence is malformed.
+    /// The evidence is too malformed to have obligations.
     pub fn export(&self, chunk: &Chunk) -> Result<Vec<Obligation>, Finding> {
-        let windows = self.settings.windows(&Abstraction::of(chunk)?);
-        let obligation = |window: Window| Obligation {
-            pattern: window.pattern.key().digest(),
-            smt_lib: self.solver.export(&encode(&window.pattern, None)),
-            entries: window.entries,
+        let Decomposition { patterns, defect, .. } = Decomposition::of(chunk, false, 0);
+        if let Some(defect) = defect.filter(|_| patterns.is_empty()) {
+            return Err(defect);
+        }
+        let obligation = |used: &UsedPattern| Obligation {
+            pattern: used.pattern.digest(),
+            smt_lib: self.solver.export(&encode(&used.pattern, &[])),
         };
-        Ok(windows.into_iter().map(obligation).collect())
+        Ok(patterns.iter().map(obligation).collect())
     }
 
     /// Judges a sequence of whole batches and signs the findings. Stops at the first chunk that is not proved.
@@ -421,72 +313,20 @@ impl Prover {
     }
 }
 
-fn check_real_time(chunk: &Chunk) -> Result<(), Finding> {
-    let stamps = chunk.entries.iter().map(|entry| realtime::Stamped {
-        id: entry.id(),
-        sequence: entry.sequence,
-        invoked: entry.invoked,
-        responded: entry.responded,
-    });
-    realtime::scan(chunk.before.real_time, stamps).map(drop).map_err(Finding::Refuted)
-}
-
-/// Explains a model in words: the first wrong claim, its transaction, and the other transactions that name the output
-/// concerned.
-fn explain(abstraction: &Abstraction<'_>, window: &Window, labels: &[Label]) -> Counterexample {
-    let chunk = abstraction.chunk();
-    let Some(label) = labels.first() else {
-        return Counterexample::new(Invariant::Outcome, "a claim differs, and the model does not show which");
-    };
-    let entry = |member: u16| window.entries.get(usize::from(member)).and_then(|place| chunk.entries.get(*place));
-    let members: Vec<_> = window.pattern.members().collect();
-    let concerned = label.output.or_else(|| {
-        let member = members.get(usize::from(label.member?))?;
-        let inputs = member.inputs.iter().map(|input| input.output);
-        let named: Vec<u16> = inputs.chain(member.references.iter().copied()).collect();
-        named.get(usize::from(label.input.unwrap_or_default())).copied()
-    });
-    let message = match (label.member.and_then(entry), label.member.and_then(|member| members.get(usize::from(member))))
-    {
-        (Some(entry), Some(member)) => format!(
-            "no serial execution gives transaction {} what is claimed of it ({}), whatever the amounts",
-            entry.sequence,
-            describe(member.outcome)
-        ),
-        _ => "no serial execution ends with what is claimed".to_owned(),
-    };
-    let mut counterexample = Counterexample::new(label.invariant, message);
-    if let Some(entry) = label.member.and_then(entry) {
-        counterexample = counterexample.naming(entry.id(), Some(entry.sequence));
-    }
-    if let Some(input) = label.input {
-        counterexample = counterexample.at_input(input);
-    }
-    let Some(output) = concerned else { return counterexample };
-    let touched = window.outputs.get(usize::from(output)).and_then(|place| chunk.touched.get(*place));
-    if let Some(touched) = touched {
-        counterexample = counterexample.about(touched.id);
-    }
-    for (number, member) in members.iter().enumerate() {
-        let names = member.inputs.iter().any(|input| input.output == output)
-            || member.outputs.iter().any(|created| created.output == output)
-            || member.references.contains(&output);
-        if let Some(entry) = u16::try_from(number).ok().and_then(entry).filter(|_| names) {
-            counterexample = counterexample.naming(entry.id(), Some(entry.sequence));
-        }
-    }
-    match (touched.map(|touched| touched.before), window.pattern.outputs.get(usize::from(output))) {
-        (Some(checker::Fate::Spent { by }), Some(pattern))
-            if pattern.before == FatePattern::Spent(Spender::Earlier) =>
-        {
-            counterexample.naming(by, None)
-        }
-        _ => counterexample,
+impl TimedAnswer {
+    fn of(pattern: Hash, instance: &Instance, answer: &SolverAnswer, started: Instant) -> Self {
+        let (transactions, proved) = (instance.entries.len(), *answer == SolverAnswer::Proved);
+        Self { pattern, transactions, audit: false, proved, took: started.elapsed() }
     }
 }
 
-fn describe(outcome: OutcomePattern) -> String {
-    format!("{outcome:?}")
+fn undecided(chunk: &Chunk, instance: &Instance, reason: &str) -> Finding {
+    let entry = &chunk.entries[instance.entries.start];
+    Finding::Inconclusive(format!(
+        "the solver could not decide transaction {} = {}: {reason}",
+        entry.sequence,
+        entry.id()
+    ))
 }
 
 fn micros(time: Duration) -> u64 {
@@ -510,13 +350,28 @@ mod tests {
         let chunks = lie.map(|lie| (lie.tell)(&scene)).unwrap_or_default();
         let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
         for chunk in &chunks {
-            for window in Abstraction::of(chunk).expect("well formed").windows(8) {
-                let key = window.pattern.key();
-                let digest = key.digest();
-                prover.cache.insert(key, digest);
+            for used in Decomposition::of(chunk, false, 0).patterns {
+                prover.cache.insert(&used.pattern, used.pattern.digest());
             }
         }
         (chunks, prover)
+    }
+
+    #[test]
+    fn only_the_replay_can_refute_and_its_refutation_always_stands() {
+        let refuted =
+            |words| Verdict::Refuted(Box::new(checker::Counterexample::new(checker::Invariant::Outcome, words)));
+        let undecided = Verdict::Inconclusive("resource limit".to_owned());
+        for by_solver in [Verdict::Proved, refuted("by the solver"), undecided.clone()] {
+            assert_eq!(combine(&refuted("by the replay"), &by_solver), refuted("by the replay"));
+            assert_eq!(combine(&undecided, &by_solver), undecided);
+        }
+        assert_eq!(combine(&Verdict::Proved, &undecided), undecided);
+        let objection = combine(&Verdict::Proved, &refuted("by the solver"));
+        assert!(
+            matches!(&objection, Verdict::Inconclusive(words) if words.contains("fault in the prover")),
+            "{objection}"
+        );
     }
 
     #[test]

@@ -1,44 +1,48 @@
 //! A solver that decides one obligation after another. The solver and its terms belong to one OS thread.
 //!
-//! Every query has two limits: a resource limit, which gives the same result on every machine, and a timeout, for
-//! machines that are too slow to reach it. A query without an answer is repeated with other random seeds. After that,
-//! the answer is unknown, which is never a proof.
+//! Answers depend on work, not on time. A query that exhausts Z3's resource limit is retried with larger limits, and is
+//! undecided only after the last of them. A wall-clock watchdog interrupts a query that hangs, but that attempt does not
+//! count: it is repeated with twice the time, so a slow machine reaches the same answer later.
 
 use std::time::{Duration, Instant};
 
+use z3::ast::Bool;
 use z3::{Params, SatResult, Solver};
 
 use crate::encode::{Formula, Label};
 
 /// The SMT-LIB logic of the obligations: quantifier-free linear integer arithmetic.
 const LOGIC: &str = "QF_LIA";
+/// The factor by which the resource limit grows with each retry.
+const LIMIT_GROWTH: u32 = 8;
 
 /// Limits of a solver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SolverSettings {
-    /// Resource limit per query, in the solver's own units. A window of 8 transactions takes some thousands.
+    /// Resource limit of a query's first attempt, in Z3's units of work (`rlimit`). The default suffices for an audit of
+    /// the largest transaction.
     pub resource_limit: u32,
-    /// Timeout per query.
-    pub timeout: Duration,
-    /// Number of retries of a query without an answer, each with another random seed.
+    /// Retries after the resource limit is reached, each with a larger limit and another random seed.
     pub retries: u32,
+    /// The time after which an attempt is first interrupted and repeated.
+    pub watchdog: Duration,
     /// Queries after which the solver is replaced by a new one, so that its learned facts do not accumulate.
-    pub questions_per_solver: u64,
+    pub queries_per_solver: u64,
 }
 
 impl Default for SolverSettings {
     fn default() -> Self {
-        Self { resource_limit: 20_000_000, timeout: Duration::from_secs(5), retries: 2, questions_per_solver: 2_000 }
+        Self { resource_limit: 5_000_000, retries: 3, watchdog: Duration::from_secs(5), queries_per_solver: 2_000 }
     }
 }
 
 impl SolverSettings {
-    /// A new solver with these limits. Z3 reads the seed only before the first `push`, so each seed needs its own solver.
-    pub(crate) fn solver(&self, seed: u32) -> Solver {
+    /// A new solver for an attempt, counted from 0. Z3 reads the seed only before the first `push`.
+    fn solver(&self, attempt: u32) -> Solver {
         let mut parameters = Params::new();
-        parameters.set_u32("timeout", u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX));
-        parameters.set_u32("rlimit", self.resource_limit);
-        parameters.set_u32("random_seed", seed);
+        parameters.set_u32("timeout", u32::try_from(self.watchdog.as_millis()).unwrap_or(u32::MAX));
+        parameters.set_u32("rlimit", self.resource_limit.saturating_mul(LIMIT_GROWTH.saturating_pow(attempt)));
+        parameters.set_u32("random_seed", attempt);
         // otherwise Z3 takes SIGINT for itself during each query, and the process does not stop
         parameters.set_bool("ctrl_c", false);
         let solver = Solver::new();
@@ -61,10 +65,12 @@ pub enum SolverAnswer {
 /// Counters of a solver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SolverStatistics {
-    /// Queries, including retries.
+    /// Attempts, except those that the watchdog interrupted.
     pub checks: u64,
-    /// Queries without an answer.
+    /// Attempts that reached their resource limit.
     pub unknown: u64,
+    /// Attempts that the watchdog interrupted.
+    pub interrupted: u64,
     /// Number of times that the solver was replaced by a new one.
     pub replaced: u64,
     /// Time spent in the solver, including passing formulas to it.
@@ -95,57 +101,62 @@ impl ObligationSolver {
 
     /// Decides whether any claim can be wrong.
     pub fn decide(&mut self, formula: &Formula) -> SolverAnswer {
+        self.query(formula, &formula.goal())
+    }
+
+    /// Decides whether the hypotheses of a formula can hold at all. If not, a proof would be vacuous.
+    pub fn can_hold(&mut self, formula: &Formula) -> Option<bool> {
+        match self.query(formula, &Bool::from_bool(true)) {
+            SolverAnswer::Refuted(_) => Some(true),
+            SolverAnswer::Proved => Some(false),
+            SolverAnswer::Unknown(_) => None,
+        }
+    }
+
+    /// Searches for a model of the hypotheses and the goal, with retries.
+    fn query(&mut self, formula: &Formula, goal: &Bool) -> SolverAnswer {
         let started = Instant::now();
-        self.replace_if_due();
-        let mut answer = SolverAnswer::Unknown(String::new());
-        for seed in 0..=self.settings.retries {
-            if seed > 0 {
-                self.replace(seed);
+        let (mut settings, mut attempt) = (self.settings, 0);
+        let answer = loop {
+            let attempt_started = Instant::now();
+            let answer = self.check(formula, goal);
+            let is_unknown = matches!(answer, SolverAnswer::Unknown(_));
+            // Z3 may give the same reason for both limits, so the clock tells them apart
+            if is_unknown && attempt_started.elapsed() >= settings.watchdog / 2 {
+                tracing::warn!(after = ?settings.watchdog, "a solver query is slow and will be retried; check the prover's CPU limit");
+                self.statistics.interrupted += 1;
+                settings.watchdog = settings.watchdog.saturating_mul(2).max(Duration::from_millis(1));
+            } else {
+                self.statistics.checks += 1;
+                self.statistics.unknown += u64::from(is_unknown);
+                if !is_unknown || attempt == settings.retries {
+                    break answer;
+                }
+                attempt += 1;
             }
-            answer = self.check(formula);
-            if !matches!(answer, SolverAnswer::Unknown(_)) {
-                break;
-            }
+            self.replace(settings.solver(attempt));
+        };
+        self.queries += 1;
+        if attempt > 0 || settings != self.settings || self.queries.is_multiple_of(settings.queries_per_solver) {
+            self.replace(self.settings.solver(0));
         }
         self.statistics.time += started.elapsed();
         answer
     }
 
-    /// Decides whether the hypotheses of a formula can hold at all. If not, a proof would be vacuous.
-    pub fn can_hold(&mut self, formula: &Formula) -> Option<bool> {
-        self.solver.push();
-        formula.assertions.iter().for_each(|assertion| self.solver.assert(assertion));
-        let result = self.solver.check();
-        self.solver.pop(1);
-        match result {
-            SatResult::Sat => Some(true),
-            SatResult::Unsat => Some(false),
-            SatResult::Unknown => None,
-        }
-    }
-
-    fn replace_if_due(&mut self) {
-        self.queries += 1;
-        if self.queries.is_multiple_of(self.settings.questions_per_solver.max(1)) {
-            self.replace(0);
-        }
-    }
-
-    fn replace(&mut self, seed: u32) {
-        self.solver = self.settings.solver(seed);
+    fn replace(&mut self, solver: Solver) {
+        self.solver = solver;
         self.statistics.replaced += 1;
     }
 
-    fn check(&mut self, formula: &Formula) -> SolverAnswer {
-        self.statistics.checks += 1;
+    fn check(&self, formula: &Formula, goal: &Bool) -> SolverAnswer {
         self.solver.push();
         formula.assertions.iter().for_each(|assertion| self.solver.assert(assertion));
-        self.solver.assert(formula.goal());
+        self.solver.assert(goal);
         let answer = match self.solver.check() {
             SatResult::Unsat => SolverAnswer::Proved,
             SatResult::Sat => self.refutation(formula),
             SatResult::Unknown => {
-                self.statistics.unknown += 1;
                 SolverAnswer::Unknown(self.solver.get_reason_unknown().unwrap_or_else(|| "no reason given".to_owned()))
             }
         };
@@ -157,7 +168,7 @@ impl ObligationSolver {
         let Some(model) = self.solver.get_model() else {
             return SolverAnswer::Unknown("satisfiable without a model".to_owned());
         };
-        let differs = |(label, violation): &(Label, z3::ast::Bool)| {
+        let differs = |(label, violation): &(Label, Bool)| {
             let value = model.eval(violation, true).and_then(|value| value.as_bool());
             (value == Some(true)).then_some(*label)
         };

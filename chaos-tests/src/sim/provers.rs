@@ -14,10 +14,7 @@ use checker::{Replay, ReplayCopy};
 use client::LedgerApi;
 use ledger::batch::BatchRecord;
 use ledger::{Limits, Party, RecordedOutcome, Rejection};
-use prover::ProverSettings;
 use prover::attester::{Attester, AttesterDependencies, AttesterMetrics, AttesterOptions};
-use prover::solver::SolverSettings;
-use prover::step::StepBounds;
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
 use state::{Alarm, ProofProgress};
@@ -140,10 +137,6 @@ impl Provers {
         options.interval = INTERVAL;
         // real threads, whose timing must not show in the trace
         options.workers = options.workers.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
-        let steps = StepBounds { inputs_max: 0, references_max: 0, outputs_max: 0 };
-        // only the solver's own units limit it: real time must not affect a simulation
-        let solver = SolverSettings { timeout: Duration::from_secs(3_600), ..SolverSettings::default() };
-        options.proving = ProverSettings { steps, solver, ..ProverSettings::default() };
         let group = TaskGroup::new();
         let started = group.spawn(async move { Attester::start(options, dependencies) }).await;
         match started {

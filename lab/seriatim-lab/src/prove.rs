@@ -18,13 +18,15 @@ pub enum ProveWorkload {
     Merges,
     /// Up to six positions of two assets are netted.
     Nets,
-    /// All kinds together.
+    /// Up to 16 positions of random assets in random order, like the transactions in which a desk batches settlements.
+    Batches,
+    /// Swaps, payments, splits, merges and nets together.
     Mixed,
 }
 
 impl ProveWorkload {
     /// Every single kind, without [`Self::Mixed`].
-    pub const ALL: [Self; 5] = [Self::Swaps, Self::Payments, Self::Splits, Self::Merges, Self::Nets];
+    pub const ALL: [Self; 6] = [Self::Swaps, Self::Payments, Self::Splits, Self::Merges, Self::Nets, Self::Batches];
 
     /// The name in reports.
     #[must_use]
@@ -35,6 +37,7 @@ impl ProveWorkload {
             Self::Splits => "splits",
             Self::Merges => "merges",
             Self::Nets => "nets",
+            Self::Batches => "batches",
             Self::Mixed => "mixed",
         }
     }
@@ -93,12 +96,14 @@ pub struct ProveRow {
     pub times_faster_than_fresh: Option<f64>,
     /// Resident memory afterwards, in MiB.
     pub resident_mib: f64,
-    /// Number of windows whose pattern was in the cache.
+    /// Number of obligations whose pattern was in the cache.
     pub pattern_hits: u64,
-    /// Number of windows whose pattern had to be proved.
+    /// Number of obligations whose pattern had to be proved.
     pub pattern_misses: u64,
     /// Number of queries to the solver.
     pub solver_checks: u64,
+    /// Percentage of the transactions that needed no solver call.
+    pub without_solver_percent: f64,
 }
 
 /// A measurement of an older prover on this class of machine. It used a fresh solver, and weaker constraints.
@@ -153,6 +158,8 @@ pub struct RecordedCosts {
     pub batches: usize,
     /// Number of transactions in them.
     pub transactions: usize,
+    /// Percentage of them that needed no solver call, starting from an empty cache.
+    pub without_solver_percent: f64,
     /// All steps together, with an initially empty cache of patterns.
     pub cold_micros_per_transaction: f64,
     /// All steps together, with every pattern in the cache.

@@ -1,7 +1,6 @@
-//! A prover's files: copies of the replay, proved patterns, and refuted evidence.
+//! A prover's files: copies of the replay and refuted evidence.
 //!
-//! None of them is trusted: a copy has to be complete, and its state has to match the head that it names. Patterns are
-//! proved again.
+//! None of them is trusted: a copy has to be complete, and its state has to match the head that it names.
 //!
 //! `replay-N.copy` is the replay's memory after batch N. Once the replay has archived a part of its past, `replay-N.archive/`
 //! belongs to it, and is written first. `scratch/` holds the archives that are open.
@@ -28,6 +27,7 @@ const COPY: &str = "replay-";
 const COPY_EXTENSION: &str = "copy";
 const ARCHIVE_EXTENSION: &str = "archive";
 const SCRATCH: &str = "scratch";
+/// Releases up to 0.3.0 stored their pattern cache in this file.
 const PATTERNS: &str = "patterns";
 /// How many copies with an archive may be sent at once. Each takes a thread and an open archive.
 const EXPORTS_MAX: usize = 2;
@@ -198,18 +198,6 @@ impl ProverDirectory {
         }
         copies.sort_unstable();
         Ok(copies)
-    }
-
-    pub(crate) fn save_patterns(&self, patterns: &[u8]) -> io::Result<()> {
-        seams::files::replace(&self.directory.join(PATTERNS), patterns)
-    }
-
-    pub(crate) fn patterns(&self) -> io::Result<Option<Vec<u8>>> {
-        match fs::read(self.directory.join(PATTERNS)) {
-            Ok(patterns) => Ok(Some(patterns)),
-            Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(fault) => Err(fault),
-        }
     }
 
     /// Stores a record that was refuted, with the node that sent it and the reason. Returns the path of the record.

@@ -1,14 +1,15 @@
-//! The thread that judges batches. It replays them in order, while workers verify the signatures of later batches and solve earlier ones.
+//! The thread that judges batches. It replays them in order, while workers verify the signatures of later batches and decompose
+//! earlier ones into patterns. Cache misses are rare, so this thread has the only solver.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, mpsc as std_mpsc};
+use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread;
 use std::time::Instant;
 
-use crate::cache::PatternCache;
-use crate::prove::SolvedChunk;
+use crate::decomposition::Decomposition;
+use crate::prove::combine;
 use crate::{Prover, ProverSettings};
 use checker::archive::Archive;
 use checker::attestation::ProofStatistics;
@@ -110,19 +111,17 @@ pub(crate) struct Judged {
 type ScreenedBatches = Vec<(BatchRecord, Result<Screened, TestimonyFault>)>;
 
 /// A worker's results for the chunks of a batch.
-struct SolvedBatch {
+struct DecomposedBatch {
     evidence: Hash,
     chunks: Vec<Collected>,
-    /// One for each chunk that the replay has accepted.
-    solved: Vec<Option<SolvedChunk>>,
+    /// One for each chunk that the replay has checked.
+    decompositions: Vec<Decomposition>,
 }
 
 struct Judge {
     prover: Prover,
     settings: ProverSettings,
     workers: Workers,
-    /// The patterns that any worker has proved.
-    proved: Arc<Mutex<PatternCache>>,
     replay: Option<Replay>,
     files: ProverDirectory,
     shared: Arc<ProverState>,
@@ -155,13 +154,12 @@ pub(crate) fn start(
     let settings = options.proving;
     let (entropy, timed) = (Arc::clone(&dependencies.entropy), !dependencies.judged_at_once);
     let (ended, end) = std_mpsc::channel();
-    let workers = Workers::start(options.workers, settings.solver)?;
+    let workers = Workers::start(options.workers)?;
     let work = move |requests| {
         let mut judge = Judge {
             prover: Prover::new(settings),
             settings,
             workers,
-            proved: Arc::default(),
             replay: None,
             files,
             shared,
@@ -175,8 +173,6 @@ pub(crate) fn start(
             copied_moves: 0,
             attested: 0,
         };
-        judge.load_patterns();
-        judge.proved = Arc::new(Mutex::new(judge.prover.cache().clone()));
         judge.work(requests);
         drop(ended);
     };
@@ -233,20 +229,6 @@ impl Drop for BlockingRelay {
 }
 
 impl Judge {
-    /// Loads the cache of patterns. If it cannot be read, starts with an empty one: everything in it can be proved again.
-    fn load_patterns(&mut self) {
-        let loaded = self.files.patterns().and_then(|saved| saved.map(|saved| self.prover.load(&saved)).transpose());
-        match loaded {
-            Ok(Some(loaded)) => {
-                tracing::info!(proved = loaded.proved, dropped = loaded.dropped, "proved the cached patterns again")
-            }
-            Ok(None) => {}
-            Err(fault) => {
-                tracing::warn!(%fault, "the pattern cache cannot be read; each pattern is proved again when it is needed")
-            }
-        }
-    }
-
     fn work(&mut self, mut jobs: mpsc::Receiver<JudgeRequest>) {
         let mut replies: Option<mpsc::Sender<JudgeReply>> = None;
         let mut begun = VecDeque::new();
@@ -363,7 +345,7 @@ impl Judge {
         for (judgement, solving) in &mut followed {
             let BatchJudgement::Judged(judged) = judgement else { continue };
             if let Some(solved) = solving.take().map(PendingWork::wait) {
-                Stage::Apply.measure(|| self.conclude(judged, solved));
+                Stage::Proving.measure(|| self.conclude(judged, solved));
             }
             self.count(judged);
             if judged.refused.is_none() {
@@ -395,12 +377,12 @@ impl Judge {
         Ok(frontier)
     }
 
-    /// Judges a batch by the replay, and hands it to the solvers.
+    /// Judges a batch by the replay, and hands it to the workers.
     fn judge(
         &mut self,
         record: Box<BatchRecord>,
         screened: Result<Screened, TestimonyFault>,
-    ) -> (Judged, Option<PendingWork<SolvedBatch>>) {
+    ) -> (Judged, Option<PendingWork<DecomposedBatch>>) {
         let before = self.replay.as_ref().map_or_else(Frontier::genesis, |replay| *replay.frontier());
         let mut judged = Judged {
             head: record.head,
@@ -425,11 +407,12 @@ impl Judge {
         let (began, mut accepted) = (Instant::now(), 0);
         let replayed = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(|_| accepted += 1));
         judged.statistics.total_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let (settings, proved) = (self.settings, Arc::clone(&self.proved));
-        let solving = self.workers.solve(move |solver| {
+        let audit_every = self.settings.audit_every;
+        let solving = self.workers.solve(move || {
             let all = || chunks.iter().map(Collected::chunk);
-            let solved = all().take(accepted).map(|chunk| SolvedChunk::of(chunk, &settings, solver, &proved)).collect();
-            SolvedBatch { evidence: Chunk::digest(all()), solved, chunks }
+            let decompose = |(number, chunk)| Decomposition::of(chunk, number < accepted, audit_every);
+            let decompositions = all().take(accepted + 1).enumerate().map(decompose).collect();
+            DecomposedBatch { evidence: Chunk::digest(all()), decompositions, chunks }
         });
         match replayed {
             Ok(()) => {
@@ -441,28 +424,20 @@ impl Judge {
         (judged, Some(solving))
     }
 
-    /// Adds the solvers' findings to those of the replay. The verdict is that of the first chunk that is not proved.
-    fn conclude(&mut self, judged: &mut Judged, batch: SolvedBatch) {
-        let mut objection = None;
-        for (number, chunk) in batch.chunks.iter().map(Collected::chunk).enumerate().take(batch.solved.len() + 1) {
-            let accepted = batch.solved.get(number);
-            let adopted = accepted.and_then(|solved| self.prover.adopt(chunk, solved.as_ref()?));
-            let report = adopted.unwrap_or_else(|| self.prover.judge_by_solver(chunk, accepted.is_some()));
+    /// Adds the solver's findings to those of the replay, whose verdict on any chunk of the batch takes precedence.
+    fn conclude(&mut self, judged: &mut Judged, batch: DecomposedBatch) {
+        for (chunk, decomposition) in batch.chunks.iter().zip(&batch.decompositions) {
+            let report = self.prover.judge_decomposed(chunk.chunk(), decomposition);
             judged.statistics.add(&report.statistics);
             judged.patterns.extend(&report.patterns);
-            if accepted.is_some() && !report.verdict.is_proved() {
-                objection.get_or_insert(report.verdict);
-            }
-        }
-        if let Some(verdict) = objection {
-            judged.verdict = verdict;
+            judged.verdict = combine(&judged.verdict, &report.verdict);
         }
         if !self.timed {
             (judged.statistics.solver_us, judged.statistics.total_us) = (0, 0);
         }
         judged.evidence = Some(batch.evidence);
         // freeing the evidence need not happen in order either
-        self.workers.solve(|_| drop(batch));
+        self.workers.solve(|| drop(batch));
     }
 
     fn count(&self, judged: &Judged) {
@@ -495,7 +470,6 @@ impl Judge {
 
     fn checkpoint(&mut self) {
         self.transactions_since_copy = 0;
-        let saved = self.files.save_patterns(&self.prover.cache().to_bytes());
         // count the copy as done even if none is written: if it fails or comes too early, the next one is tried when due
         // before the first attestation, write none: the ledger does not say yet where to continue, so the next start has to
         // begin where this one did
@@ -504,7 +478,7 @@ impl Judge {
         }
         let replay =
             self.replay.as_ref().filter(|replay| self.shared.has_attested() && replay.archive_fault().is_none());
-        let saved = saved.and_then(|()| replay.map_or(Ok(()), |replay| self.files.save_replay(replay, self.attested)));
+        let saved = replay.map_or(Ok(()), |replay| self.files.save_replay(replay, self.attested));
         if let Err(fault) = saved {
             tracing::warn!(%fault, "the prover checkpoint cannot be saved; the next start resumes from the previous checkpoint");
         }

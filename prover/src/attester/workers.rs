@@ -1,6 +1,5 @@
-//! The threads that verify signatures and solve for the judge. Each has its own incremental solver.
+//! The threads that verify signatures and decompose chunks into patterns for the judge.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
 use std::num::NonZeroUsize;
@@ -9,22 +8,14 @@ use std::thread::{self, JoinHandle};
 
 use seams::stages::Stage;
 
-use crate::solver::{ObligationSolver, SolverSettings};
-
 type WorkerJob = Box<dyn FnOnce() + Send>;
 /// `None` stops one thread.
 type WorkerJobs = VecDeque<Option<WorkerJob>>;
-
-thread_local! {
-    /// A solver cannot move between threads, and has to be dropped before its thread's Z3 context is.
-    static SOLVER: RefCell<Option<ObligationSolver>> = const { RefCell::new(None) };
-}
 
 /// With one worker there is no thread, and the judge does everything itself.
 pub(super) struct Workers {
     queue: Arc<WorkQueue>,
     threads: Vec<JoinHandle<()>>,
-    settings: SolverSettings,
 }
 
 /// The evidence that a session keeps in flight bounds it.
@@ -44,15 +35,11 @@ impl<T> PendingWork<T> {
 }
 
 impl Workers {
-    pub(super) fn start(count: NonZeroUsize, settings: SolverSettings) -> io::Result<Self> {
-        let settings = SolverSettings { retries: 0, ..settings };
-        let mut workers = Self { queue: Arc::default(), threads: Vec::new(), settings };
+    pub(super) fn start(count: NonZeroUsize) -> io::Result<Self> {
+        let mut workers = Self { queue: Arc::default(), threads: Vec::new() };
         for number in (0..count.get()).filter(|_| count.get() > 1) {
             let queue = Arc::clone(&workers.queue);
-            let work = move || {
-                std::iter::from_fn(|| queue.next()).for_each(|job| job());
-                drop(SOLVER.take());
-            };
+            let work = move || std::iter::from_fn(|| queue.next()).for_each(|job| job());
             workers.threads.push(thread::Builder::new().name(format!("prover-{number}")).spawn(work)?);
         }
         Ok(workers)
@@ -64,14 +51,8 @@ impl Workers {
     }
 
     /// Runs a job before all others, because the judge needs its result sooner.
-    pub(super) fn solve<T: Send + 'static>(
-        &self,
-        job: impl FnOnce(&mut ObligationSolver) -> T + Send + 'static,
-    ) -> PendingWork<T> {
-        let settings = self.settings;
-        let with_solver =
-            move || SOLVER.with_borrow_mut(|own| job(own.get_or_insert_with(|| ObligationSolver::new(settings))));
-        self.submit(VecDeque::push_front, || Stage::Proving.measure(with_solver))
+    pub(super) fn solve<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
+        self.submit(VecDeque::push_front, || Stage::Proving.measure(job))
     }
 
     fn submit<T: Send + 'static>(
@@ -94,7 +75,6 @@ impl Workers {
 
 impl Drop for Workers {
     fn drop(&mut self) {
-        drop(SOLVER.take());
         *self.queue.jobs() = self.threads.iter().map(|_| None).collect();
         self.queue.changed.notify_all();
         // the panic hook has reported any panic

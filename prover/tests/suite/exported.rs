@@ -63,6 +63,9 @@ fn other_solvers_answer_exported_obligations_as_the_library_does() {
     for lie in lies().iter().filter(|lie| lie.seen_by_solver) {
         sample.extend(obligations(&(lie.tell)(&scene)));
     }
+    let mut seen = std::collections::BTreeSet::new();
+    let falsified = sample.split_off(honest);
+    sample.extend(falsified.into_iter().filter(|obligation| seen.insert(obligation.pattern)));
     let expected: Vec<&str> = sample.iter().map(library).collect();
     assert!(expected[..honest].iter().all(|answer| *answer == "unsat"));
     assert!(expected.iter().filter(|answer| **answer == "sat").count() >= 10);

@@ -17,31 +17,20 @@ pub(crate) fn cases(default: u32) -> ProptestConfig {
 }
 
 /// One prover for all cases of a thread, so that known patterns are reused.
-pub(crate) fn with_prover<R>(window_units: usize, use_prover: impl FnOnce(&mut Prover) -> R) -> R {
+pub(crate) fn with_prover<R>(use_prover: impl FnOnce(&mut Prover) -> R) -> R {
     thread_local! {
-        static PROVER: std::cell::RefCell<std::collections::BTreeMap<usize, Prover>> = const {
-            std::cell::RefCell::new(std::collections::BTreeMap::new())
-        };
+        static PROVER: std::cell::RefCell<Option<Prover>> = const { std::cell::RefCell::new(None) };
     }
-    PROVER.with_borrow_mut(|provers| {
-        let prover = provers.entry(window_units).or_insert_with(|| {
-            Prover::new(ProverSettings {
-                window_units,
-                chain_window_units: window_units,
-                audit_every: 50,
-                ..ProverSettings::default()
-            })
-        });
-        use_prover(prover)
-    })
+    let create = || Prover::new(ProverSettings { audit_every: 23, ..ProverSettings::default() });
+    PROVER.with_borrow_mut(|prover| use_prover(prover.get_or_insert_with(create)))
 }
 
-fn is_proved(history: &[Batch], transactions_max: usize, window_units: usize) -> Result<(), TestCaseError> {
+fn is_proved(history: &[Batch], transactions_max: usize) -> Result<(), TestCaseError> {
     let testimonies = fixture::testimonies(history);
     let (chunks, _) = fixture::chunks(&testimonies, transactions_max);
     let mut replay: Replay = fixture::genesis();
     for chunk in &chunks {
-        let report = with_prover(window_units, |prover| prover.judge(chunk, &mut replay));
+        let report = with_prover(|prover| prover.judge(chunk, &mut replay));
         prop_assert!(report.by_solver.is_proved(), "{}", report.by_solver);
         prop_assert!(report.verdict.is_proved(), "{}", report.verdict);
         prop_assert_eq!(report.statistics.undecided, 0);
@@ -58,7 +47,7 @@ fn ten_thousand_honest_batches_are_proved() {
     let claims = (prop_oneof![histories(), histories_with_commands()], 1_usize..30);
     while batches < BATCHES {
         let (history, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
-        is_proved(&history, transactions_max, [1, 3, 8][batches % 3]).unwrap();
+        is_proved(&history, transactions_max).unwrap();
         batches += history.len();
     }
     assert!(batches >= BATCHES);
@@ -68,16 +57,15 @@ proptest! {
     #![proptest_config(cases(150))]
 
     #[test]
-    fn every_history_of_the_ledger_is_proved(history in histories(), transactions_max in 1_usize..30, window in 0_usize..3) {
-        is_proved(&history, transactions_max, [1, 3, 8][window])?;
+    fn every_history_of_the_ledger_is_proved(history in histories(), transactions_max in 1_usize..30) {
+        is_proved(&history, transactions_max)?;
     }
 
     #[test]
     fn every_history_with_commands_is_proved(
         history in histories_with_commands(),
         transactions_max in 1_usize..30,
-        window in 0_usize..3,
     ) {
-        is_proved(&history, transactions_max, [1, 3, 8][window])?;
+        is_proved(&history, transactions_max)?;
     }
 }

@@ -16,11 +16,7 @@ use crate::liar::{self, Falsification, FalsifiedHistory};
 
 /// Whether the batch was reported truthfully, which the solver has to confirm. `None` if only the replay can decide
 /// it.
-fn agrees_with_the_model(
-    lied: &FalsifiedHistory,
-    transactions_max: usize,
-    window_units: usize,
-) -> Result<Option<bool>, TestCaseError> {
+fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Result<Option<bool>, TestCaseError> {
     let FalsifiedHistory { replay, model, known, claims } = lied;
     // only the replay knows whether a transaction is sequenced twice, terms settle twice, or a group was barred by a
     // sequenced member
@@ -29,9 +25,8 @@ fn agrees_with_the_model(
     }
     let is_true = liar::is_true(model, claims, known);
     let chunks = liar::chunks(claims, replay, transactions_max);
-    let by_solver: Vec<_> = with_prover(window_units, |prover| {
-        chunks.iter().map(|chunk| prover.judge_by_solver(chunk, false).verdict).collect()
-    });
+    let by_solver: Vec<_> =
+        with_prover(|prover| chunks.iter().map(|chunk| prover.judge_by_solver(chunk, false).verdict).collect());
     let proved = by_solver.iter().all(checker::Verdict::is_proved);
     let names_the_barred = claims.lines.iter().any(|line| {
         matches!(
@@ -89,12 +84,12 @@ fn assert_refuted(count: usize) {
     let (mut lies, mut truths) = (0, 0);
     let mut runner = TestRunner::deterministic();
     let changes = prop::collection::vec(prop::collection::vec(any::<Falsification>(), 1..3), 40);
-    let claims = (histories(), changes, any::<usize>(), 1_usize..30, 0_usize..3);
+    let claims = (histories(), changes, any::<usize>(), 1_usize..30);
     while lies < count {
-        let (history, changes, victim, transactions_max, window) = claims.new_tree(&mut runner).unwrap().current();
+        let (history, changes, victim, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
         let honest = FalsifiedHistory::honest(&history, victim);
         for changes in changes {
-            match agrees_with_the_model(&honest.with(&changes), transactions_max, [1, 3, 8][window]).unwrap() {
+            match agrees_with_the_model(&honest.with(&changes), transactions_max).unwrap() {
                 Some(true) => truths += 1,
                 Some(false) => lies += 1,
                 None => {}
@@ -123,7 +118,7 @@ proptest! {
                 bytes[at] ^= 1 << bit;
             }
             if let Ok(changed) = borsh::from_slice::<checker::Chunk>(&bytes) {
-                let report = with_prover(8, |prover| prover.judge(&changed, &mut replay.clone()));
+                let report = with_prover(|prover| prover.judge(&changed, &mut replay.clone()));
                 let claims = |chunk: &checker::Chunk| -> Vec<_> {
                     chunk.entries.iter().map(|entry| (entry.sequence, entry.id(), entry.outcome.clone())).collect()
                 };
@@ -139,8 +134,7 @@ proptest! {
         changes in prop::collection::vec(any::<Falsification>(), 1..3),
         victim in any::<usize>(),
         transactions_max in 1_usize..30,
-        window in 0_usize..3,
     ) {
-        agrees_with_the_model(&FalsifiedHistory::new(&history, &changes, victim), transactions_max, [1, 3, 8][window])?;
+        agrees_with_the_model(&FalsifiedHistory::new(&history, &changes, victim), transactions_max)?;
     }
 }

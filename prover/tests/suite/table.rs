@@ -7,9 +7,11 @@ use prover::{Prover, ProverSettings};
 use crate::fixture;
 use crate::scene::{Lie, Scene, lies};
 
-fn prover(window_units: usize) -> Prover {
-    let chain_window_units = window_units;
-    Prover::new(ProverSettings { window_units, chain_window_units, ..ProverSettings::default() })
+/// A prover whose cache has every pattern of the true history, and that never audits.
+fn warm_prover(scene: &Scene) -> Prover {
+    let mut prover = Prover::new(ProverSettings { audit_every: 0, ..ProverSettings::default() });
+    assert_eq!(by_solver(&mut prover, &scene.honest()), Verdict::Proved);
+    prover
 }
 
 /// The solver's first verdict that is not a proof.
@@ -27,24 +29,16 @@ fn names_the_culprits(scene: &Scene, lie: &Lie, found: &checker::Counterexample)
 }
 
 #[test]
-fn the_history_itself_is_proved() {
-    let scene = Scene::new();
-    for window_units in [1, 2, 8] {
-        assert_eq!(by_solver(&mut prover(window_units), &scene.honest()), Verdict::Proved);
-    }
-}
-
-#[test]
 fn every_lie_is_refuted_by_the_solver_where_a_chunk_shows_it() {
     let (scene, mut wrong) = (Scene::new(), Vec::new());
-    for window_units in [1, 8] {
-        let mut prover = prover(window_units);
+    let uncached = Prover::new(ProverSettings { cache_bytes_max: 0, ..ProverSettings::default() });
+    for (cache, mut prover) in [("no", uncached), ("a warm", warm_prover(&scene))] {
         for lie in lies() {
             match by_solver(&mut prover, &(lie.tell)(&scene)) {
                 Verdict::Refuted(found) if lie.seen_by_solver && names_the_culprits(&scene, &lie, &found) => {}
                 // the solver assumes frontiers and the states before; the replay and the composer check them
                 Verdict::Proved if !lie.seen_by_solver => {}
-                other => wrong.push(format!("{} in windows of {window_units}: {other}", lie.name)),
+                other => wrong.push(format!("{} with {cache} cache: {other}", lie.name)),
             }
         }
     }
@@ -54,7 +48,7 @@ fn every_lie_is_refuted_by_the_solver_where_a_chunk_shows_it() {
 #[test]
 fn no_lie_is_attested() {
     let scene = Scene::new();
-    let mut prover = prover(8);
+    let mut prover = warm_prover(&scene);
     for lie in lies() {
         let mut replay = fixture::genesis();
         let chunks = (lie.tell)(&scene);
@@ -65,7 +59,7 @@ fn no_lie_is_attested() {
 
 #[test]
 fn solver_and_checker_agree_on_what_is_violated() {
-    let (scene, mut prover) = (Scene::new(), prover(8));
+    let (scene, mut prover) = (Scene::new(), warm_prover(&Scene::new()));
     let about_value = [Invariant::Conservation, Invariant::Constraint, Invariant::Admission, Invariant::RealTime];
     for lie in lies().into_iter().filter(|lie| about_value.contains(&lie.invariant) && lie.seen_by_solver) {
         match by_solver(&mut prover, &(lie.tell)(&scene)) {

@@ -74,14 +74,24 @@ pub fn memory_growth(fit: &MemoryFit) -> String {
 }
 
 /// Column names of the table, for pages and terminals.
-pub const COLUMNS: [&str; 9] =
-    ["workload", "contention", "depth", "size", "way", "ms", "transactions/s", "times faster", "hit rate"];
+pub const COLUMNS: [&str; 10] = [
+    "workload",
+    "contention",
+    "depth",
+    "size",
+    "way",
+    "ms",
+    "transactions/s",
+    "times faster",
+    "hit rate",
+    "without solver",
+];
 
 /// The cells of a row of that table.
 #[must_use]
-pub fn cells(row: &ProveRow) -> [String; 9] {
-    let windows = row.pattern_hits + row.pattern_misses;
-    let hits = if windows == 0 { String::new() } else { format!("{:.2} %", share(row.pattern_hits, windows)) };
+pub fn cells(row: &ProveRow) -> [String; 10] {
+    let lookups = row.pattern_hits + row.pattern_misses;
+    let percent = |value: f64| if lookups == 0 { String::new() } else { format!("{value:.2} %") };
     let measured = if row.transactions < row.size { format!(" (first {})", row.transactions) } else { String::new() };
     [
         row.workload.clone(),
@@ -92,7 +102,8 @@ pub fn cells(row: &ProveRow) -> [String; 9] {
         format!("{:.2}", row.seconds * 1e3),
         format!("{:.0}", row.transactions_per_second),
         row.times_faster_than_fresh.map_or_else(String::new, |times| format!("{times:.1}")),
-        hits,
+        percent(share(row.pattern_hits, lookups)),
+        percent(row.without_solver_percent),
     ]
 }
 

@@ -11,7 +11,6 @@ use crate::prove::{BlockResults, OLDER, ProveReport, ProveRow, ProveWorkload, Pr
 use bench::report::number;
 use checker::collect::{self, Testimony};
 use checker::{Chunk, Replay, Verdict};
-use prover::step::StepBounds;
 use prover::{Prover, ProverSettings, solver_version};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -91,7 +90,8 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
     if !options.recorded.is_empty() {
         progress(all - 1, all);
         let mut totals = SolverTotals::default();
-        report.recorded = Some(recorded::measure(&options.recorded, &mut totals)?);
+        let recorded = report.recorded.insert(recorded::measure(&options.recorded, &mut totals)?);
+        report.transactions += u64::try_from(recorded.transactions).unwrap_or(u64::MAX);
         report.refuted += totals.refuted;
         report.inconclusive += totals.inconclusive;
     }
@@ -164,6 +164,10 @@ fn of_count(count: usize) -> f64 {
     number(u64::try_from(count).unwrap_or(u64::MAX))
 }
 
+fn without_solver_percent(solved: usize, transactions: usize) -> f64 {
+    100.0 - 100.0 * of_count(solved) / of_count(transactions.max(1))
+}
+
 fn evidence(case: &Case) -> MeasuredChunks {
     let mut generator = WorkloadGenerator::new();
     let mut replay = Replay::genesis(generator::cluster(), 0, 42);
@@ -233,6 +237,7 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
             pattern_hits: totals.hits,
             pattern_misses: totals.misses,
             solver_checks: totals.checks,
+            without_solver_percent: without_solver_percent(totals.solved_transactions, transactions),
         });
         rate
     };
@@ -250,9 +255,8 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
     if checker_only {
         return;
     }
-    let no_steps = StepBounds { inputs_max: 0, references_max: 0, outputs_max: 0 };
-    let with_cache = ProverSettings { steps: no_steps, ..ProverSettings::default() };
-    let without_cache = ProverSettings { patterns_max: 0, ..with_cache };
+    let with_cache = ProverSettings::default();
+    let without_cache = ProverSettings { cache_bytes_max: 0, ..with_cache };
     let some = |count: usize| evidence.chunks.get(..count).unwrap_or(&evidence.chunks);
     let fresh = row(ProvingMode::FreshSolver, some(FRESH_CHUNKS), None, &mut |chunks| {
         timed(|| {
@@ -285,6 +289,7 @@ struct SolverTotals {
     hits: u64,
     misses: u64,
     checks: u64,
+    solved_transactions: usize,
     refuted: u64,
     inconclusive: u64,
 }
@@ -295,6 +300,7 @@ impl SolverTotals {
             hits: self.hits + other.hits,
             misses: self.misses + other.misses,
             checks: self.checks + other.checks,
+            solved_transactions: self.solved_transactions + other.solved_transactions,
             refuted: self.refuted + other.refuted,
             inconclusive: self.inconclusive + other.inconclusive,
         }
@@ -308,6 +314,7 @@ fn proved(chunks: &[Chunk], prover: &mut Prover) -> SolverTotals {
         totals.hits += report.statistics.pattern_hits;
         totals.misses += report.statistics.pattern_misses;
         totals.checks += report.statistics.solver_checks;
+        totals.solved_transactions += report.solved_entries.len();
         count(&report.verdict, &mut totals);
     }
     totals

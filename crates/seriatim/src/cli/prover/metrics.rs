@@ -74,7 +74,7 @@ impl ProverMetrics {
         writer.counters("proof_batches", "Batches checked, by verdict", &verdicts)?;
         writer.counter("proof_transactions", "Transactions checked", statistics.transactions)?;
         let patterns = labelled("pattern", &["known", "new"], &[statistics.pattern_hits, statistics.pattern_misses]);
-        let help = "Proof windows checked, by whether their pattern was cached (known) or not (new)";
+        let help = "Proof obligations checked, by whether their pattern was cached (known) or not (new)";
         writer.counters("proof_windows", help, &patterns)?;
         writer.gauge("proof_patterns", "Patterns in the cache", self.0.patterns)?;
         writer.counter("proof_solver_checks", "Solver queries", statistics.solver_checks)?;

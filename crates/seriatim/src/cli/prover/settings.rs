@@ -24,7 +24,7 @@ service::settings! {
         /// 127.0.0.1:7400]
         #[arg(long, env = "SERIATIM_NODES", value_name = "HOST:PORT,…")]
         nodes: AddressList,
-        /// Directory for checkpoints, proved patterns and the evidence of refuted batches [default: data/prover]
+        /// Directory for checkpoints and the evidence of refuted batches [default: data/prover]
         #[arg(long, env = "SERIATIM_DATA_DIR", value_name = "DIRECTORY")]
         data_dir: PathBuf,
         /// File with this prover's private key, created at the first start [default: <DATA_DIR>/prover.key]
@@ -56,7 +56,7 @@ service::settings! {
         /// Minimum interval between attestations. Each attestation is a log entry [default: 250]
         #[arg(long, env = "SERIATIM_ATTEST_INTERVAL_MS", value_name = "MILLISECONDS")]
         attest_interval_ms: u64,
-        /// Threads for signature verification and the solver, up to 256. With 1, the replay shares that thread
+        /// Threads for signature verification and pattern extraction, up to 256. With 1, the replay shares that thread
         /// [default: one per core, at most 8]
         #[arg(long, env = "SERIATIM_WORKERS", value_name = "COUNT")]
         workers: usize,

@@ -17,7 +17,8 @@ const EXAMPLES: &str = "\
 Five ways of proving the same obligations are measured: a fresh solver for every chunk (the baseline, on the first \
 2,000 transactions), one incremental solver without a cache, one with a cold pattern cache, one with a warm cache, \
 and the linear checker alone, which also verifies signatures. Times are single-thread CPU time, so other work on the \
-machine does not count.
+machine does not count. The hit rate counts obligations, and `without solver` counts the transactions that needed no \
+solver call at all.
 
 Without --size, --contention, --depth and --workload, the sizes are 10 to 100,000, followed by 10,000 transactions of \
 each workload, each contention and each depth.
@@ -69,6 +70,7 @@ enum WorkloadName {
     Splits,
     Merges,
     Nets,
+    Batches,
     Mixed,
 }
 
@@ -80,6 +82,7 @@ impl From<WorkloadName> for ProveWorkload {
             WorkloadName::Splits => Self::Splits,
             WorkloadName::Merges => Self::Merges,
             WorkloadName::Nets => Self::Nets,
+            WorkloadName::Batches => Self::Batches,
             WorkloadName::Mixed => Self::Mixed,
         }
     }
@@ -160,7 +163,7 @@ fn cases(arguments: &ProveArguments) -> Vec<Case> {
 
 fn print(report: &ProveReport) {
     println!("\n{}  {}", report.workload, report.solver);
-    let rows: Vec<[String; 9]> =
+    let rows: Vec<[String; 10]> =
         std::iter::once(PROVE_COLUMNS.map(str::to_owned)).chain(report.rows.iter().map(prove_cells)).collect();
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
     for row in &rows {
@@ -203,6 +206,10 @@ fn print(report: &ProveReport) {
         for step in &recorded.steps {
             println!("    {:<30} {:.2} us", step.name, step.micros_per_transaction);
         }
+        println!(
+            "  from a cold cache, {:.2} % of these transactions needed no solver call",
+            recorded.without_solver_percent
+        );
     }
     println!(
         "  proved {} transactions, refuted {}, inconclusive {}",

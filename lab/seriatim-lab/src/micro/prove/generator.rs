@@ -213,6 +213,11 @@ impl WorkloadGenerator {
                 let pieces = 2 + self.random.below(2);
                 (self.spend(&inputs, pieces), inputs, None)
             }
+            ProveWorkload::Batches => {
+                let inputs: Vec<GeneratedPosition> = (0..2 + self.random.below(15)).map(|_| self.take()).collect();
+                let pieces = 1 + self.random.below(4);
+                (self.spend(&inputs, pieces), inputs, None)
+            }
             ProveWorkload::Mixed => {
                 let kind = match self.random.below(100) {
                     0..40 => ProveWorkload::Swaps,

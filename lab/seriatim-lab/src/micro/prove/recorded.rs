@@ -8,7 +8,7 @@ use checker::{Chunk, Replay};
 use ledger::batch::BatchRecord;
 use prover::{Prover, ProverSettings};
 
-use super::{SolverTotals, ThreadCpuTime, count, of_count};
+use super::{SolverTotals, ThreadCpuTime, count, of_count, without_solver_percent};
 
 /// Number of rounds with a warm cache. One round before them fills it.
 const WARM_ROUNDS: u32 = 3;
@@ -32,6 +32,7 @@ pub(super) fn measure(batches: &[Vec<u8>], totals: &mut SolverTotals) -> anyhow:
     Ok(RecordedCosts {
         batches: batches.len(),
         transactions,
+        without_solver_percent: without_solver_percent(cold.solved_transactions, transactions),
         cold_micros_per_transaction: micros(cold.seconds.iter().sum(), 1),
         warm_micros_per_transaction: micros(warm.seconds.iter().sum(), WARM_ROUNDS),
         steps: STEPS.iter().zip(&warm.seconds).map(step).collect(),
@@ -52,6 +53,7 @@ const STEPS: [&str; 6] = [
 struct StepTimes {
     seconds: [f64; STEPS.len()],
     transactions: usize,
+    solved_transactions: usize,
 }
 
 impl StepTimes {
@@ -85,6 +87,7 @@ impl StepTimes {
                     lap(4);
                     let report = prover.judge_by_solver(chunk.chunk(), accepted.is_ok());
                     lap(5);
+                    round.solved_transactions += report.solved_entries.len();
                     count(&report.verdict, totals);
                     accepted.map_err(|finding| anyhow::anyhow!("batch {}: {finding}", head.batch))?;
                 }

@@ -11,7 +11,8 @@ fn report(output: &Output) -> serde_json::Value {
 
 #[test]
 fn bench_prove_measures_every_mode_and_proves_every_transaction() {
-    let arguments = ["bench", "prove", "--size", "300", "--contention", "0,50", "--workload", "swaps,nets", "--json"];
+    let arguments =
+        ["bench", "prove", "--size", "300", "--contention", "0,50", "--workload", "swaps,batches", "--json"];
     let report = report(&seriatim(&arguments));
     let rows = report["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 2 * 2 * 5);
@@ -19,6 +20,14 @@ fn bench_prove_measures_every_mode_and_proves_every_transaction() {
     assert_eq!(report["transactions"].as_u64(), Some(4 * 5 * 300));
     let warm = rows.iter().filter(|row| row["proving_mode"] == "warm_cache");
     assert_eq!(warm.map(|row| row["pattern_misses"].as_u64()).collect::<Vec<_>>(), [Some(0); 2 * 2]);
+    for row in rows {
+        let without_solver = row["without_solver_percent"].as_f64().unwrap();
+        match row["proving_mode"].as_str().unwrap() {
+            "fresh_solver" | "one_solver" => assert_eq!(without_solver, 0.0),
+            "cold_cache" => assert!((95.0..100.0).contains(&without_solver), "{row}"),
+            _ => assert_eq!(without_solver, 100.0),
+        }
+    }
 }
 
 /// Asserts that nothing is lost, unknown or locked, and that all nodes agree.
@@ -89,18 +98,30 @@ fn a_file_that_is_not_a_block_is_refused_with_advice() {
     assert!(message.contains("consensus serialization"), "{message}");
 }
 
-/// Needs a real block from the third-party test data. Without it, only the artificial blocks of `block.rs` remain.
+/// A real block from the third-party test data. Without it, only the artificial blocks of `block.rs` are tested.
+fn real_block() -> String {
+    let data = std::env::var("SERIATIM_TEST_DATA").expect("SERIATIM_TEST_DATA is not set: see CONTRIBUTING.md");
+    format!("{data}/bitcoin-block-574200.raw")
+}
+
 #[test]
 fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
-    let data = std::env::var("SERIATIM_TEST_DATA").expect("SERIATIM_TEST_DATA is not set: see CONTRIBUTING.md");
-    let block = std::path::Path::new(&data).join("bitcoin-block-574200.raw");
-    let whole = report(&seriatim(&["replay", "--block", block.to_str().unwrap(), "--clients", "16", "--json"]));
+    let whole = report(&seriatim(&["replay", "--block", &real_block(), "--clients", "16", "--json"]));
     assert_eq!(whole["runs"].as_array().unwrap().len(), 2);
     for report in whole["runs"].as_array().unwrap() {
         assert_eq!(report["transactions_committed"].as_u64(), report["graph"]["ledger_transactions"].as_u64());
         assert_eq!(report["lost"].as_u64(), Some(0));
         assert_eq!(report["conserved"].as_bool(), Some(true));
     }
+}
+
+#[test]
+fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
+    let report = report(&seriatim(&["bench", "prove", "--size", "1", "--block", &real_block(), "--json"]));
+    let mut rows = report["rows"].as_array().unwrap().iter();
+    let cold = rows.find(|row| row["workload"] == "block" && row["proving_mode"] == "cold_cache").unwrap();
+    assert!(cold["without_solver_percent"].as_f64().unwrap() >= 95.0, "{cold}");
+    assert_eq!([&report["block"]["proved"], &report["block"]["planted_refuted"]], [true, true]);
 }
 
 #[test]
