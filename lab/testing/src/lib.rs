@@ -16,6 +16,7 @@
 pub mod support;
 pub mod scenario;
 pub mod history;
+pub mod edges;
 pub mod model;
 pub mod mutations;
 pub mod fixture;

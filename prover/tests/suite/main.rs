@@ -4,6 +4,7 @@
 use testing::{fixture, history, liar, scene, support};
 
 mod bounds;
+mod edges;
 mod exported;
 mod honest;
 mod lies;

@@ -1,0 +1,365 @@
+//! Seeded histories of valid transactions at the edges: extreme amounts, every limit and every kind of transaction.
+//!
+//! Every transaction passes stateless validation. Most commit, and the rest are rejected for a stateful reason: they lose
+//! a race, expire, or belong to a group that fails. Scenarios share parties and assets, and are cut into groups and batches
+//! at random, so their shapes mix.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ledger::merkle::{empty_root, leaf_hash};
+use ledger::note::{DECIMALS_MAX, NOTES_MAX, REFERENCE_BYTES_MAX};
+use ledger::signature::SigningKey;
+use ledger::transaction::SeenHead;
+use ledger::{
+    Allocation, AssetDescription, AssetType, AtomicGroupId, Body, Command, Contract, Grant, Input, Intent, Leg, Limits,
+    LogTime, Movements, Note, Party, Position, Quantity, Reference, ReferenceTarget, Sequence, SupplyChange, Terms,
+    TermsAction, TermsEntry, Transaction, Unlock,
+};
+
+use crate::history::Batch;
+use crate::support::{Submitted, identity, key};
+
+const LIMITS: Limits = Limits::V1;
+/// The log time of every batch.
+const NOW_MS: u64 = 1_000;
+const AMOUNTS: [i128; 9] = [1, 2, 1 << 63, 1 << 64, (1 << 126) - 1, 1 << 126, (1 << 126) + 1, i128::MAX - 1, i128::MAX];
+
+/// The history for a seed.
+pub fn edge_history(seed: u64) -> Vec<Batch> {
+    let mut writer = EdgeWriter { seed, makes_mistakes: true, ..EdgeWriter::default() };
+    let scenarios = [
+        EdgeWriter::split_and_merge,
+        EdgeWriter::many_signers,
+        EdgeWriter::many_assets,
+        EdgeWriter::bookkeeping,
+        EdgeWriter::trades,
+        EdgeWriter::large_transfer,
+        EdgeWriter::fragmented_transfer,
+        EdgeWriter::settlement_command,
+        EdgeWriter::notes,
+    ];
+    for _ in 0..8 {
+        writer.pick(&scenarios)(&mut writer);
+    }
+    writer.mixed_batches()
+}
+
+/// Writes transactions, and signs them when they are taken as a batch.
+#[derive(Default)]
+pub struct EdgeWriter {
+    seed: u64,
+    draws: u64,
+    makes_mistakes: bool,
+    parties: Vec<Party>,
+    keys: BTreeMap<Party, SigningKey>,
+    bodies: Vec<Body>,
+}
+
+impl EdgeWriter {
+    pub fn party(&mut self, number: usize) -> Party {
+        while self.parties.len() <= number {
+            let key = key(&format!("party {}", self.parties.len()));
+            self.parties.push(key.party());
+            self.keys.insert(key.party(), key);
+        }
+        self.parties[number]
+    }
+
+    pub fn asset(&mut self, number: usize) -> AssetType {
+        AssetType { issuer: self.party(0), symbol: format!("A{number}").parse().unwrap() }
+    }
+
+    pub fn position(&mut self, asset: usize, owner: usize, amount: i128) -> Contract {
+        Contract::Position(Position {
+            asset: self.asset(asset),
+            owner: self.party(owner),
+            quantity: Quantity::new(amount),
+        })
+    }
+
+    /// Spends the inputs, issuing or redeeming any difference. Returns the outputs in the form of inputs.
+    pub fn spend(&mut self, inputs: Vec<Input>, outputs: Vec<Contract>) -> Vec<Input> {
+        self.movements(Movements { inputs, outputs, ..Movements::default() }, Vec::new())
+    }
+
+    /// Pays from party 1 to party 2 by command.
+    pub fn transfer(&mut self, asset: usize, amount: i128) {
+        let (asset, from, to) = (self.asset(asset), self.party(1), self.party(2));
+        self.write(Intent::Command(Command::Transfer { asset, from, to, quantity: Quantity::new(amount) }), Vec::new());
+    }
+
+    /// Takes the transactions written so far as one batch, in atomic groups of this size if it is above 1.
+    pub fn batch(&mut self, group_size: usize) -> Batch {
+        let bodies = std::mem::take(&mut self.bodies);
+        batch_of(bodies.chunks(group_size).map(|members| self.submission(members, group_size > 1)).collect())
+    }
+
+    fn split_and_merge(&mut self) {
+        let (asset, count) = (self.below(3), self.count(LIMITS.outputs_max));
+        let outputs = self.pieces(count).into_iter().map(|amount| self.position(asset, 1, amount)).collect();
+        let mut pieces = self.spend(Vec::new(), outputs);
+        pieces.truncate(LIMITS.inputs_max);
+        let total = pieces.iter().map(|input| input.contract.value().unwrap().1.minor_units()).sum();
+        let merged = self.position(asset, 2, total);
+        let merged = self.spend(pieces, vec![merged]);
+        self.spend(merged, Vec::new());
+    }
+
+    fn many_signers(&mut self) {
+        let count = self.count(LIMITS.signers_max);
+        let amounts = self.pieces(count).into_iter().enumerate();
+        let outputs: Vec<Contract> = amounts.map(|(owner, amount)| self.position(0, owner, amount)).collect();
+        let issued = self.spend(Vec::new(), outputs.clone());
+        self.spend(issued, outputs);
+    }
+
+    fn many_assets(&mut self) {
+        let mut outputs = Vec::new();
+        for asset in 0..self.count(LIMITS.supply_max) {
+            let count = 1 + self.below(3);
+            for (owner, amount) in self.pieces(count).into_iter().enumerate() {
+                outputs.insert(self.below(outputs.len() + 1), self.position(asset, owner, amount));
+            }
+        }
+        let issued = self.spend(Vec::new(), outputs.clone());
+        outputs.reverse();
+        self.spend(issued, outputs);
+    }
+
+    fn bookkeeping(&mut self) {
+        let count = self.count(LIMITS.references_max);
+        let grants = (0..count).map(|owner| Contract::Grant(Grant { asset: self.asset(0), owner: self.party(owner) }));
+        let grants = grants.collect();
+        let grants = self.spend(Vec::new(), grants);
+        if self.below(5) == 0 {
+            let revoked = grants[self.below(count)..].to_vec();
+            self.spend(revoked, Vec::new());
+        }
+        let mut outputs = Vec::new();
+        for owner in 0..count {
+            let amount = self.pick(&AMOUNTS);
+            let amounts = if amount == i128::MAX { vec![i128::MIN, amount, 1] } else { vec![amount, -amount] };
+            outputs.extend(amounts.into_iter().map(|amount| self.position(0, owner, amount)));
+        }
+        let references =
+            grants.iter().map(|grant| Reference { origin: grant.origin, contract: grant.contract }).collect();
+        let booked = self.movements(Movements { references, outputs, ..Movements::default() }, Vec::new());
+        self.spend(booked, Vec::new());
+    }
+
+    /// Proposes trades, and then settles, rejects, withdraws or expires all of them.
+    fn trades(&mut self) {
+        let shapes = [(self.count(LIMITS.terms_max), 2), (1, self.count(LIMITS.legs_max).max(2))];
+        let (count, legs) = self.pick(&shapes);
+        let trades: Vec<Terms> = self.pieces(count * legs).chunks(legs).map(|amounts| self.terms(amounts)).collect();
+        let expires_at = LogTime::from_unix_millis(self.pick(&[0, NOW_MS, NOW_MS + 1, u64::MAX]));
+        let (unlock, action) = self.pick(&[
+            (Unlock::Settle, Some(TermsAction::Settle)),
+            (Unlock::Reject, Some(TermsAction::Reject)),
+            (Unlock::Withdraw, None),
+            (Unlock::Expire, None),
+        ]);
+        let (mut locked, mut paid) = (Vec::new(), Vec::new());
+        for trade in &trades {
+            for (leg, &Leg { payer, receiver, asset, quantity }) in (0..).zip(&trade.legs) {
+                let (terms, owner) = (trade.id(), if unlock == Unlock::Settle { receiver } else { payer });
+                locked.push(Contract::Allocation(Allocation {
+                    terms,
+                    leg,
+                    asset,
+                    quantity,
+                    payer,
+                    return_to: payer,
+                    expires_at,
+                }));
+                paid.push(Contract::Position(Position { asset, owner, quantity }));
+            }
+        }
+        let entries = |action| trades.iter().map(|terms| TermsEntry { action, terms: terms.clone() }).collect();
+        let proposal = Movements { outputs: locked, terms: entries(TermsAction::Propose), ..Movements::default() };
+        let inputs =
+            self.movements(proposal.clone(), Vec::new()).into_iter().map(|input| Input { unlock, ..input }).collect();
+        let terms = action.map(entries).unwrap_or_default();
+        self.movements(Movements { inputs, outputs: paid, terms, ..Movements::default() }, Vec::new());
+        self.movements(proposal, Vec::new());
+    }
+
+    /// A command whose inputs may add up to more than a quantity holds.
+    fn large_transfer(&mut self) {
+        let asset = self.below(6);
+        for _ in 0..=self.below(4) {
+            let amount = self.pick(&AMOUNTS);
+            let funds = self.position(asset, 1, amount);
+            self.spend(Vec::new(), vec![funds]);
+        }
+        let amount = self.pick(&AMOUNTS[4..]);
+        self.transfer(asset, amount);
+    }
+
+    fn fragmented_transfer(&mut self) {
+        let (asset, count) = (100 + self.bodies.len(), self.count(LIMITS.command_inputs_max) + self.below(2));
+        let amounts = self.pieces(count);
+        let outputs = amounts.iter().map(|amount| self.position(asset, 1, *amount)).collect();
+        self.spend(Vec::new(), outputs);
+        self.transfer(asset, amounts.iter().sum());
+    }
+
+    /// A command in which many payers each pay an extreme amount of the same asset.
+    fn settlement_command(&mut self) {
+        let amounts: Vec<i128> = (0..self.count(LIMITS.legs_max).max(2)).map(|_| self.pick(&AMOUNTS)).collect();
+        let makes_mistakes = std::mem::take(&mut self.makes_mistakes);
+        for (payer, amount) in amounts.iter().enumerate() {
+            let amount = self.pick(&[*amount, i128::MAX]);
+            let funds = self.position(1, payer, amount);
+            self.spend(Vec::new(), vec![funds]);
+        }
+        self.makes_mistakes = makes_mistakes;
+        let terms = self.terms(&amounts);
+        self.write(Intent::Command(Command::Settle { terms }), Vec::new());
+    }
+
+    fn notes(&mut self) {
+        let (party, count) = (self.party(0), self.count(NOTES_MAX));
+        let outputs = self.pieces(count).into_iter().map(|amount| self.position(2, 2, amount)).collect();
+        let note = |index: u16| {
+            let width = if index == 0 { REFERENCE_BYTES_MAX } else { 1 };
+            let reference = format!("{index:0width$}").parse().unwrap();
+            Note::Reference { party, reference, target: ReferenceTarget::Payment(index) }
+        };
+        self.movements(Movements { outputs, ..Movements::default() }, (0..).take(count).map(note).collect());
+        let description =
+            AssetDescription { asset: self.asset(2), name: "Asset".parse().unwrap(), decimals: DECIMALS_MAX };
+        self.movements(Movements::default(), vec![Note::Description(description)]);
+    }
+
+    /// Terms in which each party pays the next one.
+    fn terms(&mut self, amounts: &[i128]) -> Terms {
+        let legs = amounts.iter().enumerate().map(|(payer, amount)| Leg {
+            payer: self.party(payer),
+            receiver: self.party(payer + 1),
+            asset: self.asset(1),
+            quantity: Quantity::new(*amount),
+        });
+        Terms { legs: legs.collect(), nonce: self.draw() }
+    }
+
+    fn movements(&mut self, mut movements: Movements, notes: Vec<Note>) -> Vec<Input> {
+        let mut supply: BTreeMap<AssetType, i128> = BTreeMap::new();
+        let inputs = movements.inputs.iter().map(|input| (&input.contract, -1));
+        for (contract, sign) in movements.outputs.iter().map(|output| (output, 1)).chain(inputs) {
+            if let Some((asset, quantity)) = contract.value() {
+                let change = supply.entry(asset).or_default();
+                *change = change.wrapping_add(quantity.minor_units().wrapping_mul(sign));
+            }
+        }
+        let changes = supply.into_iter().filter(|(_, change)| *change != 0);
+        movements.supply =
+            changes.map(|(asset, change)| SupplyChange { asset, quantity: Quantity::new(change) }).collect();
+        let outputs = movements.outputs.clone();
+        let id = self.write(Intent::Movements(movements), notes);
+        let created = checker::commands::originated(id, &outputs);
+        created.map(|(origin, contract)| Input { origin, contract: *contract, unlock: Unlock::Owner }).collect()
+    }
+
+    fn write(&mut self, intent: Intent, notes: Vec<Note>) -> ledger::TransactionId {
+        let mut body = Body {
+            cluster: identity().cluster,
+            group: 0,
+            valid_until: LogTime::from_unix_millis(NOW_MS + self.pick(&[1, LIMITS.validity_ms_max])),
+            nonce: self.draw(),
+            seen_head: self.pick(&[None, Some(SeenHead { size: Sequence::new(0), log_root: empty_root() })]),
+            signers: signers(&intent, &notes),
+            intent,
+            notes,
+            atomic: None,
+        };
+        match self.makes_mistakes.then(|| self.below(50)) {
+            Some(0) => body.valid_until = LogTime::from_unix_millis(NOW_MS),
+            Some(1) => body.seen_head = Some(SeenHead { size: Sequence::new(u64::MAX), log_root: empty_root() }),
+            // a competitor that spends the same inputs first
+            Some(2 | 3) => self.bodies.push(Body { nonce: !body.nonce, ..body.clone() }),
+            _ => {}
+        }
+        self.bodies.push(body.clone());
+        body.id()
+    }
+
+    fn mixed_batches(&mut self) -> Vec<Batch> {
+        let (bodies, mut batches, mut next) = (std::mem::take(&mut self.bodies), Vec::new(), 0_usize);
+        while next < bodies.len() {
+            if batches.is_empty() || self.below(6) == 0 {
+                batches.push(batch_of(Vec::new()));
+            }
+            let is_group = self.below(8) == 0;
+            let size = if is_group { self.count(LIMITS.group_members_max) } else { 1 };
+            // sometimes include a transaction that is already sequenced
+            let start = next.saturating_sub(usize::from(self.below(12) == 0));
+            next = bodies.len().min(start + size);
+            batches.last_mut().unwrap().submissions.push(self.submission(&bodies[start..next], is_group));
+        }
+        batches
+    }
+
+    fn submission(&self, members: &[Body], is_group: bool) -> Submitted {
+        let atomic = is_group.then(|| AtomicGroupId::of(&members.iter().map(Body::id).collect::<Vec<_>>()));
+        let sign = |body: &Body| {
+            let message = ledger::signature::transaction_message(&body.id(), atomic.as_ref());
+            let signatures = body.signers.iter().map(|signer| self.keys[signer].sign(&message)).collect();
+            Transaction { body: Body { atomic, ..body.clone() }, signatures }
+        };
+        Submitted::new(members.iter().map(sign).collect())
+    }
+
+    /// Positive amounts whose sum is an extreme one.
+    fn pieces(&mut self, count: usize) -> Vec<i128> {
+        let parts = i128::try_from(count).unwrap();
+        let total = self.pick(&AMOUNTS).max(parts);
+        let piece = self.pick(&[1, total / parts]);
+        let mut pieces = vec![piece; count];
+        pieces[self.below(count)] = total - piece * (parts - 1);
+        pieces
+    }
+
+    /// A count from 1 to the limit, which is usually small or the limit itself.
+    fn count(&mut self, limit: usize) -> usize {
+        let any = 1 + self.below(limit);
+        self.pick(&[1, 2, 2, 3, 5, any, limit, limit])
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
+    }
+
+    fn below(&mut self, bound: usize) -> usize {
+        usize::try_from(self.draw()).unwrap() % bound
+    }
+
+    fn draw(&mut self) -> u64 {
+        self.draws += 1;
+        let hash = leaf_hash(&[self.seed.to_le_bytes(), self.draws.to_le_bytes()].concat());
+        u64::from_le_bytes(*hash.as_bytes().first_chunk().unwrap())
+    }
+}
+
+fn batch_of(submissions: Vec<Submitted>) -> Batch {
+    Batch { log_time: LogTime::from_unix_millis(NOW_MS), submissions }
+}
+
+/// The parties that must sign, in ascending order.
+fn signers(intent: &Intent, notes: &[Note]) -> Vec<Party> {
+    let mut signers: BTreeSet<Party> = notes.iter().map(Note::author).collect();
+    match intent {
+        Intent::Command(command) => signers.extend(checker::commands::legs(command).iter().map(|leg| leg.payer)),
+        Intent::Movements(Movements { inputs, outputs, supply, .. }) => {
+            let unlocked = inputs.iter().filter(|input| !matches!(input.unlock, Unlock::Settle | Unlock::Expire));
+            let restricted = outputs.iter().filter(|output| output.value().is_none_or(|(_, it)| it.is_negative()));
+            signers.extend(unlocked.map(|input| &input.contract).chain(restricted).map(|contract| match contract {
+                Contract::Position(held) => held.owner,
+                Contract::Allocation(locked) => locked.payer,
+                Contract::Grant(grant) => grant.asset.issuer,
+            }));
+            signers.extend(supply.iter().map(|change| change.asset.issuer));
+        }
+    }
+    signers.into_iter().collect()
+}
