@@ -3,6 +3,7 @@
 
 mod attestations;
 mod evidence;
+mod unproved;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,8 +26,9 @@ use crate::client::{Client, ConsistencyProof};
 use crate::heads::TrustedNodes;
 use crate::trust::Trust;
 
-use attestations::AttestedRange;
+use attestations::{AttestedRange, ReplayedHistory};
 use evidence::EvidenceReader;
+pub use unproved::{ProverRemoval, UnprovedVerdict};
 
 /// The keys that an audit trusts, and the batches that it covers.
 #[derive(Debug, Clone)]
@@ -60,9 +62,9 @@ pub struct Audit {
     pub attested_transactions: u64,
     /// Batches of the range that lack enough attestations.
     pub missing_batches: u64,
-    /// Attestations with the verdict "refuted".
+    /// Attestations with the verdict "refuted", including superseded ones.
     pub refuted: u64,
-    /// Attestations with the verdict "inconclusive".
+    /// Attestations with the verdict "inconclusive", including superseded ones.
     pub inconclusive: u64,
     /// The cost of the proofs according to the provers, added up.
     pub statistics: ProofStatistics,
@@ -100,6 +102,15 @@ pub struct AuditReport {
     pub batches_attested_with_signatures: u64,
     /// The first lie of each node that other nodes made good. These are not among the audit's problems.
     pub lies: Vec<NodeLie>,
+    /// The REFUTED and INCONCLUSIVE verdicts that no longer count: the audit replayed their batches, enough trusted provers
+    /// proved those, and the key that signed the verdict was removed. That key need not be trusted.
+    pub superseded: Vec<UnprovedVerdict>,
+    /// The REFUTED and INCONCLUSIVE verdicts that are neither superseded nor among the audit's problems, because their prover
+    /// is not trusted or their batches were not replayed.
+    pub unresolved: Vec<UnprovedVerdict>,
+    /// The replayed transactions whose signers included a head that the replay found earlier in the log. That they were
+    /// ordered after this head rests on the clients' signatures, not on a node's claim.
+    pub client_ordered_transactions: u64,
 }
 
 /// Something false that a node served.
@@ -201,6 +212,7 @@ pub struct Replayed {
 #[expect(clippy::missing_panics_doc, reason = "one record has one result")]
 pub fn replay_batch(record: &BatchRecord, replay: &mut Replay) -> Result<Replayed, AuditFault> {
     replay_screened(record, screen([record]).pop().expect("one record has one result"), replay, Undo::Never)
+        .map(|(replayed, _)| replayed)
 }
 
 /// Whether a replay has to be where it was after a batch that is refuted.
@@ -212,12 +224,13 @@ enum Undo {
     OnFault,
 }
 
+/// Also returns the number of transactions whose signed head the replay confirmed.
 fn replay_screened(
     record: &BatchRecord,
     screened: Result<Screened, TestimonyFault>,
     replay: &mut Replay,
     undo: Undo,
-) -> Result<Replayed, AuditFault> {
+) -> Result<(Replayed, u64), AuditFault> {
     let batch = record.head.batch;
     let screened = screened.map_err(|source| AuditFault::Record { batch, source })?;
     if let Err(found) = screened.verified() {
@@ -234,12 +247,16 @@ fn replay_screened(
         })?;
     }
     let transactions = u64::try_from(record.records.len()).unwrap_or(u64::MAX);
-    Ok(Replayed {
+    let client_ordered = chunks.iter().flat_map(|chunk| &chunk.chunk().entries).filter(|entry| {
+        entry.received.transaction().body.seen_head.is_some_and(|seen| entry.observed_root == Some(seen.log_root))
+    });
+    let replayed = Replayed {
         evidence: Chunk::digest(chunks.iter().map(Collected::chunk)),
         before,
         after: *replay.frontier(),
         transactions,
-    })
+    };
+    Ok((replayed, u64::try_from(client_ordered.count()).unwrap_or(u64::MAX)))
 }
 
 /// Checks that an attestation has the verdict "proved" about exactly the evidence that was replayed. If it starts before
@@ -360,8 +377,15 @@ impl Client {
         let mut problems = Vec::new();
         let head = self.covering_head(options, trust.map(Trust::newest), replay.frontier(), &mut problems).await?;
         let range = (resumed_at.unwrap_or(1), last_batch);
-        let AttestedRange { mut audit, with_signatures } =
-            self.audit_attestations(options, range, (&replayed, &dismissed, trust), &mut reader).await?;
+        let history = ReplayedHistory {
+            batches: &replayed,
+            dismissed: &dismissed,
+            trust,
+            ends_early: last_batch < newest,
+            current_provers: None,
+        };
+        let AttestedRange { mut audit, with_signatures, superseded, unresolved } =
+            self.audit_attestations(options, range, history, &mut reader).await?;
         problems.append(&mut audit.problems);
         let audit = Audit {
             batches: u64::try_from(replayed.len()).unwrap_or(u64::MAX),
@@ -371,8 +395,18 @@ impl Client {
             problems,
             ..audit
         };
-        let EvidenceReader { signatures, lies, .. } = reader;
-        Ok(AuditReport { audit, replay, head, signatures, batches_attested_with_signatures: with_signatures, lies })
+        let EvidenceReader { signatures, lies, client_ordered_transactions, .. } = reader;
+        Ok(AuditReport {
+            audit,
+            replay,
+            head,
+            signatures,
+            batches_attested_with_signatures: with_signatures,
+            lies,
+            superseded,
+            unresolved,
+            client_ordered_transactions,
+        })
     }
 
     /// The head up to which the ledger goes: the median of the nodes' answers, so that no single one shortens or stalls the

@@ -57,8 +57,8 @@ pub use address_book::{AddressBook, AddressBookFault, NameFault};
 pub use amount::{AmountFault, DecimalAmount, with_decimals};
 pub use api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
 pub use audit::{
-    Audit, AuditFault, AuditOptions, AuditReport, AuditStart, DismissedProvers, NodeLie, Replayed, compare,
-    replay_batch,
+    Audit, AuditFault, AuditOptions, AuditReport, AuditStart, DismissedProvers, NodeLie, ProverRemoval, Replayed,
+    UnprovedVerdict, compare, replay_batch,
 };
 pub use build_fault::BuildFault;
 pub use builder::TransactionBuilder;

@@ -180,7 +180,8 @@ fn logs(attestation: &Attestation, receipt: &Receipt) -> [(Sequence, Hash); 2] {
 }
 
 impl Client {
-    /// Collects the proof of a transaction, with the attestations that exist so far.
+    /// Collects the proof of a transaction, with the attestations that exist so far. A REFUTED or INCONCLUSIVE attestation is
+    /// omitted once its key has been removed and another prover has proved the batch.
     ///
     /// # Errors
     /// If no node answers in time, or the transaction has not been ordered or was pruned.
@@ -215,6 +216,19 @@ impl Client {
             let [(old_size, _), (new_size, _)] = logs(&attestation, &receipt);
             attestations.push((attestation, self.consistency(old_size, new_size).await?.hashes));
         }
-        Ok(TransactionProof { transaction: bytes.to_vec(), receipt, attestations })
+        self.without_superseded(TransactionProof { transaction: bytes.to_vec(), receipt, attestations }).await
+    }
+
+    /// An offline verifier cannot replay the batch, so it refuses any proof that includes a trusted key's refutation. It still
+    /// requires its own number of trusted provers among the remaining attestations.
+    async fn without_superseded(&self, mut proof: TransactionProof) -> Result<TransactionProof, Problem> {
+        let is_proved = |attestation: &Attestation| attestation.findings.verdict.is_proved();
+        let proves_receipt =
+            |(it, path): &(Attestation, Vec<Hash>)| is_proved(it) && proof.is_about_receipt(it, path).is_ok();
+        if proof.attestations.iter().any(|(it, _)| !is_proved(it)) && proof.attestations.iter().any(proves_receipt) {
+            let status = self.proof_status(Consistency::Linearizable).await?;
+            proof.attestations.retain(|(it, _)| is_proved(it) || status.prover(&it.prover).is_some());
+        }
+        Ok(proof)
     }
 }

@@ -8,9 +8,21 @@ use ledger::{Hash, Party};
 use proto::Problem;
 
 use super::evidence::EvidenceReader;
-use super::{Audit, AuditOptions, DismissedProvers, Replayed, compare};
+use super::{Audit, AuditOptions, DismissedProvers, ProverRemoval, Replayed, UnprovedVerdict, compare};
 use crate::client::{Client, Numbered};
+use crate::text::visible_text;
 use crate::trust::Trust;
+
+/// What an audit knows before it reads the attestations.
+pub(super) struct ReplayedHistory<'a> {
+    pub(super) batches: &'a BTreeMap<u64, Replayed>,
+    pub(super) dismissed: &'a DismissedProvers,
+    pub(super) trust: Option<&'a Trust>,
+    /// Whether the ledger has later batches, which may remove provers.
+    pub(super) ends_early: bool,
+    /// The provers after those later batches, and the source of that list. Looked up only if a verdict may depend on it.
+    pub(super) current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
+}
 
 /// What one node's attestations say about the range of an audit.
 pub(super) struct AttestedRange {
@@ -18,6 +30,8 @@ pub(super) struct AttestedRange {
     pub(super) audit: Audit,
     /// The attested batches whose attestations cover signatures.
     pub(super) with_signatures: u64,
+    pub(super) superseded: Vec<UnprovedVerdict>,
+    pub(super) unresolved: Vec<UnprovedVerdict>,
 }
 
 impl AttestedRange {
@@ -33,12 +47,21 @@ impl Client {
         &self,
         options: &AuditOptions,
         (from, last_batch): (u64, u64),
-        batches: (&BTreeMap<u64, Replayed>, &DismissedProvers, Option<&Trust>),
+        mut history: ReplayedHistory<'_>,
         reader: &mut EvidenceReader<'_>,
     ) -> Result<AttestedRange, Problem> {
         let first = self.at_any_node(|| self.attestations(from), |_| true).await?;
         let source = self.endpoint_in_use();
-        let found = check_attestations(options, last_batch, &first, batches);
+        let needs_removal = |Numbered { attestation, .. }: &Numbered| {
+            !attestation.findings.verdict.is_proved() && !history.dismissed.0.contains_key(&attestation.prover)
+        };
+        if history.ends_early && first.iter().any(needs_removal) {
+            history.current_provers = match history.trust {
+                Some(trust) => Some((trust.keys().provers.keys.clone(), ProverRemoval::TrustFile)),
+                None => self.configured_provers(options.nodes.required).await.zip(Some(ProverRemoval::ReportedByNodes)),
+            };
+        }
+        let found = check_attestations(options, last_batch, &first, &history);
         if found.is_complete() || options.provers.is_empty() {
             return Ok(found);
         }
@@ -49,7 +72,7 @@ impl Client {
         for _ in 1..self.endpoints() {
             self.leave_endpoint(self.endpoint());
             let Ok(other) = self.attestations(from).await else { continue };
-            let better = check_attestations(options, last_batch, &other, batches);
+            let better = check_attestations(options, last_batch, &other, &history);
             if !better.is_complete() || !genuine(&first).is_subset(&genuine(&other)) {
                 continue;
             }
@@ -71,9 +94,63 @@ fn check_attestations(
     options: &AuditOptions,
     last_batch: u64,
     attestations: &[Numbered],
-    (replayed, dismissed, trust): (&BTreeMap<u64, Replayed>, &DismissedProvers, Option<&Trust>),
+    history: &ReplayedHistory<'_>,
 ) -> AttestedRange {
-    let (mut audit, mut with_signatures) = (Audit::default(), 0);
+    let mut audit = Audit::default();
+    let mut by_end: BTreeMap<u64, Vec<&Attestation>> = BTreeMap::new();
+    for attestation in trusted_attestations(options, attestations, history, &mut audit) {
+        by_end.entry(attestation.findings.statement.last_batch).or_default().push(attestation);
+    }
+    // no attestation covers more batches than this
+    let span_max = u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX);
+    let required = |here: &Replayed| {
+        options.required.max(history.trust.map_or(1, |trust| trust.provers_required(here.after.epoch)))
+    };
+    let is_proved = |batch: u64, counts: fn(&Attestation) -> bool| {
+        let about = by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
+        let (provers, evidence) = agreed(batch, about.filter(|it| counts(it)));
+        history.batches.get(&batch).is_some_and(|here| provers >= required(here) && evidence == Some(here.evidence))
+    };
+    let mut with_signatures = 0;
+    for batch in options.first_batch..=last_batch {
+        match history.batches.get(&batch) {
+            Some(here) if is_proved(batch, |_| true) => {
+                audit.attested_batches += 1;
+                audit.attested_transactions += here.transactions;
+                with_signatures += u64::from(is_proved(batch, Attestation::covers_signatures));
+            }
+            Some(here) if required(here) == 0 => {}
+            Some(_) | None => audit.missing_batches += 1,
+        }
+    }
+    let (mut superseded, mut unresolved) = (Vec::new(), Vec::new());
+    for found in attestations.iter().filter(|found| !found.attestation.findings.verdict.is_proved()) {
+        let Numbered { number, attestation } = found;
+        if attestation.verify_signature(&[attestation.prover]).is_err()
+            || history.dismissed.permit(attestation).is_err()
+        {
+            continue;
+        }
+        let unproved = UnprovedVerdict::assess(found, history, |batch| is_proved(batch, |_| true));
+        if unproved.is_superseded() {
+            superseded.push(unproved);
+        } else if options.provers.contains(&unproved.prover) && history.batches.contains_key(&unproved.last_batch) {
+            let (verdict, remedy) = (visible_text(&unproved.verdict.to_string()).into_owned(), unproved.explanation());
+            audit.problems.push(format!("attestation {number} does not hold: its verdict is {verdict}. {remedy}"));
+        } else {
+            unresolved.push(unproved);
+        }
+    }
+    AttestedRange { audit, with_signatures, superseded, unresolved }
+}
+
+/// The attestations that trusted provers signed. Counts them, and reports false proofs and broken chains.
+fn trusted_attestations<'a>(
+    options: &AuditOptions,
+    attestations: &'a [Numbered],
+    ReplayedHistory { batches: replayed, dismissed, trust, .. }: &ReplayedHistory<'_>,
+    audit: &mut Audit,
+) -> Vec<&'a Attestation> {
     let mut chains: BTreeMap<Party, Vec<&Attestation>> = BTreeMap::new();
     for Numbered { number, attestation } in attestations {
         if !options.provers.contains(&attestation.prover) {
@@ -97,8 +174,8 @@ fn check_attestations(
             Verdict::Inconclusive(_) => audit.inconclusive += 1,
         }
         audit.statistics.add(&attestation.findings.statistics);
-        let first_replayed = replayed.first_key_value().map_or(options.first_batch, |(batch, _)| *batch);
-        if (first_replayed..=last_batch).contains(&attestation.findings.statement.last_batch)
+        if attestation.findings.verdict.is_proved()
+            && replayed.contains_key(&attestation.findings.statement.last_batch)
             && let Err(reason) = compare(attestation, replayed)
         {
             audit.problems.push(format!("attestation {number} does not hold: {reason}"));
@@ -106,29 +183,7 @@ fn check_attestations(
         chains.entry(attestation.prover).or_default().push(attestation);
     }
     audit.problems.extend(chains.iter().filter_map(|(prover, chain)| chain_problem(prover, chain)));
-    let mut by_end: BTreeMap<u64, Vec<&Attestation>> = BTreeMap::new();
-    for attestation in chains.into_values().flatten() {
-        by_end.entry(attestation.findings.statement.last_batch).or_default().push(attestation);
-    }
-    // no attestation covers more batches than this
-    let span_max = u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX);
-    for batch in options.first_batch..=last_batch {
-        let about = by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
-        let (provers, evidence) = agreed(batch, about.clone());
-        let of_epoch = trust.zip(replayed.get(&batch)).map(|(trust, here)| trust.provers_required(here.after.epoch));
-        let required = options.required.max(of_epoch.unwrap_or(1));
-        match replayed.get(&batch) {
-            Some(here) if provers >= required && evidence == Some(here.evidence) => {
-                audit.attested_batches += 1;
-                audit.attested_transactions += here.transactions;
-                let (provers, evidence) = agreed(batch, about.filter(|it| it.covers_signatures()));
-                with_signatures += u64::from(provers >= required && evidence == Some(here.evidence));
-            }
-            Some(_) if required == 0 => {}
-            Some(_) | None => audit.missing_batches += 1,
-        }
-    }
-    AttestedRange { audit, with_signatures }
+    chains.into_values().flatten().collect()
 }
 
 /// Checks that a prover's attestations form a chain, whatever their verdicts. Returns what is wrong.
@@ -137,12 +192,14 @@ fn chain_problem(prover: &Party, chain: &[&Attestation]) -> Option<String> {
     if first.statement.first_batch == 1 && first.predecessor != Attestation::NONE {
         return Some(format!("the chain of prover {prover} begins with batch 1, but refers to a predecessor"));
     }
-    let (mut before, mut predecessor) = (&first.statement.before, first.predecessor);
+    let (mut before, mut predecessor) = (None, first.predecessor);
     for attestation in chain {
-        if let Err(fault) = attestation.verify_link(before, predecessor) {
+        let findings = &attestation.findings;
+        if let Err(fault) = attestation.verify_link(before.unwrap_or(&findings.statement.before), predecessor) {
             return Some(format!("the chain of prover {prover} is broken: {fault}"));
         }
-        (before, predecessor) = (&attestation.findings.statement.after, attestation.hash());
+        // an unproved batch may end at a frontier that only a faulty node claimed
+        (before, predecessor) = (findings.verdict.is_proved().then_some(&findings.statement.after), attestation.hash());
     }
     None
 }

@@ -31,6 +31,8 @@ pub(super) struct EvidenceReader<'a> {
     nodes: usize,
     /// The signatures that were verified.
     pub(super) signatures: u64,
+    /// The transactions whose signed head the replay confirmed.
+    pub(super) client_ordered_transactions: u64,
     /// The first lie of each node.
     pub(super) lies: Vec<NodeLie>,
 }
@@ -74,7 +76,14 @@ impl Client {
 
 impl<'a> EvidenceReader<'a> {
     pub(super) fn new(client: &'a Client, nodes: usize) -> Self {
-        Self { client, witnesses: Witnesses::new(client), nodes, signatures: 0, lies: Vec::new() }
+        Self {
+            client,
+            witnesses: Witnesses::new(client),
+            nodes,
+            signatures: 0,
+            client_ordered_transactions: 0,
+            lies: Vec::new(),
+        }
     }
 
     /// Replays every batch up to `last_batch`, and then passes it to `accepted`.
@@ -183,7 +192,10 @@ impl<'a> EvidenceReader<'a> {
         undo: Undo,
     ) -> Result<Replayed, AuditFault> {
         let signatures = screened.as_ref().map_or(0, |screened| screened.verified().unwrap_or_default());
-        replay_screened(record, screened, replay, undo).inspect(|_| self.signatures += signatures)
+        let (replayed, client_ordered) = replay_screened(record, screened, replay, undo)?;
+        self.signatures += signatures;
+        self.client_ordered_transactions += client_ordered;
+        Ok(replayed)
     }
 
     /// Asks all nodes for a batch, and replays the version that most of them serve; of several such, the first that is right.

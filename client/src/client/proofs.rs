@@ -80,7 +80,16 @@ impl Client {
     /// If no node answers in time.
     #[compiled_once]
     pub async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem> {
-        let mut all: Vec<Numbered> = Vec::new();
+        let mut all = Vec::new();
+        self.for_each_attestation(from, |found| all.push(found)).await?;
+        Ok(all)
+    }
+
+    /// Like [`Self::attestations`], but holds only one page of attestations in memory.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    pub async fn for_each_attestation(&self, from: u64, mut visit: impl FnMut(Numbered)) -> Result<(), Problem> {
         let mut next = from;
         loop {
             let attempt = |node: Arc<dyn LedgerApi>| async move {
@@ -91,9 +100,9 @@ impl Client {
             };
             let (found, more) = self.call(attempt).await?;
             let advances = more > next && !found.is_empty();
-            all.extend(found);
+            found.into_iter().for_each(&mut visit);
             if more == 0 {
-                return Ok(all);
+                return Ok(());
             }
             if !advances {
                 return Err(Problem::new(

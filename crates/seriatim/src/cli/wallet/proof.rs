@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use checker::Verdict;
 use client::verdict::ProofFile;
 use client::{Client, ReferenceForms, visible_text};
 use ledger::{Party, TermsId};
@@ -38,7 +39,10 @@ pub(super) async fn of_terms(client: &Client, terms: &TermsId) -> Result<ProofFi
 pub(super) fn write(file: &ProofFile, output: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     refuse_key_file(output)?;
     std::fs::write(output, file.to_json()).with_context(|| format!("writing the proof to {}", output.display()))?;
-    let is_attested = file.transactions.iter().all(|proof| !proof.attestations.is_empty());
+    let is_attested = file.transactions.iter().all(|proof| {
+        let verdicts = || proof.attestations.iter().map(|(attestation, _)| &attestation.findings.verdict);
+        verdicts().any(Verdict::is_proved) && !verdicts().any(|verdict| matches!(verdict, Verdict::Refuted(_)))
+    });
     if as_json {
         let transactions: Vec<_> =
             file.transactions.iter().map(|it| it.receipt.record.transaction.to_string()).collect();

@@ -1,7 +1,7 @@
 //! What `verify ledger` has established, and what it has not.
 
 use client::trust::{Continuity, Trust, TrustUpdate};
-use client::{AuditOptions, AuditReport, quoted_text};
+use client::{AuditOptions, AuditReport, ProverRemoval, UnprovedVerdict, quoted_text};
 use serde_json::{Value, json};
 
 use crate::cli::trust::{update_lines, update_view};
@@ -60,6 +60,13 @@ impl Summary {
         if supplies.iter().any(AssetSupply::has_claimed_decimals) {
             trusted.also("that the node reported the assets' decimals correctly (too few trusted nodes signed them)");
         }
+        for verdict in report.superseded.iter().filter(|it| it.removal == Some(ProverRemoval::ReportedByNodes)) {
+            trusted.also(format!(
+                "that prover {} was removed after the audited range, as the nodes report (checking this requires a trust \
+                 file or a longer range)",
+                verdict.prover
+            ));
+        }
         Self { trusted, update, options, start_batch, report, supplies }
     }
 
@@ -83,10 +90,18 @@ impl Summary {
         problems
     }
 
-    /// What nodes did wrong, and others made up for.
+    /// Node faults that other nodes made up for, and unproved verdicts that do not fail this audit.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let of_update = self.update.iter().flat_map(|update| update.warnings.iter().cloned());
-        of_update.chain(self.report.lies.iter().map(ToString::to_string))
+        let unresolved = self.report.unresolved.iter().map(ToString::to_string);
+        of_update.chain(self.report.lies.iter().map(ToString::to_string)).chain(unresolved)
+    }
+
+    /// The share of transactions whose order was checked against clients' signatures, rounded down to basis points.
+    fn client_ordered_share(&self) -> f64 {
+        let scaled = u128::from(self.report.client_ordered_transactions) * 10_000;
+        let points = scaled.checked_div(self.report.audit.transactions.into()).unwrap_or(0);
+        f64::from(u32::try_from(points).unwrap_or(u32::MAX)) / 10_000.0
     }
 
     const fn last_batch(&self) -> u64 {
@@ -111,6 +126,8 @@ impl Summary {
             "batches": audit.batches,
             "transactions": audit.transactions,
             "signatures": report.signatures,
+            "client_ordered_transactions": report.client_ordered_transactions,
+            "client_ordered_share": self.client_ordered_share(),
             "signed": audit.signed,
             "attestations": audit.attestations,
             "attested_batches": audit.attested_batches,
@@ -119,6 +136,8 @@ impl Summary {
             "missing_batches": audit.missing_batches,
             "refuted": audit.refuted,
             "inconclusive": audit.inconclusive,
+            "superseded": report.superseded.iter().map(verdict_view).collect::<Value>(),
+            "unresolved": report.unresolved.iter().map(verdict_view).collect::<Value>(),
             "governed": report.replay.governed_settings().is_some(),
             "governors_trusted": self.has_trusted_governors(),
             "supply": problems.is_empty().then(|| self.supplies.iter().map(AssetSupply::view).collect::<Value>()),
@@ -138,6 +157,7 @@ impl Summary {
         }
         self.print_replay();
         self.print_attestations();
+        self.report.superseded.iter().for_each(|verdict| println!("superseded: {verdict}"));
         self.print_governors();
         if holds {
             println!("supply after batch {last}:{}", if self.supplies.is_empty() { " no asset" } else { "" });
@@ -154,6 +174,12 @@ impl Summary {
         println!(
             "replayed: {} transactions in {} batches; every outcome is correct, and all {} signatures are valid",
             audit.transactions, audit.batches, self.report.signatures
+        );
+        println!(
+            "order: {} of {} transactions ({:.2} %) were checked against a head that their clients signed",
+            self.report.client_ordered_transactions,
+            audit.transactions,
+            self.client_ordered_share() * 100.0
         );
         let Some(signed) = &self.report.head else { return };
         println!(
@@ -203,4 +229,21 @@ impl Summary {
              {required} of {of} must sign, and {whose}"
         );
     }
+}
+
+fn verdict_view(unproved: &UnprovedVerdict) -> Value {
+    let removed_in = if let Some(ProverRemoval::Replayed(batch)) = unproved.removal { Some(batch) } else { None };
+    json!({
+        "attestation": unproved.attestation,
+        "prover": unproved.prover.to_string(),
+        "first_batch": unproved.first_batch,
+        "last_batch": unproved.last_batch,
+        "verdict": json::verdict_name(&unproved.verdict),
+        "reason": unproved.verdict.to_string(),
+        "replayed": unproved.is_replayed,
+        "proved_by_others": unproved.is_proved_by_others,
+        "different_evidence": unproved.has_different_evidence,
+        "removed": unproved.removal.is_some(),
+        "removed_in_batch": removed_in,
+    })
 }
