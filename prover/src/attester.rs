@@ -20,6 +20,7 @@ mod continuity;
 mod disputes;
 mod metrics;
 mod files;
+mod gaps;
 mod heads;
 mod judge;
 mod run;
@@ -59,8 +60,8 @@ pub struct AttesterOptions {
     /// A copy of another prover's replay of this ledger, to start from if the directory has none. The history before it is
     /// not needed then.
     pub copy: Option<PathBuf>,
-    /// The key that this prover's key replaces. Until its own key has attested something, the prover continues after the last
-    /// attestation of that key, so that the attestations of both have neither a gap nor an overlap.
+    /// The key that this prover's key replaces. Until its own key has attested something, the prover continues at the first
+    /// batch that the previous key did not prove.
     pub succeeds: Option<Party>,
     /// The settings for proving.
     pub proving: ProverSettings,
@@ -187,7 +188,15 @@ impl Attester {
     /// # Errors
     /// If the directory cannot be read, or with `ResourceBusy` if too many copies are being read.
     pub fn newest_copy(&self) -> std::io::Result<Option<std::fs::File>> {
-        self.files.newest_copy()
+        self.files.newest_copy(u64::MAX)
+    }
+
+    /// Like [`Self::newest_copy`], but opens the newest checkpoint from which this batch can be replayed.
+    ///
+    /// # Errors
+    /// As [`Self::newest_copy`].
+    pub fn copy_before(&self, batch: u64) -> std::io::Result<Option<std::fs::File>> {
+        self.files.newest_copy(batch)
     }
 
     /// The prover's counters, and how far it is behind.

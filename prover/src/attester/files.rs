@@ -77,9 +77,9 @@ impl ProverDirectory {
         Ok(replay.with_archive(self.open_archive(archiving, None)?, archiving.recent_rows))
     }
 
-    /// Writes a copy of the replay, if the replay is between two batches. Of older copies, the one stays from which the prover
-    /// would continue after the batch `attested`.
-    pub(crate) fn save_replay(&self, replay: &Replay, attested: u64) -> io::Result<()> {
+    /// Writes a checkpoint, if the replay is between two batches. Deletes older checkpoints, except those needed to resume
+    /// after the batches in `resume_after`.
+    pub(crate) fn save_replay(&self, replay: &Replay, resume_after: &[u64]) -> io::Result<()> {
         let Some(copy) = MemoryCopy::of(replay) else { return Ok(()) };
         let path = self.copy_path(copy.frontier().batch);
         if let Some(archive) = replay.archive() {
@@ -90,9 +90,12 @@ impl ProverDirectory {
             archive.save(&path.with_extension(ARCHIVE_EXTENSION))?;
         }
         seams::files::replace(&path, &copy.to_bytes())?;
-        let copies = self.copies()?;
-        let needed = copies.iter().rfind(|(batch, _)| *batch <= attested);
-        for (_, old) in copies.iter().rev().skip(COPIES).filter(|old| Some(*old) != needed) {
+        let mut copies = self.copies()?;
+        // after a return to an unproved batch, later checkpoints must not displace the new ones
+        copies.retain(|(batch, _)| *batch <= copy.frontier().batch);
+        let needed: Vec<_> =
+            resume_after.iter().filter_map(|last| copies.iter().rfind(|(batch, _)| batch <= last)).collect();
+        for (_, old) in copies.iter().rev().skip(COPIES).filter(|old| !needed.contains(old)) {
             fs::remove_file(old)?;
         }
         self.remove_orphans()
@@ -130,13 +133,18 @@ impl ProverDirectory {
             }
             None => self.read_replay(file, 0)?,
         };
-        self.save_replay(&replay, replay.frontier().batch)?;
+        self.save_replay(&replay, &[])?;
         Ok(true)
     }
 
-    /// Opens the newest copy. One that has an archive is put together while it is read, and the file is then a pipe.
-    pub(crate) fn newest_copy(&self) -> io::Result<Option<File>> {
-        let Some((_, path)) = self.copies()?.pop() else { return Ok(None) };
+    /// The batch of the newest checkpoint that is not after this batch; 0 if there is none.
+    pub(crate) fn checkpoint_up_to(&self, at_most: u64) -> io::Result<u64> {
+        Ok(self.copies()?.into_iter().map(|(batch, _)| batch).rfind(|batch| *batch <= at_most).unwrap_or(0))
+    }
+
+    /// Opens the newest copy before a batch. One that has an archive is put together while it is read, and the file is then a pipe.
+    pub(crate) fn newest_copy(&self, before: u64) -> io::Result<Option<File>> {
+        let Some((_, path)) = self.copies()?.into_iter().rfind(|(batch, _)| *batch < before) else { return Ok(None) };
         let saved = path.with_extension(ARCHIVE_EXTENSION);
         let Some(archiving) = self.archiving.filter(|_| saved.exists()) else { return File::open(path).map(Some) };
         let permit = Arc::clone(&self.exports).try_acquire_owned().map_err(|_taken| io::ErrorKind::ResourceBusy)?;
@@ -200,7 +208,7 @@ impl ProverDirectory {
         Ok(copies)
     }
 
-    /// Stores a record that was refuted, with the node that sent it and the reason. Returns the path of the record.
+    /// Stores a record that was not proved, with the node that sent it and the reason. Returns the path of the record.
     pub(crate) fn save_refuted(&self, node: &str, record: &BatchRecord, why: &str) -> io::Result<PathBuf> {
         let bytes = record.encode();
         let name = Hash::from_bytes(tagged_hash(b"seriatim refuted", &[&bytes])).to_string();
@@ -232,7 +240,7 @@ mod tests {
         let files = ProverDirectory::new(directory.path().to_owned(), cluster);
         assert!(files.newest_replay(u64::MAX, 1).unwrap().is_none());
         let replay = Replay::genesis(cluster, 0, 1);
-        files.save_replay(&replay, 0).unwrap();
+        files.save_replay(&replay, &[]).unwrap();
         let read = files.newest_replay(0, 2).unwrap().unwrap();
         assert_eq!((read.frontier(), read.log()), (replay.frontier(), replay.log()));
         let other = ProverDirectory::new(directory.path().to_owned(), ClusterId::of_name("other"));
@@ -240,7 +248,7 @@ mod tests {
         // a copy from elsewhere is imported only if it is of this ledger and the directory has none
         let elsewhere = tempfile::tempdir().unwrap();
         let taken = elsewhere.path().join("taken");
-        io::copy(&mut files.newest_copy().unwrap().unwrap(), &mut File::create(&taken).unwrap()).unwrap();
+        io::copy(&mut files.newest_copy(u64::MAX).unwrap().unwrap(), &mut File::create(&taken).unwrap()).unwrap();
         assert!(!files.import_copy(&taken).unwrap());
         assert!(
             ProverDirectory::new(elsewhere.path().to_owned(), ClusterId::of_name("other")).import_copy(&taken).is_err()

@@ -293,6 +293,7 @@ impl Judge {
                 Err(fault) => return JudgeReply::Failed(format!("the prover's directory cannot be read: {fault}")),
             };
         }
+        self.checkpoint_before_gap();
         self.replay.as_ref().map_or_else(
             || JudgeReply::Failed("there is no replay".to_owned()),
             |it| JudgeReply::Restored {
@@ -374,6 +375,7 @@ impl Judge {
         }
         let frontier = *replay.frontier();
         self.checkpoint_if_due(&record);
+        self.checkpoint_before_gap();
         Ok(frontier)
     }
 
@@ -468,6 +470,15 @@ impl Judge {
         }
     }
 
+    /// Writes the checkpoint from which a successor proves this key's first unproved batch. An older checkpoint is not enough,
+    /// because the batches after it are attested and may be pruned.
+    fn checkpoint_before_gap(&mut self) {
+        let batch = self.replay.as_ref().map_or(0, |replay| replay.frontier().batch);
+        if batch > 0 && self.shared.batch_before_gap() == Some(batch) && !self.files.copy_path(batch).exists() {
+            self.checkpoint();
+        }
+    }
+
     fn checkpoint(&mut self) {
         self.transactions_since_copy = 0;
         // count the copy as done even if none is written: if it fails or comes too early, the next one is tried when due
@@ -478,7 +489,8 @@ impl Judge {
         }
         let replay =
             self.replay.as_ref().filter(|replay| self.shared.has_attested() && replay.archive_fault().is_none());
-        let saved = replay.map_or(Ok(()), |replay| self.files.save_replay(replay, self.attested));
+        let needed = [self.attested, self.shared.batch_before_gap().unwrap_or(self.attested)];
+        let saved = replay.map_or(Ok(()), |replay| self.files.save_replay(replay, &needed));
         if let Err(fault) = saved {
             tracing::warn!(%fault, "the prover checkpoint cannot be saved; the next start resumes from the previous checkpoint");
         }

@@ -32,7 +32,11 @@ pub struct AttesterMetrics {
     pub refuted: u64,
     /// Batches that could not be decided.
     pub inconclusive: u64,
-    /// The cost of judging them.
+    /// The first batch that its key attested as REFUTED, even before this start.
+    pub refuted_batch: Option<u64>,
+    /// The first batch that its key attested as INCONCLUSIVE, even before this start.
+    pub inconclusive_batch: Option<u64>,
+    /// The cost of judging batches.
     pub statistics: ProofStatistics,
     /// Patterns in the cache.
     pub patterns: u64,
@@ -85,6 +89,12 @@ impl ProverState {
     /// Whether the ledger has an attestation of this prover.
     pub(crate) fn has_attested(&self) -> bool {
         self.lock().metrics.attested_batch > 0
+    }
+
+    /// The batch before the first one that this key failed to prove.
+    pub(crate) fn batch_before_gap(&self) -> Option<u64> {
+        let metrics = &self.lock().metrics;
+        metrics.refuted_batch.into_iter().chain(metrics.inconclusive_batch).min()?.checked_sub(1)
     }
 
     pub(crate) fn newest_batch(&self) -> u64 {

@@ -1,24 +1,26 @@
 //! Sessions: each follows the ledger from the last attestation on, until something ends it. Then the next one starts.
 
+mod start;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use checker::{Attestation, Frontier, Verdict};
-use client::{Client, Consistency, LedgerMismatch};
+use client::{Client, LedgerMismatch};
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{self, BoxStream, StreamExt};
+use ledger::Hash;
 use ledger::batch::BatchRecord;
 use ledger::bundle::unpacked_bytes;
-use ledger::{Hash, Party};
-use proto::convert::{ProofStatus, ProverStatus};
 use proto::{Problem, ProblemKind};
 use seams::Clock;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::continuity::{self, Continuity};
 use super::disputes::{Blame, Disputes};
 use super::files::ProverDirectory;
+use super::gaps::VerdictIndex;
 use super::judge::{BatchJudgement, JudgeReply, JudgeRequest, Judged};
 use super::metrics::ProverState;
 use super::run::{self, UnattestedRun, withhold_words};
@@ -94,6 +96,7 @@ struct LedgerFollower {
     jobs: mpsc::Sender<JudgeRequest>,
     files: ProverDirectory,
     disputes: Disputes,
+    verdicts: VerdictIndex,
     shared: Arc<ProverState>,
     /// The batch after which the first session started. Later ones start there, too, until the ledger has an attestation.
     first_start_batch: Option<u64>,
@@ -123,6 +126,7 @@ pub(crate) async fn follow(
         jobs,
         files,
         disputes,
+        verdicts: VerdictIndex::default(),
         shared,
         first_start_batch,
         unconfirmed,
@@ -148,13 +152,6 @@ pub(crate) async fn follow(
 /// Waits until the prover is told to stop. If nobody is left who could do so, it stops as well.
 async fn stop_requested(stopped: &mut watch::Receiver<bool>) {
     drop(stopped.wait_for(|stopped| *stopped).await);
-}
-
-/// The prover's chain of attestations, as the ledger has it.
-struct Chain {
-    last: Hash,
-    last_batch: Option<u64>,
-    after: Option<Frontier>,
 }
 
 /// The state of the judge, which is ready to continue.
@@ -221,35 +218,6 @@ impl LedgerFollower {
         }
     }
 
-    async fn chain(&self) -> Result<Chain, SessionEnd> {
-        let status = self.all.proof_status(Consistency::Linearizable).await;
-        self.shared.update(|metrics| metrics.is_cut_off = status.is_err());
-        let status = status.map_err(end_after_all_failed)?;
-        let key = self.options.key.party();
-        let Some(own) = status.prover(&key) else {
-            self.shared.update(|metrics| metrics.configured = false);
-            return Err(SessionEnd::Retry(format!(
-                "this prover's key is not configured: seriatim admin add-prover {key}"
-            )));
-        };
-        let chain_owner = match (own.last, &self.options.succeeds) {
-            (None, Some(before)) => predecessor_status(&status, before)?,
-            (Some(_), _) | (None, None) => own,
-        };
-        self.shared.update(|metrics| {
-            metrics.configured = true;
-            metrics.attested_batch = own.last_batch;
-        });
-        let Some(last) = chain_owner.last else {
-            return Ok(Chain { last: Attestation::NONE, last_batch: None, after: None });
-        };
-        let found = self.all.attestations_of(chain_owner.last_batch).await;
-        let found = found.unwrap_or_default().into_iter().find(|found| found.attestation.hash() == last);
-        let after = found.map(|found| found.attestation.findings);
-        let after = after.filter(|findings| findings.verdict.is_proved()).map(|findings| findings.statement.after);
-        Ok(Chain { last: own.last.unwrap_or(Attestation::NONE), last_batch: Some(chain_owner.last_batch), after })
-    }
-
     async fn begin(&mut self) -> Result<Session, SessionEnd> {
         let chain = self.chain().await?;
         let node = self
@@ -257,8 +225,8 @@ impl LedgerFollower {
             .get(self.current)
             .cloned()
             .ok_or_else(|| SessionEnd::Stuck("no node is configured".to_owned()))?;
-        let at_most = chain.last_batch.or(self.first_start_batch).unwrap_or(u64::MAX);
-        let mut restored = self.restore(at_most, false).await?;
+        let at_most = chain.rewind_to.or(chain.last_batch).or(self.first_start_batch).unwrap_or(u64::MAX);
+        let mut restored = self.restore(at_most, chain.rewind_to.is_some()).await?;
         if let Some(first) = restored.since.first() {
             // verdicts are only as good as the node that sent the evidence, so check that this node has the same batch
             let own = chain.after.is_none_or(|after| after == first.before);
@@ -502,15 +470,50 @@ impl LedgerFollower {
             if matches!(end, SessionEnd::Retry(_)) {
                 return Err(end);
             }
+        } else {
+            self.save_evidence(&judged, &session.node).await?;
         }
         self.submit_all(session).await?;
         let (advanced, message) = (judged.refused.is_none(), judged.verdict.to_string());
+        let (batch, is_refuted) = (judged.head.batch, matches!(judged.verdict, Verdict::Refuted(_)));
+        let (previous_batch, is_first_gap) = (judged.before.batch, self.shared.batch_before_gap().is_none());
         if judged.evidence.is_some() {
             let attestation = self.submit(UnattestedRun::of(judged), session.last).await?;
             self.handle_ordered(&attestation, session);
+            self.shared.update(|metrics| {
+                let kind = if is_refuted { &mut metrics.refuted_batch } else { &mut metrics.inconclusive_batch };
+                kind.get_or_insert(batch);
+            });
         }
-        tracing::error!(words = message, "ALARM: a batch could not be proved");
-        if advanced { Ok(()) } else { Err(SessionEnd::Stuck(message)) }
+        tracing::error!(
+            batch,
+            words = message,
+            "ALARM: a batch could not be proved. See docs/runbooks/proof-alarms.md"
+        );
+        if !advanced {
+            // the replay has stopped before the batch, and this saves a checkpoint there
+            self.restore(previous_batch, true).await?;
+            return Err(SessionEnd::Stuck(message));
+        }
+        if is_first_gap {
+            return Err(SessionEnd::Retry(format!("returning to save a checkpoint before the unproved batch {batch}")));
+        }
+        Ok(())
+    }
+
+    /// Saves the record of a batch that the replay accepted but the solver did not prove. The judge has dropped the record by
+    /// then, so it is fetched again.
+    async fn save_evidence(&self, judged: &Judged, node: &NodeClient) -> Result<(), SessionEnd> {
+        let batch = judged.head.batch;
+        let fetch = async { node.client.evidence(batch).await?.next().await.transpose() };
+        let record = timeout(LAG_TIMEOUT, fetch).await.unwrap_or(Ok(None))?.filter(|record| record.head == judged.head);
+        let record =
+            record.ok_or_else(|| SessionEnd::Retry(format!("node {} did not resend batch {batch}", node.address)))?;
+        match self.files.save_refuted(&node.address, &record, &judged.verdict.to_string()) {
+            Ok(path) => tracing::warn!(batch, evidence = %path.display(), "saved the evidence of an unproved batch"),
+            Err(fault) => tracing::error!(batch, %fault, "the evidence of an unproved batch cannot be saved"),
+        }
+        Ok(())
     }
 
     /// Records that an attestation is in the ledger. The next one has to name it.
@@ -577,16 +580,6 @@ impl LedgerFollower {
 fn next_node(count: usize, current: usize, good: impl Fn(usize) -> bool, answers: impl Fn(usize) -> bool) -> usize {
     let good: Vec<usize> = (1..=count).map(|step| (current + step) % count).filter(|index| good(*index)).collect();
     good.iter().find(|index| answers(**index)).or(good.first()).copied().unwrap_or(current)
-}
-
-/// The status of the key that this prover's key replaces.
-fn predecessor_status<'a>(status: &'a ProofStatus, before: &Party) -> Result<&'a ProverStatus, SessionEnd> {
-    status.prover(before).ok_or_else(|| {
-        SessionEnd::Retry(format!(
-            "the predecessor's key is not configured, so its last attested batch is unknown. Run `seriatim admin \
-             add-prover {before}` and keep that key until this prover has attested, or start without --succeeds"
-        ))
-    })
 }
 
 /// The next batch of the evidence, but not before `next_read_at`, so that several can arrive together.

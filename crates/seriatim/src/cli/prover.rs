@@ -72,7 +72,7 @@ impl ProverArgs {
         };
         let copies = {
             let prover = Arc::clone(&prover);
-            Arc::new(move || prover.newest_copy())
+            Arc::new(move |before| prover.copy_before(before))
         };
         let ledger = nodes.client().ledger(ClusterId::of_name(&config.cluster)).connect()?;
         let process = ProcessHealth::new(tls.clone());

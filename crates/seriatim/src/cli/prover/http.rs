@@ -19,8 +19,8 @@ use tokio_util::io::ReaderStream;
 
 use super::metrics::ProverMetrics;
 
-/// Opens the newest copy of a prover's replay, if there is one.
-type ReplayCopies = Arc<dyn Fn() -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
+/// Opens the newest copy of a prover's replay before a batch, if there is one.
+type ReplayCopies = Arc<dyn Fn(u64) -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
 
 /// `ledger` is asked whether a copy is for everybody.
 pub(super) fn router(
@@ -34,8 +34,8 @@ pub(super) fn router(
 }
 
 /// The newest copy and its length in bytes, which is not known of a pipe.
-fn newest_copy(copies: &ReplayCopies) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
-    let Some(copy) = copies()? else { return Ok(None) };
+fn newest_copy(copies: &ReplayCopies, before: u64) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
+    let Some(copy) = copies(before)? else { return Ok(None) };
     let metadata = copy.metadata()?;
     Ok(Some((metadata.is_file().then_some(metadata.len()), copy)))
 }
@@ -49,7 +49,10 @@ async fn replay_copy(
     if peer != Peer::Plain && !reads_everything(peer) && ledger.is_private().await? {
         permit_reading_everything(peer, "downloading a prover checkpoint")?;
     }
-    let opened = tokio::task::spawn_blocking(move || newest_copy(&copies)).await;
+    let before = request.uri().query().and_then(|query| query.split('&').find_map(|it| it.strip_prefix("before=")));
+    let before = before.map(str::parse::<u64>).transpose();
+    let before = before.map_err(|fault| Problem::bad_request("before", format!("expected a batch number: {fault}")))?;
+    let opened = tokio::task::spawn_blocking(move || newest_copy(&copies, before.unwrap_or(u64::MAX))).await;
     let found = opened.map_err(std::io::Error::from).flatten().map_err(|fault| {
         if fault.kind() == std::io::ErrorKind::ResourceBusy {
             return Problem::new(
@@ -60,7 +63,12 @@ async fn replay_copy(
         tracing::error!(%fault, "cannot read the latest checkpoint");
         Problem::new(ProblemKind::StorageFailed, "this prover cannot read its checkpoints: see its log for the cause")
     })?;
-    let none = "this prover has not saved a checkpoint yet. It saves one periodically and at shutdown";
+    let none = match before {
+        Some(_) => {
+            "this prover has no checkpoint before that batch. Try another prover, or replay from the first batch"
+        }
+        None => "this prover has not saved a checkpoint yet. It saves one periodically and at shutdown",
+    };
     let (length, copy) = found.ok_or_else(|| Problem::new(ProblemKind::NotFound, none))?;
     let length = length.map(|length| [(header::CONTENT_LENGTH, length.to_string())]);
     // copies may be of any size, so each reader holds only one piece in memory
@@ -101,9 +109,9 @@ mod tests {
         let whole: Vec<u8> = (0..3_000_000_u32).flat_map(u32::to_le_bytes).collect();
         let (found, missing) = (path.clone(), directory.path().to_owned());
         let copies: [(ReplayCopies, u16); 3] = [
-            (Arc::new(move || std::fs::File::open(&found).map(Some)), 200),
-            (Arc::new(|| Ok(None)), 404),
-            (Arc::new(move || std::fs::File::open(missing.join("gone")).map(Some)), 500),
+            (Arc::new(move |_| std::fs::File::open(&found).map(Some)), 200),
+            (Arc::new(|_| Ok(None)), 404),
+            (Arc::new(move |_| std::fs::File::open(missing.join("gone")).map(Some)), 500),
         ];
         std::fs::write(path, &whole).unwrap();
         for (copies, expected) in copies {
@@ -128,7 +136,7 @@ mod tests {
     #[tokio::test]
     async fn a_wrong_method_is_refused_with_the_allowed_ones() {
         let router =
-            router(ProverMetrics::default, Arc::new(|| Ok(None)), LocalLedger::new("copies").client(), healthy());
+            router(ProverMetrics::default, Arc::new(|_| Ok(None)), LocalLedger::new("copies").client(), healthy());
         let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
         let request =
             Request::delete(format!("http://{}/v1/replay-copy", server.address())).body(Body::empty()).unwrap();

@@ -21,6 +21,14 @@ impl ProverMetrics {
         report.not_ready("prover_not_configured", (!self.0.configured).then(|| unknown.to_owned()));
         let cut_off = "cannot reach a node that has a quorum. Check --nodes and `seriatim admin status`";
         report.not_ready("ledger_unreachable", self.0.is_cut_off.then(|| cut_off.to_owned()));
+        let unproved = |verdict: &str, batch: u64| {
+            format!(
+                "this prover's key reported batch {batch} as {verdict}, so it no longer advances the ledger's attested \
+                 batch. Follow docs/runbooks/proof-alarms.md"
+            )
+        };
+        report.warning("proof_refuted", self.0.refuted_batch.map(|batch| unproved("REFUTED", batch)));
+        report.warning("proof_inconclusive", self.0.inconclusive_batch.map(|batch| unproved("INCONCLUSIVE", batch)));
     }
 }
 

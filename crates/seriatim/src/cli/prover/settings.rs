@@ -48,9 +48,9 @@ service::settings! {
         /// checkpoint is then not needed
         #[arg(long, env = "SERIATIM_REPLAY_COPY", value_name = "FILE")]
         replay_copy: PathBuf,
-        /// This prover's previous public key, after a key rotation. The prover resumes after the previous key's last
-        /// attestation, so keep that key registered until the new key has attested a batch [default: resume from the
-        /// latest checkpoint]
+        /// This prover's previous public key, after a key rotation. The prover resumes at the first batch that the
+        /// previous key did not prove, so keep that key registered until the new key has attested a batch [default:
+        /// resume from the latest checkpoint]
         #[arg(long, env = "SERIATIM_SUCCEEDS", value_name = "KEY")]
         succeeds: String,
         /// Minimum interval between attestations. Each attestation is a log entry [default: 250]

@@ -1,0 +1,93 @@
+//! Finds the batches that a prover reported as REFUTED or INCONCLUSIVE, and that a new key therefore has to prove.
+//!
+//! A key's attestations only move forward, so a key that starts after such a gap can never close it. The proof status omits
+//! removed keys, so the gaps are read from the retained attestations.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use checker::{Statement, Verdict};
+use client::{Client, Numbered};
+use ledger::Party;
+use proto::Problem;
+
+/// A summary of the ledger's attestations. Its size depends only on the number of keys and unproved batches.
+#[derive(Debug, Default)]
+pub(super) struct VerdictIndex {
+    /// The number of the last attestation that was read.
+    last_read: u64,
+    /// The first batch that the ledger retains.
+    pub(super) earliest_batch: u64,
+    provers: BTreeMap<Party, KeyVerdicts>,
+}
+
+/// The verdicts of one key, each kind in ascending order.
+#[derive(Debug, Default)]
+pub(super) struct KeyVerdicts {
+    proved: Vec<RangeInclusive<u64>>,
+    pub(super) refuted: Vec<u64>,
+    pub(super) inconclusive: Vec<u64>,
+    pub(super) last_batch: u64,
+}
+
+impl KeyVerdicts {
+    fn has_proved(&self, batch: u64) -> bool {
+        let candidate = self.proved.partition_point(|range| *range.end() < batch);
+        self.proved.get(candidate).is_some_and(|range| range.contains(&batch))
+    }
+}
+
+impl VerdictIndex {
+    /// Reads the attestations that were added since the last call.
+    pub(super) async fn update(&mut self, client: &Client) -> Result<(), Problem> {
+        client.for_each_attestation(self.last_read.saturating_add(1), |found| self.add(&found)).await?;
+        self.earliest_batch = match client.attestations_of(1).await {
+            Ok(_) => 1,
+            Err(problem) => problem.earliest_batch.ok_or(problem)?,
+        };
+        Ok(())
+    }
+
+    fn add(&mut self, Numbered { number, attestation }: &Numbered) {
+        self.last_read = *number;
+        let verdict = &attestation.findings.verdict;
+        if !verdict.is_proved() && attestation.verify_signature(&[attestation.prover]).is_err() {
+            return;
+        }
+        let Statement { first_batch, last_batch, .. } = attestation.findings.statement;
+        let key = self.provers.entry(attestation.prover).or_default();
+        key.last_batch = last_batch;
+        match verdict {
+            Verdict::Proved => {
+                let adjacent = key.proved.pop_if(|range| range.end().checked_add(1) == Some(first_batch));
+                key.proved.push(adjacent.map_or(first_batch, |range| *range.start())..=last_batch);
+            }
+            Verdict::Refuted(_) => key.refuted.extend(first_batch..=last_batch),
+            Verdict::Inconclusive(_) => key.inconclusive.extend(first_batch..=last_batch),
+        }
+    }
+
+    pub(super) fn of(&self, key: &Party) -> Option<&KeyVerdicts> {
+        self.provers.get(key)
+    }
+
+    /// The retained batches that a new key has to prove, in ascending order: those that its predecessor failed to prove, and
+    /// those that another key failed to prove and that still have fewer than `required` proofs. Batches that the predecessor
+    /// proved are left to the other provers, so that one prover does not count twice.
+    pub(super) fn gaps(&self, predecessor: Option<&Party>, required: u16) -> Vec<u64> {
+        let inherited = predecessor.and_then(|key| self.of(key));
+        let is_open = |batch: u64| {
+            let proofs = self.provers.values().filter(|key| key.has_proved(batch)).count();
+            proofs < usize::from(required.max(1)) && !inherited.is_some_and(|key| key.has_proved(batch))
+        };
+        let mut gaps = Vec::new();
+        for (key, verdicts) in &self.provers {
+            let unproved = verdicts.refuted.iter().chain(&verdicts.inconclusive).copied();
+            let retained = unproved.filter(|batch| *batch >= self.earliest_batch);
+            gaps.extend(retained.filter(|batch| predecessor == Some(key) || is_open(*batch)));
+        }
+        gaps.sort_unstable();
+        gaps.dedup();
+        gaps
+    }
+}

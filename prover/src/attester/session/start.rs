@@ -1,0 +1,153 @@
+//! Decides where a session starts: after the key's last attestation, or for a new key, before the first unproved batch.
+
+use checker::{Attestation, Frontier};
+use client::Consistency;
+use ledger::{Hash, Party};
+use proto::convert::{ProofStatus, ProverStatus};
+
+use super::{LedgerFollower, SessionEnd, end_after_all_failed};
+
+/// Where the prover's chain of attestations continues.
+pub(super) struct Chain {
+    /// The hash that the next attestation has to name.
+    pub(super) last: Hash,
+    /// The batch before the next attestation; `None` if the chain begins wherever the replay does.
+    pub(super) last_batch: Option<u64>,
+    /// The frontier after that batch, if it was proved.
+    pub(super) after: Option<Frontier>,
+    /// A batch that the replay has to return to, because the next one is unproved.
+    pub(super) rewind_to: Option<u64>,
+}
+
+impl Chain {
+    const NEW: Self = Self { last: Attestation::NONE, last_batch: None, after: None, rewind_to: None };
+}
+
+impl LedgerFollower {
+    pub(super) async fn chain(&mut self) -> Result<Chain, SessionEnd> {
+        let status = self.all.proof_status(Consistency::Linearizable).await;
+        self.shared.update(|metrics| metrics.is_cut_off = status.is_err());
+        let status = status.map_err(end_after_all_failed)?;
+        let key = self.options.key.party();
+        let Some(own) = status.prover(&key) else {
+            self.shared.update(|metrics| metrics.configured = false);
+            return Err(SessionEnd::Retry(format!(
+                "this prover's key is not configured: seriatim admin add-prover {key}"
+            )));
+        };
+        let chain = match (own.last, self.options.succeeds) {
+            (Some(last), _) => {
+                self.load_own_verdicts(own).await?;
+                Chain { last, rewind_to: self.missing_checkpoint()?, ..self.chain_after(own).await }
+            }
+            (None, Some(predecessor)) => self.successor_chain(&status, &predecessor).await?,
+            (None, None) => self.new_chain(&status).await?,
+        };
+        self.shared.update(|metrics| {
+            metrics.configured = true;
+            metrics.attested_batch = own.last_batch;
+        });
+        Ok(chain)
+    }
+
+    async fn chain_after(&self, owner: &ProverStatus) -> Chain {
+        let found = self.all.attestations_of(owner.last_batch).await.unwrap_or_default();
+        let last = found.into_iter().map(|found| found.attestation).find(|it| Some(it.hash()) == owner.last);
+        let after = last.filter(|it| it.findings.verdict.is_proved()).map(|it| it.findings.statement.after);
+        Chain { last_batch: Some(owner.last_batch), after, ..Chain::NEW }
+    }
+
+    /// Finds the batches that this key failed to prove, including those from before a restart.
+    async fn load_own_verdicts(&mut self, own: &ProverStatus) -> Result<(), SessionEnd> {
+        let (mut refuted, mut inconclusive) = (None, None);
+        if own.alarm.is_some() || own.inconclusive > 0 {
+            self.verdicts.update(&self.all).await?;
+            if let Some(verdicts) = self.verdicts.of(&own.key) {
+                (refuted, inconclusive) = (verdicts.refuted.first().copied(), verdicts.inconclusive.first().copied());
+            }
+            // the alarm outlasts a pruned attestation
+            if let Some((batch, _)) = own.alarm.as_ref().filter(|(batch, _)| *batch < self.verdicts.earliest_batch) {
+                let kind = if own.inconclusive > 0 { &mut inconclusive } else { &mut refuted };
+                kind.get_or_insert(*batch);
+            }
+        }
+        self.shared.update(|metrics| (metrics.refuted_batch, metrics.inconclusive_batch) = (refuted, inconclusive));
+        Ok(())
+    }
+
+    /// The batch before this key's first unproved batch, if it has no checkpoint yet and the replay can return to it.
+    fn missing_checkpoint(&self) -> Result<Option<u64>, SessionEnd> {
+        let Some(batch) = self.shared.batch_before_gap() else { return Ok(None) };
+        Ok((self.checkpoint_up_to(batch)? < batch && self.can_replay_to(batch)?).then_some(batch))
+    }
+
+    async fn successor_chain(&mut self, status: &ProofStatus, predecessor: &Party) -> Result<Chain, SessionEnd> {
+        let configured = status.prover(predecessor);
+        if configured.is_some_and(|it| it.last.is_none()) {
+            return self.new_chain(status).await;
+        }
+        self.verdicts.update(&self.all).await?;
+        let mut gaps = self.verdicts.gaps(Some(predecessor), status.required);
+        // an alarm also marks a proof of a different history
+        match configured.and_then(|it| it.alarm.as_ref()) {
+            Some((batch, _)) if *batch >= self.verdicts.earliest_batch => gaps.push(*batch),
+            Some((batch, _)) => tracing::error!(batch, "the batch that the previous key did not prove has been pruned"),
+            None => {}
+        }
+        let end = configured.map(|it| it.last_batch).or_else(|| Some(self.verdicts.of(predecessor)?.last_batch));
+        let Some((gap, end)) = gaps.into_iter().min().zip(end) else {
+            let Some(configured) = configured else {
+                return Err(SessionEnd::Retry(format!(
+                    "the predecessor's key is not configured, so its last attested batch is unknown. Run `seriatim admin \
+                     add-prover {predecessor}` and keep that key until this prover has attested, or start without --succeeds"
+                )));
+            };
+            return Ok(self.chain_after(configured).await);
+        };
+        let last_batch = end.min(gap.saturating_sub(1));
+        if !self.can_replay_to(last_batch)? {
+            self.shared.update(|metrics| metrics.configured = true);
+            let why = self.unreachable_gap(last_batch + 1);
+            return Err(SessionEnd::Stuck(format!("{why}. To leave the batch unproved, restart without --succeeds")));
+        }
+        tracing::warn!(batch = gap, "resuming before a batch that an earlier key did not prove");
+        Ok(Chain { last_batch: Some(last_batch), ..Chain::NEW })
+    }
+
+    /// A key without a predecessor starts at its newest checkpoint that skips no unproved batch.
+    async fn new_chain(&mut self, status: &ProofStatus) -> Result<Chain, SessionEnd> {
+        let newest = self.checkpoint_up_to(u64::MAX)?;
+        if self.first_start_batch.is_some() || newest == 0 || status.attestations == 0 {
+            return Ok(Chain::NEW);
+        }
+        self.verdicts.update(&self.all).await?;
+        for gap in self.verdicts.gaps(None, status.required).into_iter().take_while(|gap| *gap <= newest) {
+            let before = gap.saturating_sub(1);
+            if self.can_replay_to(before)? {
+                tracing::warn!(batch = gap, "starting before a batch that an earlier key did not prove");
+                return Ok(Chain { rewind_to: Some(before), ..Chain::NEW });
+            }
+            tracing::error!(why = self.unreachable_gap(gap), "ALARM: this key starts after an unproved batch");
+        }
+        Ok(Chain::NEW)
+    }
+
+    /// Whether the ledger retains every batch after the checkpoint from which a replay would reach this batch.
+    fn can_replay_to(&self, batch: u64) -> Result<bool, SessionEnd> {
+        Ok(self.checkpoint_up_to(batch)?.saturating_add(1) >= self.verdicts.earliest_batch)
+    }
+
+    fn checkpoint_up_to(&self, batch: u64) -> Result<u64, SessionEnd> {
+        let found = self.files.checkpoint_up_to(batch);
+        found.map_err(|fault| SessionEnd::Stuck(format!("the prover's directory cannot be read: {fault}")))
+    }
+
+    fn unreachable_gap(&self, gap: u64) -> String {
+        format!(
+            "batch {gap} is unproved, but the ledger retains only the batches from {}, and this prover has no checkpoint \
+             from which to reach it. Get one from an earlier audit or another prover (GET /v1/replay-copy?before={gap}), \
+             and start with --replay-copy FILE, an empty data directory and a key that has not attested yet",
+            self.verdicts.earliest_batch
+        )
+    }
+}
