@@ -13,6 +13,7 @@ use rest::{HttpFailure, IdempotencyKeys};
 use crate::access_log::AccessLog;
 use crate::metrics::DeskCounters;
 use crate::node_watch::NodeWatch;
+use crate::proof_alarms::ProofAlarms;
 use crate::races::Races;
 use crate::sessions::Sessions;
 use crate::tokens::{TOKENS_FILE, Tokens};
@@ -51,6 +52,7 @@ pub struct Desk {
     pub(crate) counters: Arc<DeskCounters>,
     pub(crate) races: Races,
     pub(crate) nodes: Arc<NodeWatch>,
+    pub(crate) proof_alarms: ProofAlarms,
     pub(crate) trust: OnceLock<TrustWatch>,
 }
 
@@ -81,6 +83,7 @@ impl Desk {
             uploads: Uploads::default(),
             counters: Arc::default(),
             races: Races::new(&engine),
+            proof_alarms: ProofAlarms::default(),
             nodes: NodeWatch::new(engine.client()),
             trust: OnceLock::new(),
             engine,
@@ -92,6 +95,7 @@ impl Desk {
     pub async fn run(self: Arc<Self>) -> DeskFault {
         tokio::select! {
             fault = Box::pin(self.run_engine()) => fault,
+            never = self.proof_alarms.poll_for_ever(self.engine.client()) => never,
             never = self.access_log.summarise_for_ever() => never,
         }
     }

@@ -17,6 +17,7 @@ mod principal;
 mod batches;
 mod races;
 mod node_watch;
+mod proof_alarms;
 mod uploads;
 mod trust;
 mod desk;

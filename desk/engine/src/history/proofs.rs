@@ -3,19 +3,19 @@
 //! It does so also while the ledger keeps everything: seconds after an operator has set a period, all that is older may be gone.
 //! It works in the background, and rests between its rounds unless history is kept for less than a day.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::verdict::ProofFile;
 use client::{Client, Consistency, TransactionProof};
 use futures::{StreamExt, TryStreamExt, stream};
 use ledger::description::SignedDescription;
-use ledger::{Hash, Limits, NoteId};
+use ledger::{Hash, Limits, NoteId, Sequence, TransactionId};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::follower::{Follower, kept_beginning};
-use crate::history::journal::{Journal, PendingProof, ProofPass};
+use crate::history::journal::{Journal, PendingProof, ProofPass, is_disputed};
 use crate::model::record::SettlementRecord;
 
 /// Transactions in one round, which ends with one commit of the journal.
@@ -45,6 +45,17 @@ pub struct ProofKeeper {
     client: Client,
     journal: Arc<Journal>,
     follower: Arc<Follower>,
+    dispute: Mutex<Option<DisputedProof>>,
+}
+
+/// The first stored proof with a REFUTED or INCONCLUSIVE verdict. The journal's position stays at it until the verdict is
+/// superseded or pruned, so that it is fetched again even after a restart. Later attestations are collected meanwhile.
+#[derive(Debug, Clone, Copy)]
+struct DisputedProof {
+    transaction: TransactionId,
+    sequence: Sequence,
+    /// Where the collection of later attestations continues.
+    next: Sequence,
 }
 
 /// What is left after a round.
@@ -58,7 +69,12 @@ enum Backlog {
 
 impl ProofKeeper {
     pub(crate) fn new(client: &Client, journal: &Arc<Journal>, follower: &Arc<Follower>) -> Self {
-        Self { client: client.clone(), journal: Arc::clone(journal), follower: Arc::clone(follower) }
+        Self {
+            client: client.clone(),
+            journal: Arc::clone(journal),
+            follower: Arc::clone(follower),
+            dispute: Mutex::default(),
+        }
     }
 
     /// The proof of an event's transaction. The ledger's is preferred: it has the newest attestations and the nodes' present keys.
@@ -189,14 +205,40 @@ impl ProofKeeper {
     }
 
     async fn round(&self) -> Result<Backlog, Problem> {
-        let pending = self.journal.pending_proofs(ProofPass::Receipts, ROUND_MAX).await?;
-        self.fetch(ProofPass::Receipts, &pending, |next| next.attestations.is_none() && next.batch > 0).await?;
+        let pending = self.journal.pending_proofs(ProofPass::Receipts, None, ROUND_MAX).await?;
+        let is_wanted = |next: &PendingProof| next.attestations.is_none() && next.batch > 0;
+        if let Some((proofs, next)) = self.fetch(ProofPass::Receipts, &pending, is_wanted).await? {
+            self.journal.keep_proofs(ProofPass::Receipts, proofs, next).await?;
+        }
         let receipts = if pending.len() == ROUND_MAX { Backlog::More } else { Backlog::None };
-        Ok(receipts.max(self.round_of_attestations().await?))
+        let attestations = self.round_of_attestations().await?;
+        let disputes = if self.dispute().is_some() { Backlog::Waiting } else { Backlog::None };
+        Ok(receipts.max(attestations).max(disputes))
+    }
+
+    fn dispute(&self) -> MutexGuard<'_, Option<DisputedProof>> {
+        self.dispute.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The first disputed proof, unless the ledger has superseded its verdict or pruned it since the last round.
+    async fn open_dispute(&self) -> Result<Option<DisputedProof>, Problem> {
+        let Some(dispute) = *self.dispute() else { return Ok(None) };
+        let open = self.retained_proof(&dispute.transaction).await?.filter(is_disputed).map(|_| dispute);
+        *self.dispute() = open;
+        Ok(open)
+    }
+
+    async fn retained_proof(&self, transaction: &TransactionId) -> Result<Option<TransactionProof>, Problem> {
+        match self.client.transaction_proof(transaction).await {
+            Err(problem) if is_pruned(&problem) => Ok(None),
+            proof => proof.map(Some),
+        }
     }
 
     async fn round_of_attestations(&self) -> Result<Backlog, Problem> {
-        let mut pending = self.journal.pending_proofs(ProofPass::Attestations, ROUND_MAX).await?;
+        let dispute = self.open_dispute().await?;
+        let skip_to = dispute.map(|dispute| dispute.next);
+        let mut pending = self.journal.pending_proofs(ProofPass::Attestations, skip_to, ROUND_MAX).await?;
         if pending.is_empty() {
             return Ok(Backlog::None);
         }
@@ -208,7 +250,14 @@ impl ProofKeeper {
         let found = pending.len();
         pending.retain(|next| next.batch <= attested_batch);
         let is_wanted = |next: &PendingProof| next.attestations.is_some_and(|kept| kept < required);
-        self.fetch(ProofPass::Attestations, &pending, is_wanted).await?;
+        if let Some((proofs, next)) = self.fetch(ProofPass::Attestations, &pending, is_wanted).await? {
+            let dispute = dispute.map(|earlier| DisputedProof { next, ..earlier }).or_else(|| {
+                let record = &proofs.iter().find(|proof| is_disputed(proof))?.receipt.record;
+                Some(DisputedProof { transaction: record.transaction, sequence: record.sequence, next })
+            });
+            self.journal.keep_proofs(ProofPass::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
+            *self.dispute() = dispute;
+        }
         Ok(match pending.len() {
             ROUND_MAX => Backlog::More,
             done if done < found => Backlog::Waiting,
@@ -216,21 +265,16 @@ impl ProofKeeper {
         })
     }
 
-    /// Keeps the proofs of those transactions that are wanted and not pruned, and moves the pass beyond all of them.
+    /// Fetches the proofs that are wanted and not pruned, and returns where the pass continues. `None` if nothing is pending.
     async fn fetch(
         &self,
         pass: ProofPass,
         pending: &[PendingProof],
         is_wanted: impl Fn(&PendingProof) -> bool,
-    ) -> Result<(), Problem> {
-        let Some(last) = pending.last() else { return Ok(()) };
+    ) -> Result<Option<(Vec<TransactionProof>, Sequence)>, Problem> {
+        let Some(last) = pending.last() else { return Ok(None) };
         let wanted: Vec<PendingProof> = pending.iter().copied().filter(is_wanted).collect();
-        let fetches = stream::iter(wanted).map(|next| async move {
-            match self.client.transaction_proof(&next.transaction).await {
-                Err(problem) if is_pruned(&problem) => Ok(None),
-                proof => proof.map(Some),
-            }
-        });
+        let fetches = stream::iter(wanted).map(|next| async move { self.retained_proof(&next.transaction).await });
         let found: Vec<Option<TransactionProof>> = fetches.buffered(FETCHES_MAX).try_collect().await?;
         let mut next = last.sequence.plus(1);
         if found.iter().any(Option::is_none) {
@@ -242,7 +286,7 @@ impl ProofKeeper {
             );
             next = next.max(kept.sequence);
         }
-        self.journal.keep_proofs(pass, found.into_iter().flatten().collect(), next).await
+        Ok(Some((found.into_iter().flatten().collect(), next)))
     }
 }
 

@@ -33,19 +33,29 @@ pub(crate) struct PendingProof {
     pub(crate) transaction: TransactionId,
     pub(crate) sequence: Sequence,
     pub(crate) batch: u64,
-    /// The attestations in the proof that is kept, if one is.
+    /// The attestations in the proof that is stored, if there is one. A disputed proof counts as having none.
     pub(crate) attestations: Option<u16>,
+}
+
+/// Whether a proof includes a REFUTED or INCONCLUSIVE verdict, which may be superseded later.
+pub(crate) fn is_disputed(proof: &TransactionProof) -> bool {
+    proof.attestations.iter().any(|(attestation, _)| !attestation.findings.verdict.is_proved())
 }
 
 impl Journal {
     pub(crate) async fn proof_at(&self, sequence: Sequence) -> Result<Option<TransactionProof>, Problem> {
-        self.run(move |tables| tables.one("SELECT proof FROM proofs WHERE sequence = ?", [integer(sequence.get())]))
-            .await
+        self.run(move |tables| tables.proof_at(sequence)).await
     }
 
     /// The next transactions of a pass, at most `limit`. That of the attestations stays behind that of the receipts.
-    pub(crate) async fn pending_proofs(&self, pass: ProofPass, limit: usize) -> Result<Vec<PendingProof>, Problem> {
-        self.run(move |tables| tables.pending_proofs(pass, limit)).await
+    /// `skip_to` replaces the stored position of the pass.
+    pub(crate) async fn pending_proofs(
+        &self,
+        pass: ProofPass,
+        skip_to: Option<Sequence>,
+        limit: usize,
+    ) -> Result<Vec<PendingProof>, Problem> {
+        self.run(move |tables| tables.pending_proofs(pass, skip_to, limit)).await
     }
 
     /// Keeps proofs, and moves a pass on to a transaction.
@@ -71,10 +81,15 @@ impl Journal {
 }
 
 impl JournalTables<'_> {
-    fn pending_proofs(&self, pass: ProofPass, limit: usize) -> Result<Vec<PendingProof>> {
+    fn proof_at(&self, sequence: Sequence) -> Result<Option<TransactionProof>> {
+        self.one("SELECT proof FROM proofs WHERE sequence = ?", [integer(sequence.get())])
+    }
+
+    fn pending_proofs(&self, pass: ProofPass, skip_to: Option<Sequence>, limit: usize) -> Result<Vec<PendingProof>> {
         let query = format!("SELECT {}, receipts FROM proved", pass.column());
-        let (mut from, receipts): (i64, i64) =
+        let (stored, receipts): (i64, i64) =
             self.connection.prepare_cached(&query)?.query_row([], |row| row.try_into())?;
+        let mut from = skip_to.map_or(stored, |sequence| integer(first_position_of(sequence)));
         let until = if pass == ProofPass::Receipts { i64::MAX } else { receipts };
         let mut pending = Vec::new();
         // one look-up for each transaction, which may have hundreds of events
@@ -85,7 +100,11 @@ impl JournalTables<'_> {
             let SettlementRecord { transaction, batch, .. } = record;
             let (sequence, query) = (record.sequence(), "SELECT provers FROM proofs WHERE sequence = ?");
             let kept = self.connection.prepare_cached(query)?.query_row([integer(sequence.get())], |row| row.get(0));
-            pending.push(PendingProof { transaction, sequence, batch, attestations: kept.optional()? });
+            let mut attestations: Option<u16> = kept.optional()?;
+            if attestations > Some(0) && self.proof_at(sequence)?.as_ref().is_some_and(is_disputed) {
+                attestations = Some(0);
+            }
+            pending.push(PendingProof { transaction, sequence, batch, attestations });
             from = integer(first_position_of(sequence.plus(1)));
         }
         Ok(pending)
