@@ -26,7 +26,7 @@ pub mod governors;
 pub mod thief;
 mod delay;
 pub mod cluster;
-mod access;
+pub mod access;
 mod provers;
 pub mod recorder;
 pub mod client;

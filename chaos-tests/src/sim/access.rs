@@ -27,11 +27,11 @@ use crate::sim::network::SimNetwork;
 const IN_FLIGHT_MAX: usize = 64;
 
 /// Falsifies a batch record on its way from a node.
-pub(super) type RecordTamper = fn(Bytes) -> Bytes;
+pub type RecordTamper = fn(Bytes) -> Bytes;
 
 /// The connection from one address to a node.
 #[derive(Clone)]
-pub(super) struct SimNodeApi {
+pub struct SimNodeApi {
     network: SimNetwork,
     cluster: SimCluster,
     here: Address,
@@ -51,7 +51,7 @@ impl fmt::Debug for SimNodeApi {
 impl SimNodeApi {
     /// The connection from an address to a node, with a certificate that reads everything.
     #[must_use]
-    pub(super) fn new(network: &SimNetwork, cluster: &SimCluster, here: &Address, node: NodeId) -> Self {
+    pub fn new(network: &SimNetwork, cluster: &SimCluster, here: &Address, node: NodeId) -> Self {
         let (network, cluster) = (network.clone(), cluster.clone());
         Self { network, cluster, here: here.clone(), node, tamper: None, peer: Peer::Known(Role::Auditor) }
     }
@@ -70,7 +70,7 @@ impl SimNodeApi {
 
     /// The same connection with an attacker in between.
     #[must_use]
-    pub(super) fn tampered(self, tamper: RecordTamper) -> Self {
+    pub fn tampered(self, tamper: RecordTamper) -> Self {
         Self { tamper: Some(tamper), ..self }
     }
 

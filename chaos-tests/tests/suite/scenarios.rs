@@ -5,6 +5,7 @@
 mod exclusion;
 mod repair;
 mod sites;
+mod superseded;
 
 use std::time::Duration;
 

@@ -8,6 +8,7 @@ mod pace;
 mod settling;
 mod rolling;
 mod roles;
+pub(crate) mod alarms;
 
 mod backups;
 mod continuous_backups;
@@ -22,4 +23,6 @@ mod rotation;
 mod pruning;
 mod trust;
 mod signatures;
+mod false_alarms;
+mod true_alarms;
 mod pages;

@@ -4,3 +4,4 @@ mod venue;
 mod grpc;
 mod routes;
 mod members;
+mod superseded;

@@ -18,7 +18,7 @@ fn client(venue: &Venue) -> Client {
 }
 
 /// Runs a command with the CA alone, or with a certificate.
-async fn command(venue: &Venue, role: Option<Role>, words: &[&str]) -> Result<String, String> {
+pub(super) async fn command(venue: &Venue, role: Option<Role>, words: &[&str]) -> Result<String, String> {
     let flags = launcher::tls_flags(&venue.files(role));
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--endpoint", venue.address("endpoints")]).collect();
     let output = run(&[words, &flags].concat()).await;

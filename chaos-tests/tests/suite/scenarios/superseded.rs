@@ -1,0 +1,130 @@
+//! A prover refutes a valid batch, and a new key takes over while provers and nodes crash.
+//!
+//! The model: an audit passes exactly if the new key has proved the batch and the old key has been removed.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chaos_tests::sim::access::SimNodeApi;
+use chaos_tests::sim::clock::NodeClock;
+use client::{AuditOptions, AuditStart, Client, LedgerApi, TrustedNodes};
+use ledger::batch::BatchRecord;
+use ledger::entry::ConfigurationChange;
+use ledger::signature::SigningKey;
+use prover::attester::{Attester, AttesterDependencies, AttesterOptions};
+use seams::{Address, TaskGroup};
+use tokio::time::{Instant, sleep};
+
+use super::{MARKER, SECOND, Scenario, TICK, Verdict, require, scenarios};
+
+scenarios! {
+    a_verdict_is_superseded_by_a_proof_and_then_a_removal;
+    a_verdict_is_superseded_by_a_removal_and_then_a_proof;
+}
+
+const OLD: u8 = 71;
+const NEW: u8 = 72;
+
+#[derive(Clone, Copy)]
+enum RecoveryStep {
+    Prove,
+    Remove,
+}
+
+async fn a_verdict_is_superseded_by_a_proof_and_then_a_removal(seed: u64) -> Verdict {
+    Box::pin(recover(seed, [RecoveryStep::Prove, RecoveryStep::Remove])).await
+}
+
+async fn a_verdict_is_superseded_by_a_removal_and_then_a_proof(seed: u64) -> Verdict {
+    Box::pin(recover(seed, [RecoveryStep::Remove, RecoveryStep::Prove])).await
+}
+
+async fn recover(seed: u64, steps: [RecoveryStep; 2]) -> Verdict {
+    let (scenario, directory) = (Scenario::begin(seed, |_| {}).await, tempfile::tempdir().unwrap());
+    let [leader, survivor, _] = scenario.roles;
+    let configure = async |change| {
+        let deadline = Instant::now() + SECOND * 30;
+        scenario.on(survivor, async move |it| it.configure(change, deadline).await).await.unwrap();
+    };
+    let progress = |number| scenario.replica(survivor).state().proof_status().provers.remove(&key(number).party())?;
+    configure(ConfigurationChange::AddProvers(vec![key(OLD).party(), key(NEW).party()])).await;
+    scenario.commit_marker(survivor).await?;
+    let old = start_prover(&scenario, OLD, directory.path()).await;
+    scenario.eventually("no alarm is raised", || progress(OLD).is_some_and(|it| it.alarm.is_some())).await?;
+    let batch = progress(OLD).unwrap().last_batch;
+    crash(old).await;
+    for step in steps {
+        require(!audit_passes(&scenario, batch).await, "an audit passes before the recovery is complete")?;
+        match step {
+            RecoveryStep::Remove => configure(ConfigurationChange::RemoveProvers(vec![key(OLD).party()])).await,
+            RecoveryStep::Prove => {
+                let interrupted = start_prover(&scenario, NEW, directory.path()).await;
+                sleep(TICK * u32::try_from(scenario.parts.world.number() % 8).unwrap()).await;
+                scenario.cluster.crash(leader);
+                crash(interrupted).await;
+                let new = start_prover(&scenario, NEW, directory.path()).await;
+                scenario.cluster.start(leader).await;
+                let is_proved = || progress(NEW).is_some_and(|it| it.proved_batch >= batch);
+                scenario.eventually("the batch is never proved", is_proved).await?;
+                crash(new).await;
+            }
+        }
+    }
+    require(audit_passes(&scenario, batch).await, "the audit fails after the recovery")
+}
+
+fn key(number: u8) -> SigningKey {
+    SigningKey::from_seed([number; 32])
+}
+
+/// Makes the marker's batch look invalid.
+fn drop_marker(record: Bytes) -> Bytes {
+    let mut record: BatchRecord = borsh::from_slice(&record).unwrap();
+    record.change.take_if(|change| *change == ConfigurationChange::KeepHistory(MARKER));
+    record.encode().into()
+}
+
+fn nodes(scenario: &Scenario, is_tampered: bool) -> Vec<(String, Arc<dyn LedgerApi>)> {
+    let node = |id| -> (String, Arc<dyn LedgerApi>) {
+        let api = SimNodeApi::new(&scenario.parts.network, &scenario.cluster, &Address::new("prover:7600"), id);
+        (format!("node-{id}"), Arc::new(if is_tampered { api.tampered(drop_marker) } else { api }))
+    };
+    scenario.cluster.nodes().into_iter().map(node).collect()
+}
+
+async fn start_prover(scenario: &Scenario, number: u8, directory: &Path) -> (TaskGroup, Attester) {
+    let (world, group) = (&scenario.parts.world, TaskGroup::new());
+    let mut options = AttesterOptions::new(scenario.cluster.identity().cluster, key(number), directory.to_owned());
+    options.succeeds = (number == NEW).then(|| key(OLD).party());
+    let dependencies = AttesterDependencies {
+        nodes: nodes(scenario, number == OLD),
+        clock: Arc::new(NodeClock::exact(world)),
+        entropy: Arc::new(world.branch()),
+        judged_at_once: true,
+    };
+    let attester = group.spawn(async move { Attester::start(options, dependencies) }).await.unwrap().unwrap();
+    (group, attester)
+}
+
+async fn crash((group, _attester): (TaskGroup, Attester)) {
+    group.abort_all();
+    sleep(TICK).await;
+}
+
+async fn audit_passes(scenario: &Scenario, batch: u64) -> bool {
+    let world = &scenario.parts.world;
+    let builder = Client::builder().clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.branch()));
+    let client = nodes(scenario, false).into_iter().fold(builder, |it, (_, node)| it.node(node)).connect().unwrap();
+    let options = AuditOptions {
+        nodes: TrustedNodes::named_by(&client.fetch_cluster().await.unwrap(), 1),
+        provers: vec![key(OLD).party(), key(NEW).party()],
+        required: 1,
+        first_batch: 1,
+        last_batch: Some(batch),
+    };
+    let report = Box::pin(client.audit_report(&options, AuditStart::Genesis, |_, _| {})).await.unwrap();
+    let passes = report.audit.problems.is_empty() && report.audit.missing_batches == 0;
+    assert_eq!(report.superseded.len(), usize::from(passes), "{:?}", report.audit.problems);
+    passes
+}

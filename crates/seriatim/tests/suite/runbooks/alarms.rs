@@ -1,0 +1,129 @@
+//! Shared steps of the tests of the proof alarms runbook.
+
+use std::process::Output;
+
+use checker::attestation::{ATTESTATION_VERSION, Findings, ProofStatistics, Versions};
+use checker::{Attestation, Counterexample, Invariant, Replay, Statement, Verdict};
+use client::{Client, Consistency, Key};
+use ledger::ClusterId;
+use serde_json::Value;
+
+use super::clients::{eventually, in_time};
+use super::stage::{LEDGER, Running, Stage, errors, http_get};
+
+/// The machine of the prover.
+pub(crate) const PROVER: char = 'f';
+
+pub(crate) fn new_stage(page: &'static str) -> Stage {
+    let mut stage = Stage::new(page);
+    let (http, keys) = (stage.hosts[&PROVER].http.clone(), stage.path("keys").display().to_string());
+    stage.replacements.extend([("prover:7680", http.clone()), ("0.0.0.0:7680", http), ("/etc/seriatim", keys)]);
+    stage.environment.push(("SERIATIM_TRUST", stage.path("trust.toml").display().to_string()));
+    stage
+}
+
+pub(crate) fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Runs a command in the stage's directory, with node a as the default endpoint.
+async fn run(stage: &Stage, line: &str) -> Output {
+    let mut command = stage.command(words(line));
+    command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc('a'));
+    in_time(tokio::process::Command::from(command).output()).await.unwrap()
+}
+
+/// Runs a command that must succeed, and returns its output if that is JSON.
+pub(crate) async fn passes(stage: &Stage, line: &str) -> Value {
+    let output = run(stage, line).await;
+    assert!(output.status.success(), "{line}: {}", errors(&output));
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
+pub(crate) async fn fails(stage: &Stage, line: &str, reason: &str) {
+    let output = run(stage, line).await;
+    assert!(!output.status.success() && errors(&output).contains(reason), "{line}: {}", errors(&output));
+}
+
+pub(crate) async fn fingerprint(stage: &Stage, node: char) -> String {
+    let status = passes(stage, &format!("admin status --json --endpoint {}", stage.grpc(node))).await;
+    status["fingerprint"].as_str().unwrap().to_owned()
+}
+
+/// Spawns a prover that follows one node, with the data directory that the runbook uses on this machine.
+pub(crate) fn spawn_prover(stage: &Stage, machine: char, node: char, key_file: &str, flags: &str) -> Running {
+    let (host, node) = (&stage.hosts[&machine], stage.grpc(node));
+    let place = format!("--data-dir {}-prover --http-listen {}", host.data.display(), host.http);
+    let line = format!("prover --cluster {LEDGER} --key-file {key_file} --nodes {node} {place} {flags}");
+    stage.spawn(&format!("prover-{machine}"), words(&line))
+}
+
+pub(crate) async fn wait_for_prover(client: &Client, key: &str) {
+    let (newest, key) = (client.position(Consistency::Linearizable).await.unwrap().batch, key.parse().unwrap());
+    eventually(|| async {
+        let status = client.proof_status(Consistency::Linearizable).await.unwrap();
+        (status.prover(&key)?.last_batch >= newest).then_some(())
+    })
+    .await;
+}
+
+/// Waits until the process on a machine reports exactly these proof conditions.
+pub(crate) async fn wait_for_conditions(stage: &Stage, machine: char, expected: &[&str]) {
+    eventually(|| async {
+        let report = String::from_utf8(http_get(&stage.hosts[&machine].http, "/health/conditions")?).unwrap();
+        let matches = |name: &&str| report.contains(name) == expected.contains(name);
+        ["proof_refuted", "proof_inconclusive"].iter().all(matches).then_some(())
+    })
+    .await;
+}
+
+/// Follows the runbook's first section, and returns the audit's error.
+pub(crate) async fn diagnose(stage: &mut Stage, batch: u64) -> String {
+    stage.replacements.push(("BATCH", batch.to_string()));
+    let status = stage.run_on('d', "seriatim admin status --endpoint a:7400").await;
+    assert!(String::from_utf8_lossy(&status.stdout).contains(&format!("batch {batch}")), "{status:?}");
+    stage.download("curl -s http://prover:7680/v1/replay-copy?before=BATCH >replay.copy").await;
+    let audit = stage.run_on('d', "seriatim verify ledger --to BATCH --endpoint a:7400,b:7400,c:7400").await;
+    assert_eq!(audit.status.code(), Some(1));
+    errors(&audit)
+}
+
+pub(crate) fn refuted() -> Verdict {
+    Verdict::Refuted(Box::new(Counterexample::new(Invariant::Conservation, "a sum overflows")))
+}
+
+/// Signs a verdict on a valid batch as a faulty prover would, after proofs of any batches since the key's last attestation.
+pub(crate) async fn attest(client: &Client, key_file: &str, batch: u64, verdict: Verdict) {
+    attest_from(client, Replay::genesis(ClusterId::of_name(LEDGER), 0, 1), key_file, batch, verdict).await;
+}
+
+pub(crate) async fn attest_from(client: &Client, mut replay: Replay, key_file: &str, batch: u64, verdict: Verdict) {
+    let (key, cluster) = (Key::load(key_file.as_ref()).unwrap(), replay.identity().0);
+    let status = client.proof_status(Consistency::Linearizable).await.unwrap();
+    let own = status.prover(&key.party()).unwrap();
+    let (first, mut predecessor) = own.last.map_or((batch, Attestation::NONE), |last| (own.last_batch + 1, last));
+    Box::pin(client.replay_up_to(first - 1, &mut replay, |_| {})).await.unwrap();
+    for next in first..=batch {
+        let replayed = client::replay_batch(&client.compared_batch(next).await.unwrap().0, &mut replay).unwrap();
+        let findings = Findings {
+            statement: Statement {
+                version: ATTESTATION_VERSION,
+                cluster,
+                group: 0,
+                first_batch: next,
+                last_batch: next,
+                before: replayed.before,
+                after: replayed.after,
+                evidence: vec![replayed.evidence],
+            },
+            verdict: if next == batch { verdict.clone() } else { Verdict::Proved },
+            versions: Versions { checker: checker::CHECKER_VERSION, encoder: 1, solver: "none".to_owned() },
+            patterns: Vec::new(),
+            statistics: ProofStatistics::default(),
+            predecessor,
+        };
+        let attestation = findings.sign(key.signing_key());
+        client.submit_attestation(&attestation).await.unwrap();
+        predecessor = attestation.hash();
+    }
+}
