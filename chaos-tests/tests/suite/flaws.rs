@@ -151,6 +151,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::RepairFromOneMember
         | Flaw::RemovalOnOneClaim
         | Flaw::JoinUnchecked
+        | Flaw::SupersededWithoutApproval
         | Flaw::ParallelRestoreUnchecked
         | Flaw::OriginalDiskRejected => None,
         // those who swap find these: see `SWAPPED`

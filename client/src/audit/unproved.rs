@@ -9,6 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use checker::Verdict;
+use flaws::{Flaw, is_planted};
 use futures::future::join_all;
 use ledger::Party;
 use proto::convert::Consistency;
@@ -78,8 +79,9 @@ impl UnprovedVerdict {
         }
     }
 
-    pub(super) const fn is_superseded(&self) -> bool {
-        self.is_replayed && self.is_proved_by_others && self.removal.is_some()
+    pub(super) fn is_superseded(&self) -> bool {
+        let is_approved = self.removal.is_some() || is_planted(Flaw::SupersededWithoutApproval);
+        self.is_replayed && self.is_proved_by_others && is_approved
     }
 
     /// Why the verdict is superseded, or how to supersede it.

@@ -260,6 +260,8 @@ flaws! {
     RemovalOnOneClaim;
     /// A node with a different history can be added to the membership.
     JoinUnchecked;
+    /// An audit supersedes a refutation although the key that signed it has not been removed.
+    SupersededWithoutApproval;
     /// A restored node accepts writes although one of its listed members belongs to another restore.
     ParallelRestoreUnchecked;
     /// A peer that has only been probed by an old copy of a disk rejects the original.

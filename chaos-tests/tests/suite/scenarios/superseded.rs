@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::{MARKER, SECOND, Scenario, TICK, Verdict, require, scenarios};
 
 scenarios! {
-    a_verdict_is_superseded_by_a_proof_and_then_a_removal;
+    a_verdict_is_superseded_by_a_proof_and_then_a_removal, SupersededWithoutApproval => "before the recovery is complete";
     a_verdict_is_superseded_by_a_removal_and_then_a_proof;
 }
 
