@@ -180,7 +180,7 @@ pub struct TouchedIndex<'a> {
     touched: &'a [Touched],
     by_origin: NameMap<Origin, usize>,
     /// Further outputs that are claimed for an origin in the map. At most one of them can ever exist.
-    others: Vec<usize>,
+    others: NameMap<(Origin, &'a Contract), usize>,
     /// The position after the output that was found last. Outputs are listed in the order of first mention, so this is
     /// usually the next one to be found.
     next: Cell<usize>,
@@ -193,21 +193,18 @@ impl<'a> TouchedIndex<'a> {
     /// If an output is listed twice: the position of the second entry.
     pub fn of(touched: &'a [Touched]) -> Result<Self, usize> {
         let mut by_origin = NameMap::with_capacity_and_hasher(touched.len(), NameHashing::default());
-        let mut others: Vec<usize> = Vec::new();
+        let (mut others, mut other_ids) = (NameMap::default(), NameMap::default());
         for (position, output) in touched.iter().enumerate() {
             let first = *by_origin.entry(output.origin).or_insert(position);
             if first == position {
                 continue;
             }
-            let same = |other: &&usize| {
-                touched.get(**other).is_some_and(|other| {
-                    other.origin == output.origin && (other.id == output.id || other.contract == output.contract)
-                })
-            };
-            if std::iter::once(&first).chain(&others).any(|other| same(&other)) {
+            if touched.get(first).is_some_and(|first| first.id == output.id || first.contract == output.contract)
+                || others.insert((output.origin, &output.contract), position).is_some()
+                || other_ids.insert((output.origin, output.id), position).is_some()
+            {
                 return Err(position);
             }
-            others.push(position);
         }
         Ok(Self { touched, by_origin, others, next: Cell::new(0) })
     }
@@ -225,7 +222,7 @@ impl<'a> TouchedIndex<'a> {
             return Some(next);
         }
         let first = *self.by_origin.get(origin)?;
-        std::iter::once(first).chain(self.others.iter().copied()).find(fits)
+        Some(first).filter(fits).or_else(|| self.others.get(&(*origin, contract)).copied())
     }
 }
 

@@ -591,9 +591,9 @@ async fn next_batch_after(
     evidence.next().await
 }
 
-/// An upper bound of what a batch takes in memory.
+/// The approximate memory use of a batch. The outputs that commands consumed can far exceed the bundle.
 fn bytes(record: &BatchRecord) -> usize {
-    unpacked_bytes(&record.bundle).saturating_add(RECORD_BYTES)
+    unpacked_bytes(&record.bundle).saturating_add(record.chosen_bytes_about()).saturating_add(RECORD_BYTES)
 }
 
 /// Adds batches that have already arrived, until all of them have `bytes_max` bytes or more. Returns whether no further one has

@@ -137,3 +137,17 @@ fn the_longest_chain_that_fits_in_a_bundle_is_proved() {
     (0..LIMITS.bundle_transactions_max).fold(Vec::new(), |inputs, _| writer.spend(inputs, vec![all]));
     assert_eq!(assert_committed_and_proved(&[writer.batch(1)], 0).1.pattern_misses, 4);
 }
+
+#[test]
+fn a_bundle_that_claims_many_contents_for_the_same_outputs_is_proved() {
+    let mut writer = EdgeWriter::default();
+    let genuine = writer.position(0, 1, 32);
+    let issued = writer.spend(Vec::new(), vec![genuine; LIMITS.inputs_max]);
+    for amount in 1..=32 {
+        let contract = writer.position(0, 1, amount);
+        writer.spend(issued.iter().map(|input| ledger::Input { contract, ..*input }).collect(), Vec::new());
+    }
+    let (chunks, _) = assert_proved(&[writer.batch(1)], 0);
+    let committed = chunks[0].entries.iter().filter(|entry| entry.outcome.is_committed());
+    assert_eq!(committed.map(|entry| entry.sequence.get()).collect::<Vec<_>>(), [0, 32]);
+}
