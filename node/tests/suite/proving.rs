@@ -34,6 +34,39 @@ async fn remove(cluster: &TestCluster, prover: Party) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_the_solver_cannot_decide_raises_an_alarm_until_a_successor_proves_it() {
+    let cluster = TestCluster::start(1).await;
+    let (client, directory, old) = (cluster.client(), tempfile::tempdir().unwrap(), key(7).party());
+    configure(&cluster, &[7, 8], 1).await;
+    let mut starved = options(7, directory.path());
+    (starved.proving.solver.resource_limit, starved.proving.solver.retries) = (1, 0);
+    let starved = start_with(starved, &addresses(&cluster));
+    attested(&client).await;
+    work(&client, 1).await;
+    let (batch, reason) = eventually(|| async {
+        client.proof_status(Consistency::Linearizable).await.unwrap().prover(&old)?.alarm.clone()
+    })
+    .await;
+    assert!(reason.starts_with("INCONCLUSIVE"), "{reason}");
+    let has_file = |prefix: String| {
+        let mut files = std::fs::read_dir(directory.path()).unwrap();
+        files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(&prefix))
+    };
+    assert!(has_file(format!("refuted-{batch}-")));
+    eventually(|| async { starved.copy_before(batch).unwrap() }).await;
+    starved.stop().await;
+
+    let successor = prover::attester::AttesterOptions { succeeds: Some(old), ..options(8, directory.path()) };
+    let _successor = start_with(successor, &addresses(&cluster));
+    attested(&client).await;
+    assert_eq!(audit(&cluster, &client, &[7, 8], 1).await.problems.len(), 1, "the old key is still configured");
+    remove(&cluster, old).await;
+    attested(&client).await;
+    let found = audit(&cluster, &client, &[7, 8], 1).await;
+    assert_eq!((found.problems, found.missing_batches, found.inconclusive), (Vec::new(), 0, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_attests_every_batch_once_across_stops_and_crashes() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
