@@ -10,7 +10,7 @@
 //!
 //! Deliberately absent: clusters, simulated or real, and any use of the ledger's own apply.
 
-mod pruning;
+pub mod pruning;
 pub mod replay;
 pub mod order;
 pub mod linearizability;

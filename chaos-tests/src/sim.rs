@@ -27,7 +27,7 @@ pub mod thief;
 mod delay;
 pub mod cluster;
 pub mod access;
-mod provers;
+pub mod provers;
 pub mod recorder;
 pub mod client;
 pub mod nemesis;

@@ -22,6 +22,8 @@ tests:
       - {series: 'seriatim_head_log_time_seconds{instance="b", cluster="c"}', values: 1000000+15x40}
       - {series: 'seriatim_head_signatures{instance="a", cluster="c"}', values: 2x40}
       - {series: 'seriatim_attested_batch{instance="a", cluster="c"}', values: 90+10x40}
+      - {series: 'seriatim_oldest_unattested_age_seconds{instance="a", cluster="c"}', values: 1x40}
+      - {series: 'seriatim_pruning_held_back_batches{instance="a", cluster="c"}', values: 0x40}
       - {series: 'seriatim_provers_required{instance="a", cluster="c"}', values: 1x40}
       - {series: 'seriatim_prover_alarm{key="k", instance="a", cluster="c"}', values: 0x40}
       - {series: 'seriatim_proof_stuck{instance="p", cluster="c"}', values: 0x40}
@@ -60,6 +62,7 @@ tests:
       - {eval_time: 8m, alertname: SeriatimProverAlarm}
       - {eval_time: 8m, alertname: SeriatimProverStuck}
       - {eval_time: 8m, alertname: SeriatimProofLags}
+      - {eval_time: 8m, alertname: SeriatimPruningHeldBack}
       - {eval_time: 8m, alertname: SeriatimWorkerDown}
       - {eval_time: 8m, alertname: SeriatimSlowAnswers}
       - {eval_time: 8m, alertname: SeriatimSlowLog}
@@ -86,6 +89,8 @@ tests:
       - {series: 'seriatim_head_log_time_seconds{instance="b", cluster="c"}', values: 1000000x80}
       - {series: 'seriatim_head_signatures{instance="a", cluster="c"}', values: 1x80}
       - {series: 'seriatim_attested_batch{instance="a", cluster="c"}', values: 90x80}
+      - {series: 'seriatim_oldest_unattested_age_seconds{instance="a", cluster="c"}', values: 300+15x80}
+      - {series: 'seriatim_pruning_held_back_batches{instance="a", cluster="c"}', values: 1+10x80}
       - {series: 'seriatim_provers_required{instance="a", cluster="c"}', values: 1x80}
       - {series: 'seriatim_prover_alarm{key="k", instance="a", cluster="c"}', values: 1x80}
       - {series: 'seriatim_proof_stuck{instance="p", cluster="c"}', values: 1x80}
@@ -129,6 +134,7 @@ tests:
           - {labels: '{alertname="SeriatimProverAlarm"}', value: 1}
           - {labels: '{alertname="SeriatimProverStuck"}', value: 1}
           - {labels: '{alertname="SeriatimProofLags"}', value: 1}
+          - {labels: '{alertname="SeriatimPruningHeldBack"}', value: 1}
           - {labels: '{alertname="SeriatimWorkerDown"}', value: 1}
           - {labels: '{alertname="SeriatimSlowAnswers"}', value: 1}
           - {labels: '{alertname="SeriatimSlowLog"}', value: 1}
@@ -164,9 +170,24 @@ tests:
     input_series:
       - {series: 'seriatim_head_batch{instance="a", cluster="c"}', values: 90000x80}
       - {series: 'seriatim_attested_batch{instance="a", cluster="c"}', values: 0x80}
+      - {series: 'seriatim_oldest_unattested_age_seconds{instance="a", cluster="c"}', values: 0x80}
       - {series: 'seriatim_provers_required{instance="a", cluster="c"}', values: 1x80}
     alert_rule_test:
       - {eval_time: 19m, alertname: SeriatimProofLags}
+
+  - name: an idle ledger whose last batch is not attested
+    interval: 15s
+    input_series:
+      - {series: 'seriatim_head_batch{instance="a", cluster="c"}', values: 91x80}
+      - {series: 'seriatim_attested_batch{instance="a", cluster="c"}', values: 90x80}
+      - {series: 'seriatim_oldest_unattested_age_seconds{instance="a", cluster="c"}', values: 0+15x80}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: SeriatimProofLags}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="SeriatimProofLags", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{}', value: 1}
 
   - name: backups whose process dies after twenty minutes
     interval: 1m

@@ -22,6 +22,8 @@ pub enum Setting {
     /// From now on, nodes show a party only what concerns it ([`crate::pass`]). There is no way back, because that would show
     /// everybody what was settled in private.
     MakePrivate,
+    /// Whether pruning may delete batches that the required provers have not attested. By default, it waits for them.
+    PruneUnattested(bool),
 }
 
 impl Setting {
@@ -31,15 +33,21 @@ impl Setting {
         match self {
             Self::KeepReferences(_) => Protocol::REFERENCES,
             Self::MakePrivate => Protocol::PRIVACY,
+            Self::PruneUnattested(_) => Protocol::PRUNING_WAITS,
         }
     }
 
     /// The change in which it is ordered.
     #[must_use]
     pub fn change(&self) -> ConfigurationChange {
+        ConfigurationChange::RemoveProvers(vec![self.key()])
+    }
+
+    /// The tag and the setting in the form of a key.
+    pub(crate) fn key(&self) -> Party {
         let mut key = [0; 32];
         key.iter_mut().zip(TAG.iter().chain(&canonical_bytes(self))).for_each(|(slot, byte)| *slot = *byte);
-        ConfigurationChange::RemoveProvers(vec![Party::from_bytes(key)])
+        Party::from_bytes(key)
     }
 
     /// The inverse of [`Self::change`].

@@ -25,6 +25,7 @@ mod integrity;
 mod privacy;
 mod pauses;
 mod progress;
+mod proof_health;
 mod rates;
 mod streams;
 mod turns;
@@ -128,6 +129,7 @@ struct ApiInner {
     recent: RecentUpdates,
     passes: VerifiedPasses,
     intake: Intake,
+    unattested: std::sync::Mutex<proof_health::UnattestedCache>,
     idempotency_keys: IdempotencyKeys,
     rates: Rates,
     turns: Turns,
@@ -160,6 +162,7 @@ impl Api {
             recent: RecentUpdates::default(),
             passes: VerifiedPasses::default(),
             intake: Intake::default(),
+            unattested: std::sync::Mutex::default(),
             idempotency_keys: IdempotencyKeys::default(),
             rates: Rates::new(gateway.client_rate),
             turns: Turns::new(gateway),

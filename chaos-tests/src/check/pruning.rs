@@ -1,14 +1,61 @@
-//! Bounds what a ledger may have pruned, for a replay that sees only a part of the log.
+//! Bounds what a ledger may have pruned: the evidence that provers need, and the history for a replay that sees only a part of the log.
 //!
 //! The exact pruning point depends on every earlier transaction. A partial replay therefore accepts both outcomes, pruned and
 //! retained, for anything that is older than the retention period. Anything younger must have been retained.
 
+use std::sync::Arc;
+
 use ledger::entry::ConfigurationChange;
-use ledger::governance::{GovernedSettings, SignedChange};
+use ledger::governance::{GovernedSettings, SignedChange, plain_changes};
 use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{Head, LogTime, OutcomeRecord, RecordedOutcome, Rejection, Sequence};
+use state::{BatchRecord, LedgerState};
 use testing::model::{Model, Retained};
+
+/// Checks that a replica serves every batch that the required provers may need: the unattested batches, and one retention period
+/// before them. `batches` is the whole log, including its pruned part.
+///
+/// # Errors
+/// The first batch that is missing.
+pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Result<(), String> {
+    let proofs = state.proof_status();
+    if state.protocol() < Protocol::PRUNING_WAITS || proofs.provers.is_empty() || state.prunes_unattested() {
+        return Ok(());
+    }
+    let is_proved = |batch: u64| {
+        proofs.provers.values().flatten().filter(|it| it.proved_batch >= batch).count() >= proofs.required.into()
+    };
+    let mut bounds = PruningBounds { heads: Vec::new(), history_ms: u64::MAX, references_ms: u64::MAX };
+    let mut released_at = LogTime::ZERO;
+    for batch in batches {
+        bounds.end_batch(batch.head, batch.change.as_ref());
+        if is_proved(batch.head.batch) || batch.change.iter().flat_map(plain_changes).any(|it| changes_wait(&it)) {
+            released_at = batch.head.log_time;
+        }
+    }
+    let (first, _) = bounds.first_within(bounds.history_ms, released_at);
+    batches.iter().filter(|batch| batch.head.batch >= first).try_for_each(|batch| {
+        let number = batch.head.batch;
+        match state.evidence(number) {
+            Ok(Some(found)) if found == *batch => Ok(()),
+            Ok(_) => Err(format!("the provers still need batch {number}, but it is missing or altered")),
+            Err(fault) => Err(format!("the provers still need batch {number}, but {fault}")),
+        }
+    })
+}
+
+/// Whether pruning may have waited for other provers, or for none, before this change.
+fn changes_wait(change: &ConfigurationChange) -> bool {
+    use ConfigurationChange::{AddProvers, RaiseProtocol, RemoveProvers, RequireProvers};
+    match Setting::of(change) {
+        Some(setting) => matches!(setting, Setting::PruneUnattested(_)),
+        None => matches!(
+            change,
+            AddProvers(_) | RemoveProvers(_) | RequireProvers(_) | RaiseProtocol(Protocol::PRUNING_WAITS)
+        ),
+    }
+}
 
 /// The replayed heads, and the shortest retention periods that were active. A period of `u64::MAX` is unlimited.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use sequencer::NodeId;
 use state::{BatchRecord, StateFault};
 
 use crate::check::replay::OrderReplay;
-use crate::check::{CheckResults, OrderedBatch, Property, order};
+use crate::check::{CheckResults, OrderedBatch, Property, order, pruning};
 use crate::history::Operation;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;
@@ -53,6 +53,11 @@ pub(super) async fn check(
     }
     for (id, other) in replicas.iter().skip(1) {
         compare(world, observations, (*id, other), (*first, replica, &batches));
+    }
+    for (id, replica) in &replicas {
+        if let Err(what) = pruning::check_evidence(replica.state(), &batches) {
+            world.violation(Property::Attestations, format!("node {id}: {what}"));
+        }
     }
     let ordered: Result<Vec<OrderedBatch>, String> = batches.iter().map(|batch| ordered(batch)).collect();
     match ordered {

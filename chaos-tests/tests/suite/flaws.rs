@@ -170,6 +170,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::OldEpochAccepted
         | Flaw::PreparedUnderOldValidators
         | Flaw::StalePrefetchUsed
+        | Flaw::UnattestedPruned
         | Flaw::AttestationLinkUnchecked => None,
     }
 }

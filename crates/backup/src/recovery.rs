@@ -202,11 +202,16 @@ impl BackupSource for RecoverySource {
             let new = object.batches.iter().filter(|record| record.head.batch > reached);
             let records: Vec<_> = new.take_while(is_wanted).collect();
             signatures += verify_signatures(&records)?;
+            let redo_attestations = || object.attestations.iter().try_for_each(|it| state.redo_attestation(it.clone()));
             for record in records {
+                if record.change.is_some() {
+                    // the change may remove a prover, whose verdicts would be refused afterwards
+                    redo_attestations()?;
+                }
                 state.redo(record)?;
                 bytes += u64::try_from(record.bundle.len()).unwrap_or_default();
             }
-            object.attestations.into_iter().try_for_each(|attestation| state.redo_attestation(attestation))?;
+            redo_attestations()?;
             progress(bytes, bytes.max(bytes / done * count));
         }
         Ok(signatures)

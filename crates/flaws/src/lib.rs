@@ -94,6 +94,8 @@ flaws! {
     ExpiryByLocalClock;
     /// An attestation is kept whether or not it continues its prover's last one.
     AttestationLinkUnchecked;
+    /// Pruning deletes batches that the required provers have not attested.
+    UnattestedPruned;
     /// A learner takes the place of another voter in one step, without the majorities of both.
     MembersInOneStep;
     /// A restarted node takes all of its log into its state, and writes it out, whatever a majority has synced.

@@ -49,6 +49,8 @@ pub struct GovernedSettingsView {
     protocol: u8,
     /// Whether each party can read only its own data.
     private: bool,
+    /// Whether pruning of unattested batches has been allowed. Before protocol 10, pruning never waits for provers.
+    prunes_unattested: bool,
     /// The minimum number of keys that an attacker must steal to move funds without the owner's key.
     stolen_keys_needed: u16,
 }
@@ -65,6 +67,7 @@ impl From<&GovernedSettings> for GovernedSettingsView {
             keep_references_ms: settings.keep_references_ms,
             protocol: settings.protocol.number(),
             private: settings.is_private,
+            prunes_unattested: settings.prunes_unattested,
             stolen_keys_needed: settings.stolen_keys_needed(),
         }
     }
@@ -172,6 +175,12 @@ pub fn effects(change: &GovernedChange) -> Vec<String> {
         ("remembers references", before.keep_references_ms, after.keep_references_ms),
     ] {
         effects.extend((old != new).then(|| format!("{what} for {} instead of for {}", period(new), period(old))));
+    }
+    if before.prunes_unattested != after.prunes_unattested {
+        effects.push(format!(
+            "{} pruning of unattested batches",
+            if after.prunes_unattested { "allows" } else { "denies" }
+        ));
     }
     effects.extend((after.is_private && !before.is_private).then(|| "makes the ledger private".to_owned()));
     effects.extend((before.protocol != after.protocol).then(|| format!("activates protocol {}", after.protocol)));

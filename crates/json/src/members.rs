@@ -176,6 +176,10 @@ pub struct NodeStatusView {
     ledger_bytes: u64,
     live_outputs: u64,
     earliest_batch: u64,
+    /// The earliest batch whose record and attestations are retained for provers.
+    earliest_evidence_batch: u64,
+    /// Whether pruning of unattested batches has been allowed. Before protocol 10, pruning never waits for provers.
+    prunes_unattested: bool,
     queued_transactions: u32,
     keep_history_ms: Option<u64>,
     /// The reference retention period. References are retained at least as long as history. Absent if unlimited.
@@ -265,6 +269,11 @@ impl From<&wire::NodeStatus> for NodeStatusView {
             ledger_bytes: status.ledger_bytes,
             live_outputs: status.live_outputs,
             earliest_batch: status.earliest_batch,
+            earliest_evidence_batch: match status.earliest_evidence_batch {
+                0 => status.earliest_batch,
+                batch => batch,
+            },
+            prunes_unattested: status.prunes_unattested,
             queued_transactions: status.queued_transactions,
             keep_history_ms: status.keep_history_ms,
             keep_references_ms: match status.protocol < u32::from(ledger::protocol::Protocol::REFERENCES.number()) {

@@ -18,7 +18,7 @@ use storage::Table;
 
 use super::codec;
 use super::tables::View;
-use super::{LedgerState, StateFault};
+use super::{CoreRow, LedgerState, ProofGap, StateFault};
 
 /// Longest attestation that is kept, in bytes. An attestation names at most one pattern per transaction, and a
 /// pattern's hash is shorter than a transaction.
@@ -94,6 +94,36 @@ pub struct ProverProgress {
     pub alarm: Option<Alarm>,
 }
 
+impl ProverProgress {
+    /// The stored alarm, or else an alarm for an inconclusive verdict. The latter is derived, so it does not depend on the
+    /// protocol version under which the verdict was recorded.
+    #[must_use]
+    pub fn reported_alarm(&self) -> Option<Alarm> {
+        self.alarm.clone().or_else(|| {
+            let batch = self.first_unproved().filter(|_| self.inconclusive > 0)?;
+            let words = "INCONCLUSIVE: the prover could not decide a batch. This points to the prover, not to the \
+                 ledger. See docs/runbooks/proof-alarms.md";
+            Some(Alarm { batch, words: words.to_owned() })
+        })
+    }
+
+    /// The first batch that the prover attested without proving it. If that was its very first batch, the number is derived from
+    /// the counts, and refutations whose alarm was cleared can make it too high.
+    #[must_use]
+    pub fn first_unproved(&self) -> Option<u64> {
+        (self.proved_batch < self.last_batch).then(|| match (self.proved_batch, &self.alarm) {
+            (0, Some(alarm)) => self.first_batch_at_most().min(alarm.batch),
+            (0, None) => self.first_batch_at_most().saturating_sub(u64::from(self.inconclusive == 0)).max(1),
+            (proved_batch, _) => proved_batch + 1,
+        })
+    }
+
+    /// The first batch that the prover attested, plus the number of batches that it refuted, which is not stored.
+    pub(super) const fn first_batch_at_most(&self) -> u64 {
+        (self.last_batch + 1).saturating_sub(self.proved + self.inconclusive)
+    }
+}
+
 /// An error in the ledger or in a prover.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Alarm {
@@ -108,7 +138,7 @@ pub struct Alarm {
 pub(super) struct Proofs {
     /// Number of attestations so far, which is also the number of the last one.
     count: u64,
-    provers: BTreeMap<Party, ProverProgress>,
+    pub(super) provers: BTreeMap<Party, ProverProgress>,
 }
 
 /// The progress of the provers.
@@ -117,17 +147,23 @@ pub struct ProofProgress {
     /// Number of attestations so far, which is also the number of the last one.
     pub attestations: u64,
     /// The required number of provers have proved every batch up to this one, each from the first that it covered.
+    /// It is always before the open gaps.
     pub attested_batch: u64,
     /// Number of provers that have to agree.
     pub required: u16,
     /// The configured provers, and the state of those that have attested.
     pub provers: BTreeMap<Party, Option<ProverProgress>>,
+    /// The open gaps, by the key that reported them, which may have been removed. Empty before protocol 10.
+    pub gaps: BTreeMap<Party, ProofGap>,
 }
 
 /// An attestation that was admitted, and the rows that store it.
 pub(super) struct Admitted {
     pub(super) prover: Party,
     pub(super) progress: ProverProgress,
+    pub(super) first_batch: u64,
+    /// Whether it proves its batches of this ledger.
+    pub(super) is_proof: bool,
     /// The alarm raised by this attestation, if any.
     pub(super) raised: Option<Alarm>,
     pub(super) rows: [(Vec<u8>, Vec<u8>); 2],
@@ -146,21 +182,23 @@ impl Proofs {
         let removed = self.provers.iter_mut().filter(|(key, _)| !configuration.provers.keys.contains(*key));
         removed.for_each(|(_, progress)| progress.alarm = None);
     }
+}
 
-    fn status(&self, configuration: &Configuration) -> ProofProgress {
-        let set = &configuration.provers;
-        let provers: BTreeMap<Party, Option<ProverProgress>> =
-            set.keys.iter().map(|key| (*key, self.provers.get(key).cloned())).collect();
-        let mut reached: Vec<u64> = provers.values().flatten().map(|progress| progress.proved_batch).collect();
-        reached.sort_unstable_by(|one, other| other.cmp(one));
-        let attested_batch = usize::from(set.required).checked_sub(1).and_then(|last| reached.get(last).copied());
-        ProofProgress {
-            attestations: self.count,
-            attested_batch: attested_batch.unwrap_or_default(),
-            required: set.required,
-            provers,
-        }
+impl CoreRow {
+    /// See [`ProofProgress::attested_batch`].
+    pub(super) fn attested_batch(&self) -> u64 {
+        let set = &self.configuration.provers;
+        let ends = set.keys.iter().filter_map(|key| self.proofs.provers.get(key)).map(|progress| progress.proved_batch);
+        let before_gaps = self.proof_gaps().map(|(_, gap)| gap.first_batch.saturating_sub(1));
+        before_gaps.fold(reached_by(set.required, ends).unwrap_or_default(), u64::min)
     }
+}
+
+/// The highest batch that the required number of provers have reached.
+pub(super) fn reached_by(required: u16, batches: impl Iterator<Item = u64>) -> Option<u64> {
+    let mut batches: Vec<u64> = batches.collect();
+    batches.sort_unstable_by(|one, other| other.cmp(one));
+    batches.get(usize::from(required).checked_sub(1)?).copied()
 }
 
 /// Decides whether to keep an attestation.
@@ -211,7 +249,7 @@ pub(super) fn admit(
     };
     let rows =
         [(number_key(number), bytes.to_vec()), (batch_key(last_batch, Some(prover)), number.to_be_bytes().to_vec())];
-    Ok(Ok(Admitted { prover: *prover, progress, raised: alarm, rows }))
+    Ok(Ok(Admitted { prover: *prover, progress, first_batch, is_proof, raised: alarm, rows }))
 }
 
 fn decide(
@@ -247,7 +285,7 @@ fn decide(
 /// Describes how a proof contradicts this ledger, if it does.
 fn head_mismatch(view: &View<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
     let Statement { last_batch, after, .. } = &attestation.findings.statement;
-    if !attestation.findings.verdict.is_proved() || *last_batch < view.beginning().batch {
+    if !attestation.findings.verdict.is_proved() || *last_batch < view.memory.core.evidence_boundary().batch {
         return Ok(None);
     }
     let agrees = view.root_of_batch(after.next, after.batch)? == Some(*after.log_root.as_bytes());
@@ -352,7 +390,7 @@ impl View<'_> {
 
     /// Provers and numbers of all attestations that may cover one of these batches, sorted by their last batch.
     fn numbers_covering(&self, first: u64, last: u64) -> Result<Vec<(Party, u64)>, StateFault> {
-        let from = batch_key(first.max(self.beginning().batch), None);
+        let from = batch_key(first.max(self.memory.core.evidence_boundary().batch), None);
         // an attestation covers at most `BATCHES_MAX` batches, so one that ends later begins after `last`
         let end = batch_key(last.saturating_add(u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX)), None);
         if from >= end {
@@ -410,8 +448,15 @@ impl LedgerState {
     /// The progress of the provers.
     #[must_use]
     pub fn proof_status(&self) -> ProofProgress {
-        let memory = self.read();
-        memory.core.proofs.status(&memory.core.configuration)
+        let core = &self.read().core;
+        let set = &core.configuration.provers;
+        ProofProgress {
+            attestations: core.proofs.count,
+            attested_batch: core.attested_batch(),
+            required: set.required,
+            provers: set.keys.iter().map(|key| (*key, core.proofs.provers.get(key).cloned())).collect(),
+            gaps: core.proof_gaps().collect(),
+        }
     }
 
     /// All attestations that cover a batch, with their numbers, including those of provers that are no longer
@@ -421,7 +466,7 @@ impl LedgerState {
     /// The batch was pruned, or the store fails.
     pub fn attestations_of(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, StateFault> {
         self.view(|view| {
-            view.kept(batch)?;
+            view.evidence_kept(batch)?;
             view.attestations_covering(batch)
         })
     }

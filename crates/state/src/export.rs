@@ -14,7 +14,7 @@ use ledger::{Hash, Head, Limits, TermsId};
 use storage::{DetachedTables, Table};
 
 use super::remnants::{FIRST_WHOLE, Remnants};
-use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, lock, parts, tables};
+use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, lock, parts, prune, tables};
 
 /// A chunk ends with the row that brings its keys and values to this many bytes. Part of the format.
 const CHUNK_BYTES: usize = 2 << 20;
@@ -95,7 +95,14 @@ impl StateCopy {
     ) -> Result<Self, StateFault> {
         let core = tables::read_core_from(&|key| parts::get(&*tables, Table::Meta, key), identity)?;
         let starts = StatePart::ALL.into_iter().flat_map(|part| part.tables().iter().map(move |table| (part, *table)));
-        let due = starts.rev().map(|(part, table)| ChunkStart { part, table, key: parts::first_key(&core, table) });
+        // even an empty table has a chunk, which must not change the hashes of earlier protocol versions
+        let evidence =
+            core.evidence.iter().flat_map(|_| prune::EVIDENCE_TABLES).map(|table| (StatePart::Proofs, table));
+        let due = starts.chain(evidence).rev().map(|(part, table)| {
+            let first =
+                if part.holds_evidence_in(table) { core.evidence_boundary() } else { core.history.beginning().into() };
+            ChunkStart { part, table, key: parts::first_key(first, table) }
+        });
         let progress = Mutex::new(ExportProgress { due: due.collect(), ..ExportProgress::default() });
         Ok(Self { tables, core, limits, progress, chunks: OnceLock::new() })
     }
@@ -196,12 +203,17 @@ impl StateCopy {
         let page = if matches!(table, Table::Batches | Table::Attestations) { 16 } else { 1_024 };
         let mut chunk = RowChunk { table: table.name().to_owned(), rows: Vec::new() };
         let (mut next, mut bytes, mut scanned_bytes) = (Some(key.clone()), 0, 0);
+        let evidence_end =
+            part.holds_evidence_in(*table).then(|| parts::first_key(self.core.history.beginning().into(), *table));
         while let Some(from) = next.take_if(|_| bytes < CHUNK_BYTES) {
             let rows = self.tables.scan(*table, &[], &from, page)?;
             let mut last = None;
-            for (key, value) in &rows {
+            for (key, value) in
+                rows.iter().take_while(|(key, _)| evidence_end.as_ref().is_none_or(|end| key[..] < end[..]))
+            {
                 (last, scanned_bytes) = (Some(key), scanned_bytes + key.len() + value.len());
-                if StatePart::of(*table, key) == Some(*part) && self.is_read(*table, key, value)? {
+                let is_in_part = evidence_end.is_some() || StatePart::of(*table, key) == Some(*part);
+                if is_in_part && self.is_read(*table, key, value)? {
                     bytes += key.len() + value.len();
                     chunk.rows.push((key.to_vec(), value.to_vec()));
                 }

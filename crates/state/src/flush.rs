@@ -117,8 +117,8 @@ impl LedgerState {
         let began = Instant::now();
         // deletions come first, because their reads may fail and be retried; once the overlay is taken below, it has
         // to be written
-        let beginning = self.read().next_flushed().history.beginning();
-        let deletions = prune::Deletions::find(&*self.kv, beginning)?;
+        let evidence = self.read().next_flushed().evidence_boundary();
+        let deletions = prune::Deletions::find(&*self.kv, evidence)?;
         let remnants = Remnants::find(self)?;
         let (overlay, core, before, is_sealed, stored_ids) = {
             let mut memory = self.write();
@@ -187,7 +187,12 @@ impl LedgerState {
         }
         *lock(&self.durable) = DurableState::of(&core);
         self.flush_times.record(began.elapsed());
-        prune::expire_before(&*self.kv, remnants.first_whole(remembered), remembered.sequence)?;
+        prune::expire_before(
+            &*self.kv,
+            remnants.first_whole(remembered),
+            core.evidence_boundary(),
+            remembered.sequence,
+        )?;
         if is_sealed {
             self.keep_copy(self.copy(DetachedContent::Present)?);
         } else if paced {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `governance` | the settings that the governors signed last, and the number of their changes |
 //! | `private` | 1, if the ledger is private |
+//! | `prune-unattested` | from protocol 10 on: 1 if pruning ignores the provers, otherwise 0 |
 //! | `restored` | the head and the hash of the state that was restored last |
 //! | `change`, its number from 1 | a signed change. These outlast history, because trust files follow them |
 //!
@@ -48,6 +49,7 @@ pub(super) struct AcceptedChange {
     /// The period of references after it.
     keep_references_ms: Option<u64>,
     is_private: bool,
+    prunes_unattested: bool,
     signed: Option<SignedChange>,
 }
 
@@ -77,6 +79,7 @@ impl CoreRow {
             let mut settings =
                 GovernedSettings::ungoverned(&self.configuration, incarnation, voters, self.keep_references_ms());
             settings.is_private = self.is_private;
+            settings.prunes_unattested = self.prunes_unattested;
             return GovernanceStatus::new(head, settings, incarnation, 0);
         };
         let mut status = GovernanceStatus::new(head, settings, incarnation, changes);
@@ -119,7 +122,7 @@ impl CoreRow {
         let decoded = DecodedChange::under(self.configuration.protocol, change);
         let governance = self.governance.as_ref().filter(|_| !is_planted(Flaw::UnsignedChangeApplied));
         let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.keep_references_ms());
-        let mut is_private = self.is_private;
+        let (mut is_private, mut prunes_unattested) = (self.is_private, self.prunes_unattested);
         match (&decoded, governance, change) {
             (DecodedChange::Signed(signed), ..) => {
                 self.check_signed(signed, source).ok()?;
@@ -128,6 +131,7 @@ impl CoreRow {
                 (next.provers.required, next.provers.keys) = (after.provers.required, after.provers.keys);
                 (next.keep_history_ms, keep_references_ms) = (after.keep_history_ms, after.keep_references_ms);
                 (next.protocol, is_private) = (after.protocol, after.is_private);
+                prunes_unattested = after.prunes_unattested;
             }
             // a voter whom the governors have admitted reports that it has taken part
             (DecodedChange::Plain(_), Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
@@ -146,16 +150,19 @@ impl CoreRow {
                     keep_references_ms = references.keeping(keep_ms)?.keep_ms();
                 }
                 (Some(Setting::MakePrivate), _) if !is_private => is_private = true,
+                (Some(Setting::PruneUnattested(is_allowed)), _) if is_allowed != prunes_unattested => {
+                    prunes_unattested = is_allowed
+                }
                 _ => next = self.configuration.after(change)?,
             },
         }
         next.validators.epoch = self.configuration.validators.epoch.checked_add(1)?;
-        Some(AcceptedChange { next, keep_references_ms, is_private, signed: decoded.signed() })
+        Some(AcceptedChange { next, keep_references_ms, is_private, prunes_unattested, signed: decoded.signed() })
     }
 
     /// Activates a change. Returns the row of a signed one.
     pub(super) fn activate(&mut self, accepted: AcceptedChange) -> Option<(u64, SignedChange)> {
-        let AcceptedChange { next, keep_references_ms, is_private, signed } = accepted;
+        let AcceptedChange { next, keep_references_ms, is_private, prunes_unattested, signed } = accepted;
         self.proofs.clear_removed(&next);
         if let Some(references) = self.references.as_ref().and_then(|it| it.keeping(keep_references_ms)) {
             self.references = Some(references);
@@ -164,7 +171,9 @@ impl CoreRow {
             let batch = self.commitments.head().batch + 1;
             self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
         }
-        (self.configuration, self.is_private) = (next, is_private);
+        (self.configuration, self.is_private, self.prunes_unattested) = (next, is_private, prunes_unattested);
+        self.activate_evidence_retention();
+        self.release_evidence();
         let signed = signed?;
         let changes = self.governance.as_ref().map_or(0, |governance| governance.changes) + 1;
         assert_eq!(

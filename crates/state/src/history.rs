@@ -63,16 +63,24 @@ impl LedgerState {
         })
     }
 
-    /// A batch's record as it is stored ([`BatchRecord::encode`]). A record on disk is returned without decoding it.
+    /// Like [`Self::batch`], but includes the batches that are retained only for provers.
+    ///
+    /// # Errors
+    /// The batch was pruned, or the store fails.
+    pub fn evidence(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
+        self.view(|view| view.evidence_kept(number).and_then(|()| view.unpruned_batch(number)))
+    }
+
+    /// [`Self::evidence`] as it is stored ([`BatchRecord::encode`]). A record on disk is returned without decoding it.
     ///
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn batch_bytes(&self, number: u64) -> Result<Option<Bytes>, StateFault> {
-        let recent = self.view(|view| view.kept(number).map(|()| view.recent_batch(number)))?;
+        let recent = self.view(|view| view.evidence_kept(number).map(|()| view.recent_batch(number)))?;
         match recent {
             Some(record) => Ok(Some(record.encode().into())),
             // checked again, because the batch may have been pruned since the first look
-            None => self.view(|view| view.kept(number).and_then(|()| view.batch_bytes(number))),
+            None => self.view(|view| view.evidence_kept(number).and_then(|()| view.batch_bytes(number))),
         }
     }
 
@@ -246,9 +254,8 @@ impl LedgerState {
     /// The store fails, the log does not have these sizes, or the older one was pruned.
     pub fn consistency(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, StateFault> {
         self.view(|view| {
-            let beginning = view.beginning();
-            if (Sequence::new(1)..beginning.sequence).contains(&old) {
-                return Err(StateFault::Pruned { earliest_batch: beginning.batch });
+            if (Sequence::new(1)..view.memory.core.evidence_boundary().sequence).contains(&old) {
+                return Err(StateFault::Pruned { earliest_batch: view.beginning().batch });
             }
             let log = view.memory.core.commitments.log();
             Ok(LogConsistency {

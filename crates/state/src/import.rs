@@ -3,6 +3,9 @@
 //! The rows go into new tables, so that this node holds what was hashed and nothing else: another node's files could hide a row from
 //! look-ups by a false filter.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
 use borsh::BorshDeserialize;
 use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
@@ -10,11 +13,40 @@ use storage::{DetachedContent, DetachedTables, SnapshotSink, StorageFault, Table
 
 use super::export::RowChunk;
 use super::remnants::{FIRST_WHOLE, FirstWhole};
-use super::{LedgerState, StateFault, StatePart, parts, tables};
+use super::{LedgerState, StateFault, StatePart, codec, lock, parts, tables};
 
 /// A state that is being received. Dropping it leaves the present one untouched.
 #[derive(Debug)]
-pub struct StateImport(Box<dyn DetachedTables>);
+pub struct StateImport {
+    tables: Box<dyn DetachedTables>,
+    evidence: Mutex<ImportedEvidence>,
+}
+
+/// How far the evidence in [`StatePart::Proofs`] reaches. Governors do not sign that part, so it must not add to the history.
+#[derive(Debug, Default)]
+struct ImportedEvidence {
+    last_keys: BTreeMap<Table, Vec<u8>>,
+    /// Heads are sorted by log size, so their last key does not limit their batch numbers.
+    last_head_batch: u64,
+}
+
+impl ImportedEvidence {
+    fn add(&mut self, table: Table, key: &[u8]) {
+        let last = self.last_keys.entry(table).or_default();
+        if key > last.as_slice() {
+            *last = key.to_vec();
+        }
+        if table == Table::Heads {
+            let batch = codec::read_head_key(key).map_or(u64::MAX, |(_, batch)| batch);
+            self.last_head_batch = self.last_head_batch.max(batch);
+        }
+    }
+
+    fn is_before(&self, history: FirstWhole) -> bool {
+        self.last_head_batch < history.batch
+            && self.last_keys.iter().all(|(table, last)| *last < parts::first_key(history, *table))
+    }
+}
 
 impl StateImport {
     /// Adds the rows of a chunk, whose hash the caller has checked.
@@ -25,14 +57,17 @@ impl StateImport {
         let foreign = || StateFault::ImportRefused("a chunk does not belong to its part");
         let RowChunk { table, rows } = RowChunk::try_from_slice(chunk).map_err(|_reason| foreign())?;
         let table = Table::ALL.into_iter().find(|known| known.name() == table).ok_or_else(foreign)?;
-        if rows.iter().any(|(key, _)| StatePart::of(table, key) != Some(part)) {
+        if part.holds_evidence_in(table) {
+            let mut evidence = lock(&self.evidence);
+            rows.iter().for_each(|(key, _)| evidence.add(table, key));
+        } else if rows.iter().any(|(key, _)| StatePart::of(table, key) != Some(part)) {
             return Err(foreign());
         }
-        Ok(self.0.write(&|changes| rows.iter().for_each(|(key, value)| changes.put(table, key, value)))?)
+        Ok(self.tables.write(&|changes| rows.iter().for_each(|(key, value)| changes.put(table, key, value)))?)
     }
 
     fn field<T: BorshDeserialize>(&self, key: &[u8]) -> Result<T, StateFault> {
-        let field = parts::get(&*self.0, Table::Meta, key)?.and_then(|row| T::try_from_slice(&row).ok());
+        let field = parts::get(&*self.tables, Table::Meta, key)?.and_then(|row| T::try_from_slice(&row).ok());
         field.ok_or(StateFault::ImportRefused("a part is incomplete"))
     }
 }
@@ -43,11 +78,11 @@ impl SnapshotSink for StateImport {
     }
 
     fn prepare(&mut self) -> Result<(), StorageFault> {
-        self.0.prepare()
+        self.tables.prepare()
     }
 
     fn finish(self: Box<Self>) -> Result<(), StorageFault> {
-        self.0.install()
+        self.tables.install()
     }
 }
 
@@ -57,7 +92,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn begin_import(&self) -> Result<StateImport, StateFault> {
-        Ok(StateImport(self.kv.detach(DetachedContent::Empty)?))
+        Ok(StateImport { tables: self.kv.detach(DetachedContent::Empty)?, evidence: Mutex::default() })
     }
 
     /// Makes the rows ready for [`Self::finish_restore`], which rebuilds what it can of an index that was left out. Returns their
@@ -66,14 +101,19 @@ impl LedgerState {
     /// # Errors
     /// They are no state from which this node can continue, or the store fails.
     pub fn complete_import(&self, import: &StateImport) -> Result<Bytes, StateFault> {
-        let mut core = tables::read_core_from(&|key| parts::get(&*import.0, Table::Meta, key), &self.identity)?;
+        let mut core = tables::read_core_from(&|key| parts::get(&*import.tables, Table::Meta, key), &self.identity)?;
         core.check_protocol(self.protocol_newest)?;
         if core.commitments.head().batch < self.head().batch.max(1) {
             return Err(StateFault::ImportRefused("it is older than this node's state"));
         }
+        let history = core.history.beginning().into();
+        if !lock(&import.evidence).is_before(history) || core.evidence.as_ref().is_some_and(|it| !it.leads_to(history))
+        {
+            return Err(StateFault::ImportRefused("its evidence for provers does not fit its history"));
+        }
         (core.position, core.proofs) = (import.field(parts::POSITION)?, import.field(parts::PROOFS)?);
         let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no log position"))?;
-        import.0.write(&|changes| {
+        import.tables.write(&|changes| {
             let mut row = Vec::new();
             core.append(&mut row);
             changes.put(Table::Meta, tables::CORE, &row);
@@ -81,7 +121,7 @@ impl LedgerState {
             changes.delete(Table::Meta, parts::POSITION);
             changes.delete(Table::Meta, parts::PROOFS);
         })?;
-        import.0.prepare()?;
+        import.tables.prepare()?;
         Ok(position.into())
     }
 }

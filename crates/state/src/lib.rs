@@ -16,6 +16,7 @@ mod assets;
 mod attestations;
 mod bundles;
 mod codec;
+mod evidence;
 mod export;
 mod first_use;
 mod flush;
@@ -69,6 +70,8 @@ use attestations::Proofs;
 pub use attestations::{
     ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_MAX as ATTESTATIONS_MAX, ProofProgress, ProverProgress,
 };
+use evidence::EvidenceRetention;
+pub use evidence::ProofGap;
 pub use export::{ChunkEntry, ChunkList, StateCopy, StateHashes, part_hash};
 pub use governance::PAGE_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
@@ -335,6 +338,12 @@ struct CoreRow {
     /// Has a row of its own too, once it is true.
     #[borsh(skip)]
     is_private: bool,
+    /// From protocol 10 on. Has a row of its own too.
+    #[borsh(skip)]
+    evidence: Option<EvidenceRetention>,
+    /// Whether pruning ignores the provers. Has a row of its own from protocol 10 on.
+    #[borsh(skip)]
+    prunes_unattested: bool,
 }
 
 impl CoreRow {
@@ -353,6 +362,8 @@ impl CoreRow {
             governance: None,
             restored: None,
             is_private: false,
+            evidence: None,
+            prunes_unattested: false,
         }
     }
 
@@ -400,6 +411,9 @@ impl CoreRow {
             references.advance(next, &self.history);
         }
         assert!(self.remembered_from().batch <= beginning.batch, "references are remembered as long as history");
+        if beginning != before {
+            self.defer_pruning(next.0);
+        }
     }
 
     /// Where the ledger's memory of references begins.
@@ -562,7 +576,7 @@ impl LedgerState {
         let mut memory = self.write();
         memory.move_to(&position);
         let result = admitted.map(|admitted| {
-            memory.core.proofs.record(&admitted);
+            memory.core.record_attestation(&admitted);
             memory.current.add_attestation(admitted.rows);
             admitted.raised
         });

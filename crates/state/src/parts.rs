@@ -7,6 +7,7 @@ use bytes::Bytes;
 use ledger::effects::Refund;
 use storage::{DetachedTables, StorageFault, Table};
 
+use super::remnants::FirstWhole;
 use super::{CoreRow, StateFault, attestations, codec, first_use, proposals, prune, remnants, tables};
 
 /// Keys in `Meta` of two fields of the core, which travel apart from it.
@@ -22,7 +23,7 @@ pub enum StatePart {
     Ledger,
     /// The position in the log, the members, and the registry.
     Cluster,
-    /// The attestations, and the provers' progress.
+    /// The attestations, the provers' progress, and the evidence that is retained from before the history.
     Proofs,
     /// The terms of open proposals.
     Proposals,
@@ -63,14 +64,20 @@ impl StatePart {
         }
     }
 
-    /// The part of a row. `None` if it only says how one store is arranged.
+    /// Whether its rows in this table are evidence from before the history. Attestations decide how much of that is retained, so it
+    /// cannot be in [`Self::Ledger`].
+    pub(super) fn holds_evidence_in(self, table: Table) -> bool {
+        self == Self::Proofs && prune::EVIDENCE_TABLES.contains(&table)
+    }
+
+    /// The part of any other row. `None` if it only says how one store is arranged.
     pub(super) fn of(table: Table, key: &[u8]) -> Option<Self> {
         Some(match table {
             Table::Meta => match key {
                 prune::FIRST_STORED | remnants::FIRST_WHOLE => return None,
                 _ if key.starts_with(SCRATCH) => return None,
                 POSITION | tables::REGISTRY | tables::RESTORED => Self::Cluster,
-                PROOFS => Self::Proofs,
+                PROOFS | tables::EVIDENCE => Self::Proofs,
                 _ if proposals::owns(key) => Self::Proposals,
                 _ if first_use::owns(key) => Self::FirstUses,
                 _ => Self::Ledger,
@@ -88,9 +95,9 @@ impl StatePart {
     }
 }
 
-/// The smallest key of a table that can be read.
-pub(super) fn first_key(core: &CoreRow, table: Table) -> Vec<u8> {
-    let mut first_keys = prune::first_keys(core.history.beginning().into()).into_iter();
+/// The smallest key of a table from this boundary on.
+pub(super) fn first_key(boundary: FirstWhole, table: Table) -> Vec<u8> {
+    let mut first_keys = prune::first_keys(boundary).into_iter();
     first_keys.find(|(of, _)| *of == table).map(|(_, key)| key).unwrap_or_default()
 }
 
@@ -98,7 +105,7 @@ pub(super) fn first_key(core: &CoreRow, table: Table) -> Vec<u8> {
 pub(super) fn is_kept(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
     let (beginning, remembered) = (core.history.beginning(), core.remembered_from());
     if table == Table::Attestations {
-        return Ok(attestations::last_batch_of(key, value)? >= beginning.batch);
+        return Ok(attestations::last_batch_of(key, value)? >= core.evidence_boundary().batch);
     }
     if table != Table::Transactions {
         return Ok(true);

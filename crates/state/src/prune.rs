@@ -21,6 +21,8 @@ use super::{StateFault, attestations};
 pub(super) const FIRST_STORED: &[u8] = b"first-stored-batch";
 /// Rows of attestations that one flush deletes: several times what it can add, so that pruning catches up.
 const ROWS_MAX: usize = 40_000;
+/// The tables of history whose rows are retained from the evidence boundary on ([`super::evidence`]).
+pub(super) const EVIDENCE_TABLES: [Table; 3] = [Table::Batches, Table::Heads, Table::Tiles];
 
 /// The rows that a flush deletes.
 pub(super) struct Deletions {
@@ -28,8 +30,8 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    pub(super) fn find(kv: &dyn KvStore, beginning: Mark) -> Result<Self, StateFault> {
-        Ok(Self { attestations: attestations::keys_before(kv, beginning.batch, ROWS_MAX)? })
+    pub(super) fn find(kv: &dyn KvStore, evidence: FirstWhole) -> Result<Self, StateFault> {
+        Ok(Self { attestations: attestations::keys_before(kv, evidence.batch, ROWS_MAX)? })
     }
 
     /// Passes on the deletions, for a state whose history has this beginning.
@@ -49,12 +51,19 @@ impl Deletions {
 }
 
 /// Lets the rows before a batch expire, but refunds and remnants only before the place from which references are remembered.
-pub(super) fn expire_before(kv: &dyn KvStore, first: FirstWhole, remembered: Sequence) -> Result<(), StateFault> {
+/// Evidence expires only before its own boundary.
+pub(super) fn expire_before(
+    kv: &dyn KvStore,
+    first: FirstWhole,
+    evidence: FirstWhole,
+    remembered: Sequence,
+) -> Result<(), StateFault> {
     let FirstWhole { batch, sequence } = first;
     if batch == 1 {
         return Ok(());
     }
-    for (table, first) in first_keys(first) {
+    for ((table, history), (_, evidence)) in first_keys(first).into_iter().zip(first_keys(evidence)) {
+        let first = if EVIDENCE_TABLES.contains(&table) { history.min(evidence) } else { history };
         kv.expire(table, RowExpiry::Before(first))?;
     }
     let is_old = move |key: &[u8], value: &[u8]| {

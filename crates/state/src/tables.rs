@@ -37,6 +37,10 @@ const GOVERNANCE: &[u8] = b"governance";
 const PRIVATE: &[u8] = b"private";
 /// Key in `Meta` of the last restore under governors.
 pub(super) const RESTORED: &[u8] = b"restored";
+/// Key in `Meta` of the evidence boundary.
+pub(super) const EVIDENCE: &[u8] = b"evidence";
+/// Key in `Meta` of the setting that lets pruning ignore the provers.
+const PRUNE_UNATTESTED: &[u8] = b"prune-unattested";
 
 pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
     read_core_from(&|key| kv.get(Table::Meta, key), identity)
@@ -60,6 +64,12 @@ pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> 
         let restored = meta(RESTORED)?.map(|row| borsh::from_slice(&row));
         core.restored = restored.transpose().map_err(|_reason| StateFault::Row("meta/restored"))?;
         core.is_private = meta(PRIVATE)?.is_some();
+    }
+    if (Protocol::PRUNING_WAITS..=Protocol::NEWEST).contains(&core.configuration.protocol) {
+        let evidence = meta(EVIDENCE)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.evidence = Some(evidence.ok_or(StateFault::Row("meta/evidence"))?);
+        let is_allowed = meta(PRUNE_UNATTESTED)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.prunes_unattested = is_allowed.ok_or(StateFault::Row("meta/prune-unattested"))?;
     }
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
@@ -176,6 +186,10 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     }
     if let Some(governance) = &core.governance {
         encode(&|row| append_canonical_bytes(row, governance), changes, Table::Meta, GOVERNANCE);
+    }
+    if let Some(evidence) = &core.evidence {
+        encode(&|row| append_canonical_bytes(row, evidence), changes, Table::Meta, EVIDENCE);
+        encode(&|row| row.push(core.prunes_unattested.into()), changes, Table::Meta, PRUNE_UNATTESTED);
     }
     if core.is_private {
         encode(&|row| row.push(1), changes, Table::Meta, PRIVATE);
@@ -322,8 +336,12 @@ impl View<'_> {
 
     /// Checks that a batch is not pruned.
     pub(super) fn kept(&self, number: u64) -> Result<(), StateFault> {
-        let earliest_batch = self.beginning().batch;
-        if (1..earliest_batch).contains(&number) { Err(StateFault::Pruned { earliest_batch }) } else { Ok(()) }
+        check_retained(number, self.beginning().batch)
+    }
+
+    /// Checks that a batch's record and attestations are not pruned.
+    pub(super) fn evidence_kept(&self, number: u64) -> Result<(), StateFault> {
+        check_retained(number, self.memory.core.evidence_boundary().batch)
     }
 
     /// The batch that contains a place of the order, if it is kept.
@@ -438,6 +456,10 @@ impl<'a> StoredOwners<'a> {
         }
         is_stored
     }
+}
+
+fn check_retained(batch: u64, earliest_batch: u64) -> Result<(), StateFault> {
+    if (1..earliest_batch).contains(&batch) { Err(StateFault::Pruned { earliest_batch }) } else { Ok(()) }
 }
 
 fn view_fault(fault: StateFault) -> ViewFault {

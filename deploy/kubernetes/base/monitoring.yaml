@@ -83,7 +83,7 @@ spec:
             description: A validator, prover or backup process is running but cannot do its work. Check its /health/conditions endpoint for the cause and the remedy.
         - alert: SeriatimHealthWarning
           # see: [health conditions](../operating/health.md#conditions)
-          expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue|corrupt_tables|corrupt_log|suspect_disk"} == 1
+          expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue|corrupt_tables|corrupt_log|suspect_disk|pruning_held_back"} == 1
           for: 2m
           labels: {severity: warning}
           annotations:
@@ -194,12 +194,12 @@ spec:
             summary: A validator certified an incorrect validation result
             description: Find the validator's key in the log of {{ $labels.instance }}, and remove the key from the validator set.
         - alert: SeriatimProverAlarm
-          # see: [proofs](../concepts/proofs.md#alarms)
+          # see: [proof alarms](../runbooks/proof-alarms.md)
           expr: max by (key) (seriatim_prover_alarm) == 1
           labels: {severity: critical}
           annotations:
             summary: "Prover {{ $labels.key }} raised an alarm"
-            description: The prover refuted a batch, or it contradicts the ledger or another prover. Run `seriatim admin status` to see the reason and the first affected batch. Preserve the evidence that the prover wrote.
+            description: The prover refuted a batch, could not decide a batch, or contradicts the ledger or another prover. Run `seriatim admin status` to see the reason and the first affected batch. Preserve the evidence that the prover wrote.
         - alert: SeriatimProverStuck
           # see: [backup and restore](../runbooks/backup-and-restore.md#6-start-validators-and-provers)
           expr: seriatim_proof_stuck == 1
@@ -209,13 +209,21 @@ spec:
             summary: "Prover {{ $labels.instance }} is stuck"
             description: The prover has stopped proving batches. Check its log for the reason.
         - alert: SeriatimProofLags
-          # see: [capacity](../operating/capacity.md)
-          expr: max by (cluster) (seriatim_head_batch) - max by (cluster) (seriatim_attested_batch) > 10000 and count by (cluster) (seriatim_prover_alarm) > 0
-          for: 10m
+          # see: [proof alarms](../runbooks/proof-alarms.md)
+          expr: max by (cluster) (seriatim_oldest_unattested_age_seconds) > 300
+          for: 5m
           labels: {severity: warning}
           annotations:
-            summary: More than 10,000 batches are waiting to be proved
-            description: Check that all provers are running and have enough CPU and disk space.
+            summary: A batch has been waiting for attestation for more than 5 minutes
+            description: Check that the required provers are running and have enough CPU and disk space.
+        - alert: SeriatimPruningHeldBack
+          # see: [pruning](../runbooks/pruning.md#pruning-waits-for-provers)
+          expr: max by (cluster) (seriatim_pruning_held_back_batches) > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: Pruning is waiting for the provers, and disk usage is growing
+            description: Nodes retain unattested batches beyond the retention period. Restore the provers. If the disks would fill first, give up these proofs with `seriatim admin prune-unattested allow`.
         - alert: SeriatimWorkerDown
           expr: up{component=~"validator|prover"} == 0
           for: 5m

@@ -166,6 +166,11 @@ impl GovernedChange {
                 "a private ledger needs protocol 9, which must be activated by an earlier change".to_owned(),
             ));
         }
+        if after.prunes_unattested && after.protocol < Protocol::PRUNING_WAITS {
+            return Err(ChangeFault::NotAllowed(
+                "pruning waits for provers only from protocol 10 on: run `seriatim admin raise-protocol`".to_owned(),
+            ));
+        }
         let is_restore = before.incarnation != after.incarnation;
         let is_here = |RestorePoint { head, .. }: RestorePoint| {
             (head.cluster, head.group, head.epoch) == (self.cluster, self.group, self.epoch)

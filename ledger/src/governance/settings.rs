@@ -15,6 +15,9 @@ pub const KEYS_MAX: usize = 256;
 /// The bit of the protocol's byte that says that the ledger is private. So open ledgers keep the encoding of protocol 8, whose
 /// programs have to read the change that leaves them behind.
 const PRIVATE_BIT: u8 = 0x80;
+/// This setting is encoded as an additional prover key, for which nobody can sign. Clients of earlier releases can therefore still
+/// verify the signed changes, which their trust files follow.
+const PRUNE_UNATTESTED: Setting = Setting::PruneUnattested(true);
 
 /// Keys, and how many of them have to sign.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -56,12 +59,16 @@ pub struct GovernedSettings {
     pub protocol: Protocol,
     /// Whether a party reads only what concerns it.
     pub is_private: bool,
+    /// Whether pruning may delete batches that the required provers have not attested.
+    pub prunes_unattested: bool,
 }
 
 impl BorshSerialize for GovernedSettings {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, .. } =
             self;
+        let mut provers = provers.clone();
+        provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED.key()));
         let last = self.protocol.number() | if self.is_private { PRIVATE_BIT } else { 0 };
         (incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, last)
             .serialize(writer)
@@ -70,10 +77,12 @@ impl BorshSerialize for GovernedSettings {
 
 impl BorshDeserialize for GovernedSettings {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
-        let (incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms) =
-            BorshDeserialize::deserialize_reader(reader)?;
+        let (incarnation, governors, voters, validators) = BorshDeserialize::deserialize_reader(reader)?;
+        let mut provers = Quorum::deserialize_reader(reader)?;
+        let (keep_history_ms, keep_references_ms) = BorshDeserialize::deserialize_reader(reader)?;
         let last = u8::deserialize_reader(reader)?;
         let (protocol, is_private) = (Protocol::try_from_slice(&[last & !PRIVATE_BIT])?, last & PRIVATE_BIT != 0);
+        let prunes_unattested = protocol >= Protocol::PRUNING_WAITS && provers.keys.remove(&PRUNE_UNATTESTED.key());
         Ok(Self {
             incarnation,
             governors,
@@ -84,6 +93,7 @@ impl BorshDeserialize for GovernedSettings {
             keep_references_ms,
             protocol,
             is_private,
+            prunes_unattested,
         })
     }
 }
@@ -108,6 +118,7 @@ impl GovernedSettings {
             keep_references_ms,
             protocol: *protocol,
             is_private: false,
+            prunes_unattested: false,
         }
     }
 
@@ -174,6 +185,8 @@ impl GovernedSettings {
             period(self.keep_references_ms, after.keep_references_ms).map(|ms| Setting::KeepReferences(ms).change()),
             (after.is_private && !self.is_private).then(|| Setting::MakePrivate.change()),
             (self.protocol != after.protocol).then_some(Change::RaiseProtocol(after.protocol)),
+            (self.prunes_unattested != after.prunes_unattested)
+                .then(|| Setting::PruneUnattested(after.prunes_unattested).change()),
         ];
         changes.into_iter().flatten().collect()
     }

@@ -76,6 +76,7 @@ impl Api {
             keep_history_ms: settings.keep_history_ms,
             keep_references_ms: settings.keep_references_ms,
             is_private: settings.is_private,
+            prunes_unattested: settings.prunes_unattested,
             warnings: self.warnings(),
             integrity: Some(integrity.status()),
             ..wire::NodeStatus::default()

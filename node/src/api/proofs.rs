@@ -42,7 +42,7 @@ impl Api {
         from_batch: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedBatch, Problem>>, Problem> {
         self.expect_full_sight(&reader, EVIDENCE)?;
-        self.expect_batch(from_batch.max(1)).await?;
+        self.expect_batch(from_batch.max(1), self.replica()?.state().earliest_evidence_batch()).await?;
         let (sender, evidence) = mpsc::channel(EVIDENCE_WAITING_MAX);
         let api = self.clone();
         self.spawn(until_disconnected(sender, move |sender| async move {
@@ -207,7 +207,7 @@ pub(super) fn proof_status(status: &ProofProgress) -> convert::ProofStatus {
             last_batch: progress.map_or(0, |progress| progress.last_batch),
             proved: progress.map_or(0, |progress| progress.proved),
             inconclusive: progress.map_or(0, |progress| progress.inconclusive),
-            alarm: progress.and_then(|progress| progress.alarm.as_ref()).map(|it| (it.batch, it.words.clone())),
+            alarm: progress.and_then(state::ProverProgress::reported_alarm).map(|it| (it.batch, it.words)),
         }
     };
     convert::ProofStatus {

@@ -240,6 +240,8 @@ impl Api {
             queued_transactions: u32::try_from(replica.gateway().queued_transactions()).unwrap_or(u32::MAX),
             health: self.health().to_string(),
             earliest_batch: state.earliest_batch(),
+            earliest_evidence_batch: state.earliest_evidence_batch(),
+            prunes_unattested: state.prunes_unattested(),
             keep_history_ms: state.configuration().keep_history_ms,
             keep_references_ms: state.keep_references_ms(),
             forgotten_references: state.forgotten_references().1.map(Into::into),

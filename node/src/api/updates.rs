@@ -168,7 +168,7 @@ impl Api {
         watch: UpdateFilter,
     ) -> Result<mpsc::Receiver<Result<FilteredUpdate, Problem>>, Problem> {
         let permitted = PermittedFilter::new(reader, self.replica()?.state().is_private(), watch)?;
-        self.expect_batch(permitted.filter.from_batch).await?;
+        self.expect_batch(permitted.filter.from_batch, self.replica()?.state().earliest_batch()).await?;
         let (sender, updates) = mpsc::channel(UPDATES_WAITING_MAX);
         let (api, until) = (self.clone(), reader.until);
         self.spawn(until_disconnected(sender, move |sender| async move {
@@ -184,11 +184,10 @@ impl Api {
     /// Checks that a stream can start with this batch (0 means the next one): it is stored, or the next to come.
     ///
     /// # Errors
-    /// If the batch was pruned, or is beyond the next one. In the latter case, the reader has followed another ledger. Also if
+    /// If the batch is before `earliest`, or beyond the next one. In the latter case, the reader has followed another ledger. Also if
     /// the batch is still to come and this node has lost its quorum.
-    pub(super) async fn expect_batch(&self, batch: u64) -> Result<(), Problem> {
+    pub(super) async fn expect_batch(&self, batch: u64, earliest: u64) -> Result<(), Problem> {
         let replica = self.replica()?;
-        let earliest = replica.state().earliest_batch();
         if (1..earliest).contains(&batch) {
             return Err(Problem::position_unavailable(earliest));
         }

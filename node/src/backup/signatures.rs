@@ -36,17 +36,17 @@ pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
     Ok(signatures)
 }
 
-/// Verifies the signatures in all the history that a state keeps. Progress is counted in parts of `total_bytes`.
+/// Verifies the signatures in all the batches that a state retains. Progress is counted in parts of `total_bytes`.
 pub(super) fn verify_history(
     state: &LedgerState,
     total_bytes: u64,
     progress: BackupProgress<'_>,
 ) -> Result<u64, BackupFault> {
-    let (first, last) = (state.earliest_batch().max(1), state.head().batch);
+    let (first, last) = (state.earliest_evidence_batch().max(1), state.head().batch);
     let (mut signatures, mut group, mut taken) = (0, Vec::new(), 0);
     for batch in first..=last {
         let missing = || BackupFault::SignatureFalse { batch, why: "its record is missing".to_owned() };
-        let record = state.batch(batch)?.ok_or_else(missing)?;
+        let record = state.evidence(batch)?.ok_or_else(missing)?;
         taken += bytes(&record);
         group.push(record);
         if taken >= GROUP_BYTES || batch == last {

@@ -186,6 +186,10 @@ impl Admin for AdminService {
         reply(self.api.keep_references(keep_ms, allow_repeats).await?)
     }
 
+    async fn prune_unattested(&self, request: Request<wire::PruneUnattestedRequest>) -> AdminReply {
+        reply(self.api.prune_unattested(request.get_ref().is_allowed).await?)
+    }
+
     async fn make_private(&self, request: Request<wire::MakePrivateRequest>) -> AdminReply {
         reply(self.api.make_private(request.get_ref().is_confirmed).await?)
     }

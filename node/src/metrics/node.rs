@@ -52,12 +52,15 @@ struct RunningMetrics {
     overlay: OverlayMetrics,
     disk: Option<DiskUsage>,
     proofs: ProofProgress,
+    unattested_age: Duration,
+    earliest_evidence_batch: u64,
+    held_back_batches: u64,
 }
 
 impl NodeMetrics {
     pub(super) async fn read(api: &Api) -> Self {
         let running = match api.replica() {
-            Ok(replica) => Some(RunningMetrics::read(replica).await),
+            Ok(replica) => Some(RunningMetrics::read(api, replica).await),
             Err(_starting) => None,
         };
         Self {
@@ -73,7 +76,7 @@ impl NodeMetrics {
 }
 
 impl RunningMetrics {
-    async fn read(replica: &Replica) -> Self {
+    async fn read(api: &Api, replica: &Replica) -> Self {
         let state = replica.state();
         Self {
             replica: replica.clone(),
@@ -93,6 +96,9 @@ impl RunningMetrics {
             overlay: state.overlay(),
             disk: replica.disk_usage().await.ok(),
             proofs: state.proof_status(),
+            unattested_age: api.oldest_unattested().map(|(_, age)| age).unwrap_or_default(),
+            earliest_evidence_batch: state.earliest_evidence_batch(),
+            held_back_batches: state.held_back_batches(),
         }
     }
 }
@@ -261,6 +267,11 @@ impl RunningMetrics {
         let help = "Difference between this node's clock and the median of all nodes' clocks";
         writer.seconds_gauge("clock_deviation", help, self.clock_deviation)?;
         writer.gauge("live_outputs", "Unspent outputs", self.live_outputs)?;
+        let help = "Age of the oldest retained batch that is waiting for attestation; 0 if there is none";
+        writer.seconds_gauge("oldest_unattested_age", help, self.unattested_age)?;
+        let help = "Unattested batches that are retained beyond the retention period";
+        writer.gauge("pruning_held_back_batches", help, self.held_back_batches)?;
+        writer.gauge("earliest_evidence_batch", "Earliest batch retained for provers", self.earliest_evidence_batch)?;
         writer.gauge("earliest_batch", "Earliest retained batch", self.earliest_batch)
     }
 
@@ -391,8 +402,8 @@ impl RunningMetrics {
         )?;
         writer.gauges(
             "prover_alarm",
-            "1 if a prover found an error, or contradicts the ledger or another prover",
-            &each(|it| u64::from(it.alarm.is_some())),
+            "1 if a prover found an error, gave an inconclusive verdict, or contradicts the ledger or another prover",
+            &each(|it| u64::from(it.reported_alarm().is_some())),
         )
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ::node::backup::BackupFault;
 use bytes::Bytes;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use client::{Key, KeyFault};
 use ledger::Party;
 use ledger::governance::Quorum;
@@ -173,6 +173,17 @@ enum AdminCommand {
         #[command(flatten)]
         preparation: Preparation,
     },
+    /// Allow or deny pruning of batches that the required provers have not attested
+    ///
+    /// By default, nodes retain such batches beyond the retention period, so disk usage grows during a prover outage.
+    /// Pruned batches CAN NEVER BE PROVED, and a prover that needs them cannot continue without a newer checkpoint.
+    /// See docs/runbooks/pruning.md.
+    PruneUnattested {
+        /// Whether pruning may delete unattested batches
+        policy: UnattestedPruning,
+        #[command(flatten)]
+        preparation: Preparation,
+    },
     /// Set how long settlement references are retained for duplicate detection. The default is indefinitely
     ///
     /// A retained reference cannot settle again, even if its history has been pruned. After the retention period, an
@@ -279,6 +290,14 @@ fn required(argument: clap::Arg) -> clap::Arg {
 /// Pause between two attempts of a change.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum UnattestedPruning {
+    /// Prune by the retention period alone, starting immediately
+    Allow,
+    /// Wait for the required provers, as a ledger does by default
+    Deny,
+}
+
 /// How long something is kept; `None` means for ever.
 #[derive(Debug, Clone, Copy)]
 struct Retention(Option<Duration>);
@@ -383,6 +402,9 @@ impl AdminCommand {
             Self::KeepReferences { time, allow_repeats, preparation } => {
                 (preparation, Edit::KeepReferences { keep_ms: time.millis(), allow_repeats: *allow_repeats })
             }
+            Self::PruneUnattested { policy, preparation } => {
+                (preparation, Edit::PruneUnattested(*policy == UnattestedPruning::Allow))
+            }
             Self::MakePrivate { preparation, .. } => (preparation, Edit::MakePrivate),
             Self::AppointGovernors { keys, required, preparation } => {
                 let keys = keys.parties()?;
@@ -471,7 +493,8 @@ fn explained(problem: Problem) -> AdminFailure {
 impl From<Problem> for AdminFailure {
     fn from(problem: Problem) -> Self {
         // these refusals share their released code with unsafe membership changes, whose advice does not apply
-        let has_own_remedy = ["--prepare", "needs TLS"].iter().any(|remedy| problem.message.contains(remedy));
+        let has_own_remedy =
+            ["--prepare", "needs TLS", "waits for provers"].iter().any(|remedy| problem.message.contains(remedy));
         if problem.kind == ProblemKind::MembershipUnsafe && has_own_remedy {
             Self::Explained(problem)
         } else {
@@ -575,6 +598,10 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
                 admin.keep_history(wire::KeepHistoryRequest { keep_ms }).await
             };
             endpoints.ask(ask).await
+        }
+        AdminCommand::PruneUnattested { policy, .. } => {
+            let request = wire::PruneUnattestedRequest { is_allowed: policy == UnattestedPruning::Allow };
+            endpoints.ask(|mut admin: AdminConnection| async move { admin.prune_unattested(request).await }).await
         }
         AdminCommand::MakePrivate { confirm, .. } => {
             let request = wire::MakePrivateRequest { is_confirmed: confirm };

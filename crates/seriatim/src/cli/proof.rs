@@ -331,6 +331,9 @@ fn describe(change: &ConfigurationChange) -> String {
         let period = keep_ms.map(|keep| humantime::format_duration(std::time::Duration::from_millis(keep)).to_string());
         return format!("references are remembered for {}", period.as_deref().unwrap_or("ever"));
     }
+    if let DecodedChange::Setting(Setting::PruneUnattested(is_allowed)) = decoded {
+        return format!("pruning of unattested batches is {}", if is_allowed { "allowed" } else { "denied" });
+    }
     if decoded == DecodedChange::Setting(Setting::MakePrivate) {
         return "the ledger is made private".to_owned();
     }

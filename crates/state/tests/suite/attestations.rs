@@ -33,7 +33,7 @@ impl TestProver {
         self.findings_up_to(state, state.head().batch, verdict)
     }
 
-    fn findings_up_to(&mut self, state: &LedgerState, last: u64, verdict: Verdict) -> Findings {
+    pub(crate) fn findings_up_to(&mut self, state: &LedgerState, last: u64, verdict: Verdict) -> Findings {
         let mut chunks = Vec::new();
         for batch in self.replay.frontier().batch + 1..=last {
             let reported = Testimony::of_record(&state.batch(batch).unwrap().unwrap()).unwrap();
@@ -65,7 +65,7 @@ impl TestProver {
 }
 
 impl TestReplica {
-    fn attest(&mut self, attestation: &[u8]) -> Result<(), AttestationRefusal> {
+    pub(crate) fn attest(&mut self, attestation: &[u8]) -> Result<(), AttestationRefusal> {
         let judged = self.state().judge_attestation(attestation).unwrap();
         let head = self.state().head();
         match self.apply(LogPayload::Attest(attestation.to_vec())) {
@@ -395,7 +395,7 @@ fn a_page_of_attestations_is_limited_in_bytes() {
 }
 
 /// Joins findings about single batches into findings about a range.
-fn joined(singles: &[Findings], batches: std::ops::RangeInclusive<usize>) -> Findings {
+pub(crate) fn joined(singles: &[Findings], batches: std::ops::RangeInclusive<usize>) -> Findings {
     let run = &singles[batches.start() - 1..*batches.end()];
     let (first, last) = (&run[0], &run[run.len() - 1]);
     let mut findings = last.clone();

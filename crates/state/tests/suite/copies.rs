@@ -17,7 +17,7 @@ use crate::pruning::redo;
 use crate::references::{MemoryStep, memory_step, noted, reference, status, take};
 use crate::support::{TestReplica, all_holdings, asset, issue, key};
 
-fn hashed(copy: &StateCopy) -> StateHashes {
+pub(crate) fn hashed(copy: &StateCopy) -> StateHashes {
     while copy.hashes().is_none() {
         copy.advance().unwrap();
     }
@@ -36,7 +36,7 @@ fn copy_now(state: &LedgerState) -> Arc<StateCopy> {
     newest_copy(state)
 }
 
-fn import(state: &LedgerState, copy: &StateCopy, parts: &[StatePart]) -> Result<(), StateFault> {
+pub(crate) fn import(state: &LedgerState, copy: &StateCopy, parts: &[StatePart]) -> Result<(), StateFault> {
     hashed(copy);
     let import = state.begin_import()?;
     for part in parts {

@@ -4,6 +4,7 @@
 mod assets;
 mod attestations;
 mod copies;
+mod evidence;
 mod flushes;
 mod governance;
 mod notes;

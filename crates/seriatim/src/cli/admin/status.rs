@@ -164,6 +164,7 @@ fn status_text(
     let kept = kept.unwrap_or("ever".to_owned());
     text.push_str(&format!("\n\nhistory: from batch {}, kept for {kept}", first.earliest_batch));
     text.push_str(&format!("\nreferences: {}", references_text(first)));
+    text.extend(pruning_text(first).map(|pruning| format!("\npruning: {pruning}")));
     text.push_str(match first.is_private {
         true => "\nprivate: a party can read only the data that involves it",
         false => "\nopen: every client can read all data (see `seriatim admin make-private`)",
@@ -193,6 +194,21 @@ fn status_text(
     }
     let proofs = first.proofs.as_ref().and_then(|proofs| ProofStatus::try_from(proofs).ok());
     text + &proofs.map_or_else(String::new, |proofs| proofs_text(&proofs))
+}
+
+/// Whether pruning waits for provers. `None` if that makes no difference on this ledger.
+fn pruning_text(status: &wire::NodeStatus) -> Option<String> {
+    let has_provers = status.proofs.as_ref().is_some_and(|proofs| !proofs.provers.is_empty());
+    let (first, needed) = (status.earliest_evidence_batch, Protocol::PRUNING_WAITS);
+    let is_relevant = (has_provers && status.keep_history_ms.is_some()) || (1..status.earliest_batch).contains(&first);
+    if status.prunes_unattested {
+        Some("does NOT wait for provers (`seriatim admin prune-unattested deny`)".to_owned())
+    } else if status.protocol < u32::from(needed.number()) {
+        is_relevant
+            .then(|| format!("does NOT wait for provers before protocol {needed} (`seriatim admin raise-protocol`)"))
+    } else {
+        is_relevant.then(|| format!("waits for provers; evidence is retained from batch {first}"))
+    }
 }
 
 /// How long references are remembered, and which are forgotten.

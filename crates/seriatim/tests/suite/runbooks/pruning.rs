@@ -16,9 +16,11 @@ use super::clients::{asset, eventually, in_time, issue, key};
 use super::load::{Acknowledged, assert_outcomes_unchanged, assert_same_ledger, total_held};
 use super::pace::Pace;
 use super::roles::{FIRST, attested, key_file, prover, run_ok, wait_for_node_keys};
-use super::stage::{LEDGER, Running, Stage, errors, run};
+use super::stage::{LEDGER, Running, Stage, errors, run, sections_of};
 
 const PAGE: &str = include_str!("../../../../../docs/runbooks/pruning.md");
+/// The section that has a test of its own.
+const WAITING: &str = "Pruning waits for provers";
 /// Used in place of the page's 30 days.
 const KEPT: &str = "20s";
 /// The validity of transactions: shorter than history is kept, and longer than an election takes.
@@ -79,6 +81,11 @@ async fn earliest(stage: &Stage, letter: char) -> u64 {
     stage.status(letter).await["earliest_batch"].as_u64().unwrap()
 }
 
+/// The first batch that a node retains for provers.
+async fn earliest_evidence(stage: &Stage, letter: char) -> u64 {
+    stage.status(letter).await["earliest_evidence_batch"].as_u64().unwrap()
+}
+
 async fn wait_until_pruned(stage: &Stage, letter: char, batch: u64) -> u64 {
     eventually(|| async { Some(earliest(stage, letter).await).filter(|earliest| *earliest > batch) }).await
 }
@@ -123,12 +130,15 @@ async fn kill_each_during_pruning(stage: &Stage, issuing: &IssueLoad, nodes: &mu
 
 /// Every node refuses readers of the first batch, and names the earliest one that is available.
 async fn check_pruned_reads_are_refused(stage: &mut Stage) {
+    for letter in FIRST.chars() {
+        eventually(|| async { (earliest_evidence(stage, letter).await > 1).then_some(()) }).await;
+    }
     let refused = stage.run_on('d', "seriatim proof show 1 --cluster venue --endpoint a:7400").await;
     assert_eq!(refused.status.code(), Some(1));
     let why = errors(&refused);
     assert!(why.contains("308 PositionUnavailable: the earliest retained batch is "), "{why}");
     for letter in FIRST.chars() {
-        let before = earliest(stage, letter).await;
+        let before = earliest_evidence(stage, letter).await;
         let reported = refusal(stage, letter).await;
         let after = earliest(stage, letter).await;
         assert!(before > 1 && (before..=after).contains(&reported), "{letter}: {before}, {reported}, {after}");
@@ -213,7 +223,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let client = stage.client(FIRST);
     let begins = async || {
         let head = in_time(client.head(Consistency::Linearizable)).await.unwrap().head;
-        (refusal(&stage, 'a').await, head.log_time)
+        (earliest(&stage, 'a').await, head.log_time)
     };
     let (first, time) = begins().await;
     assert!(first > passed, "{first}: until then it moved on, from {passed}");
@@ -222,6 +232,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let reported = issuing.stop().await;
     assert_same_ledger(&stage, FIRST).await;
     for letter in FIRST.chars() {
+        eventually(|| async { (earliest_evidence(&stage, letter).await == first).then_some(()) }).await;
         assert_eq!((refusal(&stage, letter).await, earliest(&stage, letter).await), (first, first), "{letter}");
     }
 
@@ -239,7 +250,48 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let newest = reported.committed.into_iter().rev().take(10).collect();
     assert_outcomes_unchanged(&client, &newest).await;
     println!("{committed} transactions, {} unknown; history from batch {first}", reported.unknown - 1);
-    stage.all_ran();
+    let titles = sections_of(PAGE).map(|(title, _)| title).filter(|title| *title != WAITING);
+    stage.all_ran_in(&titles.collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
+    let mut stage = Stage::new(PAGE);
+    fs::create_dir(stage.path("keys")).unwrap();
+    let _nodes = stage.start_cluster(&[]).await;
+    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
+    run_ok(&["admin", "keep-history", "10s", "--endpoint", stage.grpc('a')]).await;
+    let directory = stage.path("proving").display().to_string();
+    let start_prover = || prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&'f'].http);
+    let warns = |status: &serde_json::Value, condition: &str| status["warnings"].to_string().contains(condition);
+    let held_back =
+        || eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "pruning_held_back")) });
+    let running = start_prover().await;
+    let issuing = IssueLoad::start(stage.client_of(FIRST, Duration::from_secs(6)));
+    eventually(|| async { (earliest_evidence(&stage, 'a').await > 1).then_some(()) }).await;
+
+    // dropping a process sends SIGKILL, so the prover writes no final checkpoint
+    drop(running);
+    held_back().await;
+    stage.ready('a').await;
+    let (retained, history) = (refusal(&stage, 'a').await, earliest(&stage, 'a').await);
+    assert!(retained < history, "{retained}, {history}");
+    run_ok(&["admin", "backup", stage.path("held").to_str().unwrap(), "--endpoint", stage.grpc('a')]).await;
+    run_ok(&["verify", "backup", stage.path("held").to_str().unwrap(), "--cluster", LEDGER]).await;
+    let running = start_prover().await;
+    eventually(|| async { (earliest_evidence(&stage, 'a').await >= history).then_some(()) }).await;
+
+    drop(running);
+    let last_attested = attested(&held_back().await, &prover_key).unwrap();
+    stage.run_ok("seriatim admin prune-unattested allow --endpoint a:7400").await;
+    let status = eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "proof_overdue")) }).await;
+    assert!(!warns(&status, "pruning_held_back"), "{status}");
+    assert!(refusal(&stage, 'a').await > last_attested + 1);
+    stage.run_ok("seriatim admin prune-unattested deny --endpoint a:7400").await;
+    eventually(|| async { warns(&stage.status('a').await, "pruning_held_back").then_some(()) }).await;
+    issuing.stop().await;
+    stage.all_ran_in(&[WAITING]);
 }
 
 /// The first pruning step removes every batch before the new period. A prover that crashes then needs a later checkpoint.

@@ -36,6 +36,7 @@ pub(in crate::cli::admin) enum SettingsEdit {
         keep_ms: Option<u64>,
         allow_repeats: bool,
     },
+    PruneUnattested(bool),
     MakePrivate,
     RaiseProtocol,
     /// Also admits the listed nodes.
@@ -84,6 +85,7 @@ impl SettingsEdit {
                 check_references(*keep_ms, *allow_repeats, before, after)?;
                 after.keep_references_ms = *keep_ms;
             }
+            Self::PruneUnattested(is_allowed) => after.prunes_unattested = *is_allowed,
             Self::MakePrivate => after.is_private = true,
             Self::RaiseProtocol => {
                 let next = before.protocol.next().filter(|next| *next <= Protocol::NEWEST);

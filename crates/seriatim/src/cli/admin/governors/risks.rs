@@ -115,6 +115,10 @@ fn of_history(change: &GovernedChange) -> Vec<String> {
             ),
         ),
         (
+            after.prunes_unattested && !before.prunes_unattested,
+            "Batches are deleted without waiting for the provers, and can then NEVER BE PROVED.".to_owned(),
+        ),
+        (
             after.is_private && !before.is_private,
             "A ledger is private for ever. Programs that show no passes can never read again.".to_owned(),
         ),

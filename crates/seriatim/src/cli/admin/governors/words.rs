@@ -69,6 +69,7 @@ fn settings(settings: &GovernedSettings) -> Vec<String> {
     }
     lines.push(format!("  history is kept for {}", period(settings.keep_history_ms)));
     lines.push(format!("  references are remembered for {}", period(risks::references_ms(settings))));
+    lines.extend(settings.prunes_unattested.then(|| "  pruning does not wait for provers".to_owned()));
     lines.extend(settings.is_private.then(|| "  the ledger is private".to_owned()));
     lines.push(format!("  the protocol is {}", settings.protocol));
     lines

@@ -1,0 +1,216 @@
+//! Retains evidence for provers after it has left the history, from protocol 10 on.
+//!
+//! The beginning of history decides outcomes, so it must follow from the batches alone and cannot wait for attestations. Evidence
+//! (batch records, their heads and Merkle tiles, and attestations) therefore has a second replicated boundary. That boundary is where
+//! history began when the last attested batch was applied, because a prover that crashes resumes from an earlier checkpoint.
+//!
+//! Invariants: the evidence boundary never moves back, never passes the beginning of history, and affects no outcome.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flaws::{Flaw, is_planted};
+use ledger::Party;
+use ledger::protocol::Protocol;
+
+use super::attestations::{Admitted, ProverProgress, reached_by};
+use super::remnants::FirstWhole;
+use super::{CoreRow, LedgerState};
+
+/// The limit of deferred steps, which covers eight retention periods. In a longer outage, neighbouring steps are merged.
+const DEFERRED_MAX: usize = 256;
+
+/// The evidence boundary and the reasons why it waits.
+#[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
+pub(super) struct EvidenceRetention {
+    boundary: FirstWhole,
+    /// Later beginnings of history, oldest first, each with the batch that moved history there.
+    deferred: VecDeque<(u64, FirstWhole)>,
+    /// Ranges of batches (first and last) that are pruned only as a whole. Each ends with the batch that was newest when the range
+    /// was added, so its batches get one more retention period.
+    grace: Vec<(u64, u64)>,
+    /// The first batch that each key has attested.
+    first_batches: BTreeMap<Party, u64>,
+    /// The open gaps, by the key that reported them. Removing a key does not close its gap.
+    gaps: BTreeMap<Party, ProofGap>,
+}
+
+/// Retained batches that a prover failed to prove, and that the required number of other keys have not proved either.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct ProofGap {
+    /// The first batch that still needs proofs.
+    pub first_batch: u64,
+    /// The last batch that still needs proofs.
+    pub last_batch: u64,
+    /// Whether the prover reported an error, and not only inconclusive verdicts.
+    pub is_refuted: bool,
+    /// Only a key's first gap earns a grace period, so that a faulty spare prover cannot postpone pruning for ever.
+    is_first: bool,
+}
+
+impl EvidenceRetention {
+    /// Whether the boundary and the deferred steps ascend towards this beginning of history.
+    pub(super) fn leads_to(&self, history: FirstWhole) -> bool {
+        [self.boundary].into_iter().chain(self.deferred.iter().map(|(_, step)| *step)).chain([history]).is_sorted()
+    }
+
+    /// Moves each gap past the batches that enough keys have proved. Proofs of removed keys count, as they do in an audit.
+    fn close_gaps(&mut self, provers: &BTreeMap<Party, ProverProgress>, required: u16, newest_batch: u64) {
+        let proved_until = |batch: u64| {
+            let started = self.first_batches.iter().filter(|(_, first)| **first <= batch);
+            let ends = started.filter_map(|(key, _)| provers.get(key)).map(|progress| progress.proved_batch);
+            reached_by(required, ends).filter(|end| *end >= batch)
+        };
+        self.gaps.retain(|_, gap| {
+            while let Some(end) = proved_until(gap.first_batch) {
+                gap.first_batch = end + 1;
+            }
+            let is_open = gap.first_batch <= gap.last_batch;
+            if !is_open && gap.is_first {
+                // auditors need time to replay the disputed batch
+                self.grace.push((self.boundary.batch, newest_batch));
+            }
+            is_open
+        });
+    }
+
+    /// The latest deferred step that these attestations allow.
+    fn attested_step(&self, attested_batch: u64) -> Option<FirstWhole> {
+        let due = self.deferred.iter().rev().filter(|(batch, _)| *batch <= attested_batch);
+        due.map(|(_, step)| *step)
+            .find(|step| !self.grace.iter().any(|(first, last)| *first < step.batch && step.batch <= *last))
+    }
+
+    /// Moves the boundary, and drops the pruned parts of the gaps, which can never be proved.
+    fn move_to(&mut self, boundary: FirstWhole) {
+        assert!(boundary >= self.boundary, "pruned evidence does not come back");
+        self.boundary = boundary;
+        self.deferred.retain(|(_, step)| *step > boundary);
+        self.grace.retain(|(first, _)| *first >= boundary.batch);
+        self.gaps.retain(|_, gap| {
+            gap.first_batch = gap.first_batch.max(self.boundary.batch);
+            gap.first_batch <= gap.last_batch
+        });
+    }
+}
+
+impl CoreRow {
+    /// The first batch whose evidence is retained.
+    pub(super) fn evidence_boundary(&self) -> FirstWhole {
+        self.evidence.as_ref().map_or(self.history.beginning().into(), |evidence| evidence.boundary)
+    }
+
+    pub(super) fn proof_gaps(&self) -> impl Iterator<Item = (Party, ProofGap)> {
+        self.evidence.iter().flat_map(|evidence| &evidence.gaps).map(|(key, gap)| (*key, *gap))
+    }
+
+    /// Starts to retain evidence when protocol 10 is activated. Earlier gaps are derived from the provers' progress, because reading
+    /// all attestations would stall the log. Such a gap extends to its key's last attestation.
+    pub(super) fn activate_evidence_retention(&mut self) {
+        if self.evidence.is_some() || self.configuration.protocol < Protocol::PRUNING_WAITS {
+            return;
+        }
+        let (boundary, provers) = (self.evidence_boundary(), &self.proofs.provers);
+        let has_provers = !self.configuration.provers.keys.is_empty();
+        let gap = |(key, progress): (&Party, &ProverProgress)| {
+            let first_batch = progress.first_unproved().filter(|first| has_provers && *first >= boundary.batch)?;
+            let is_refuted = progress.alarm.is_some() || progress.inconclusive == 0;
+            Some((*key, ProofGap { first_batch, last_batch: progress.last_batch, is_refuted, is_first: true }))
+        };
+        self.evidence = Some(EvidenceRetention {
+            boundary,
+            deferred: VecDeque::new(),
+            grace: Vec::new(),
+            first_batches: provers.iter().map(|(key, progress)| (*key, progress.first_batch_at_most())).collect(),
+            gaps: provers.iter().filter_map(gap).collect(),
+        });
+    }
+
+    /// Records that this batch has moved the beginning of history.
+    pub(super) fn defer_pruning(&mut self, batch: u64) {
+        let Some(EvidenceRetention { deferred, .. }) = &mut self.evidence else { return };
+        if deferred.len() >= DEFERRED_MAX {
+            // leaving out a step only retains evidence for longer
+            *deferred = deferred.iter().copied().step_by(2).collect();
+        }
+        deferred.push_back((batch, self.history.beginning().into()));
+        self.release_evidence();
+    }
+
+    /// Records an admitted attestation, and releases the evidence that is no longer needed.
+    pub(super) fn record_attestation(&mut self, admitted: &Admitted) {
+        let Admitted { prover, first_batch, is_proof, .. } = *admitted;
+        if let Some(evidence) = &mut self.evidence {
+            let (before, last_batch) = (self.proofs.provers.get(&prover), admitted.progress.last_batch);
+            evidence.first_batches.entry(prover).or_insert(first_batch);
+            if before.is_none() && first_batch >= evidence.boundary.batch {
+                // a new prover may get through its whole backlog before it writes a checkpoint
+                evidence.grace.push((first_batch, self.commitments.head().batch));
+            }
+            if !is_proof && last_batch >= evidence.boundary.batch {
+                let is_first = before.is_none_or(|before| before.first_unproved().is_none());
+                let first_batch = first_batch.max(evidence.boundary.batch);
+                let opened = ProofGap { first_batch, last_batch, is_refuted: false, is_first };
+                let gap = evidence.gaps.entry(prover).or_insert(opened);
+                gap.last_batch = last_batch;
+                gap.is_refuted |= admitted.raised.is_some();
+            }
+        }
+        self.proofs.record(admitted);
+        self.release_evidence();
+    }
+
+    /// Moves the evidence boundary as far as the attestations and the settings allow.
+    pub(super) fn release_evidence(&mut self) {
+        let provers = &self.configuration.provers;
+        if let Some(evidence) = &mut self.evidence {
+            evidence.close_gaps(&self.proofs.provers, provers.required, self.commitments.head().batch);
+        }
+        let waits = self.expects_proofs() && !self.prunes_unattested && !is_planted(Flaw::UnattestedPruned);
+        let attested_batch = self.attested_batch();
+        let Some(evidence) = &mut self.evidence else { return };
+        let next = if waits { evidence.attested_step(attested_batch) } else { Some(self.history.beginning().into()) };
+        if let Some(next) = next {
+            evidence.move_to(next);
+        }
+    }
+
+    /// An open gap counts even without provers, because the operator may be replacing the only key.
+    fn expects_proofs(&self) -> bool {
+        !self.configuration.provers.keys.is_empty() || self.proof_gaps().next().is_some()
+    }
+
+    fn first_unattested_retained(&self) -> u64 {
+        (self.attested_batch() + 1).max(self.evidence_boundary().batch)
+    }
+}
+
+impl LedgerState {
+    /// The first batch whose record and attestations are retained. It is never after [`Self::earliest_batch`].
+    #[must_use]
+    pub fn earliest_evidence_batch(&self) -> u64 {
+        self.read().core.evidence_boundary().batch
+    }
+
+    /// Whether the operator or the governors have allowed pruning of unattested batches.
+    #[must_use]
+    pub fn prunes_unattested(&self) -> bool {
+        self.read().core.prunes_unattested
+    }
+
+    /// The number of unattested batches that are retained beyond the retention period.
+    #[must_use]
+    pub fn held_back_batches(&self) -> u64 {
+        let core = &self.read().core;
+        core.history.beginning().batch.saturating_sub(core.first_unattested_retained())
+    }
+
+    /// The oldest retained batch that is waiting for proofs.
+    #[must_use]
+    pub fn oldest_unattested(&self) -> Option<u64> {
+        let core = &self.read().core;
+        Some(core.first_unattested_retained())
+            .filter(|batch| core.expects_proofs() && *batch <= core.commitments.head().batch)
+    }
+}

@@ -1,0 +1,400 @@
+//! Pruning retains the evidence that the required provers need, and releases it once they have proved it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use checker::attestation::Findings;
+use checker::{Attestation, Counterexample, Invariant, Verdict};
+use ledger::entry::ConfigurationChange::{self, AddProvers, KeepHistory, RemoveProvers, RequireProvers};
+use ledger::governance::{GovernedSettings, Quorum};
+use ledger::identifier::canonical_bytes;
+use ledger::protocol::Protocol;
+use ledger::setting::Setting;
+use ledger::{Hash, Party};
+use proptest::prelude::*;
+use state::{LedgerState, StateFault, StatePart};
+use storage::Table;
+
+use crate::attestations::{TestProver, joined};
+use crate::copies::{hashed, import};
+use crate::governance::{appoint, signed, takes, ungoverned};
+use crate::support::{TestReplica, cases, issue, key, restored, until};
+
+/// More batches than a retention period has.
+const PERIOD: u64 = 12;
+
+/// A pruning ledger whose provers can attest any batch with any verdict.
+struct ProvedLedger {
+    replica: TestReplica,
+    checker: TestProver,
+    /// The findings about each batch.
+    findings: Vec<Findings>,
+    /// Where history began after each batch.
+    beginnings: BTreeMap<u64, u64>,
+    /// Each prover's last attestation and batch.
+    chains: BTreeMap<u8, (Hash, u64)>,
+}
+
+fn parties(provers: &[u8]) -> Vec<Party> {
+    provers.iter().map(|prover| key(*prover).party()).collect()
+}
+
+fn failures() -> [Verdict; 2] {
+    let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "wrong")));
+    [refuted, Verdict::Inconclusive("timeout".to_owned())]
+}
+
+impl ProvedLedger {
+    fn new(protocol: Protocol, provers: &[u8]) -> Self {
+        let (findings, beginnings, chains) = Default::default();
+        let mut ledger =
+            Self { replica: ungoverned(protocol), checker: TestProver::new(1), findings, beginnings, chains };
+        ledger.change(AddProvers(parties(provers)));
+        ledger.change(KeepHistory(Some(10_000)));
+        ledger
+    }
+
+    fn state(&self) -> &LedgerState {
+        self.replica.state()
+    }
+
+    fn newest(&self) -> u64 {
+        self.state().head().batch
+    }
+
+    fn attested(&self) -> u64 {
+        self.state().proof_status().attested_batch
+    }
+
+    fn boundary(&self) -> u64 {
+        self.state().earliest_evidence_batch()
+    }
+
+    fn is_fully_pruned(&self) -> bool {
+        self.boundary() > 1 && self.boundary() == self.state().earliest_batch()
+    }
+
+    fn follow(&mut self) {
+        for batch in (1..=self.newest()).skip(self.findings.len()) {
+            self.findings.push(self.checker.findings_up_to(self.replica.state(), batch, Verdict::Proved));
+            self.beginnings.insert(batch, self.state().earliest_batch());
+        }
+    }
+
+    fn change(&mut self, change: ConfigurationChange) -> bool {
+        let has_effect = takes(&mut self.replica, change);
+        self.follow();
+        has_effect
+    }
+
+    fn pay(&mut self, batches: u64) {
+        for _ in 0..batches {
+            self.replica.submit(&[until(self.replica.now().plus_millis(5_000), &issue(self.newest(), 1, 1), 0)]);
+            self.follow();
+        }
+    }
+
+    fn attest(&mut self, prover: u8, batches: RangeInclusive<u64>, verdict: Verdict) {
+        let [first, last] = [batches.start(), batches.end()].map(|batch| usize::try_from(*batch).unwrap());
+        let predecessor = self.chains.get(&prover).map_or(Attestation::NONE, |(hash, _)| *hash);
+        let attestation = Findings { verdict, predecessor, ..joined(&self.findings, first..=last) }.sign(&key(prover));
+        self.replica.attest(&canonical_bytes(&attestation)).unwrap();
+        self.chains.insert(prover, (attestation.hash(), *batches.end()));
+    }
+
+    fn next_of(&self, prover: u8) -> Option<u64> {
+        self.chains.get(&prover).map(|(_, last)| last + 1)
+    }
+
+    fn catch_up(&mut self, prover: u8) {
+        self.attest(prover, self.next_of(prover).unwrap_or(self.boundary())..=self.newest(), Verdict::Proved);
+    }
+
+    /// Lets a prover attest for long enough that pruning follows it.
+    fn run_with(&mut self, prover: u8) {
+        for _ in 0..2 {
+            self.pay(PERIOD);
+            self.catch_up(prover);
+        }
+    }
+
+    /// Leaves only what is on disk and has not expired.
+    fn restart(&mut self) {
+        self.state().flush().unwrap();
+        self.replica.compact();
+        self.replica.crash_and_recover();
+    }
+}
+
+fn assert_serves_evidence(state: &LedgerState, first: u64) {
+    assert_eq!(state.earliest_evidence_batch(), first);
+    assert!(first == 1 || matches!(state.batch_bytes(first - 1), Err(StateFault::Pruned { .. })));
+    for batch in first..=state.head().batch {
+        let head = state.evidence(batch).unwrap().unwrap().head;
+        assert_eq!(state.consistency(head.size, state.head().size).unwrap().old_root, head.log_root);
+        state.attestations_of(batch).unwrap();
+    }
+}
+
+#[test]
+fn an_outage_of_many_periods_loses_no_evidence_and_the_disk_is_freed_afterwards() {
+    let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
+    ledger.run_with(10);
+    assert!(ledger.is_fully_pruned());
+    assert_eq!((ledger.state().held_back_batches(), ledger.state().oldest_unattested()), (0, None));
+    let (first, attested) = (ledger.boundary(), ledger.attested());
+    let (_directory, redone) = restored(&*ledger.state().snapshot().unwrap());
+    ledger.pay(600);
+    ledger.restart();
+    assert_serves_evidence(ledger.state(), first);
+    assert_eq!(ledger.state().oldest_unattested(), Some(attested + 1));
+    assert_eq!(ledger.state().held_back_batches(), ledger.state().earliest_batch() - attested - 1);
+    (attested + 1..=ledger.newest())
+        .for_each(|batch| redone.redo(&ledger.state().evidence(batch).unwrap().unwrap()).unwrap());
+    assert_serves_evidence(&redone, first);
+
+    // a replica that receives the rows has the same evidence and the same hashes
+    let copy_of = |state: &LedgerState| state.copy_current().map(|()| state.copies().pop().unwrap()).unwrap();
+    let (copy, receiver) = (copy_of(ledger.state()), TestReplica::new());
+    import(receiver.state(), &copy, &StatePart::ALL).unwrap();
+    assert_eq!(hashed(&copy_of(receiver.state())), hashed(&copy));
+    receiver.compact();
+    assert_serves_evidence(receiver.state(), first);
+    assert_eq!(receiver.state().attestations_of(attested).unwrap().len(), 1);
+    drop(copy);
+    ledger.state().drop_copies();
+
+    ledger.attest(10, attested + 1..=300, Verdict::Proved);
+    assert!((250..=ledger.beginnings[&300]).contains(&ledger.boundary()));
+    ledger.catch_up(10);
+    ledger.restart();
+    assert!(ledger.is_fully_pruned() && ledger.replica.rows(Table::Batches).len() < 20);
+    // the hash that governors sign does not depend on attestations
+    assert_eq!(ledger.state().restore_point(&|_| {}).unwrap(), redone.restore_point(&|_| {}).unwrap());
+}
+
+#[test]
+fn received_evidence_cannot_add_rows_to_the_history() {
+    let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
+    ledger.pay(2 * PERIOD);
+    ledger.state().copy_current().unwrap();
+    let (copy, receiver) = (ledger.state().copies().pop().unwrap(), TestReplica::new());
+    hashed(&copy);
+    let newest = ledger.newest().to_be_bytes();
+    for (table, row) in [(Table::Batches, newest.to_vec()), (Table::Heads, [1_u64.to_be_bytes(), newest].concat())] {
+        let import = receiver.state().begin_import().unwrap();
+        for part in StatePart::ALL {
+            (0..).map_while(|number| copy.chunk(part, number).unwrap()).for_each(|it| import.add(part, &it).unwrap());
+        }
+        import.add(StatePart::Proofs, &canonical_bytes(&(table.name(), vec![(row, vec![0_u8; 32])]))).unwrap();
+        assert!(matches!(receiver.state().complete_import(&import), Err(StateFault::ImportRefused(_))));
+    }
+}
+
+#[test]
+fn pruning_waits_only_with_provers_and_from_protocol_10_on() {
+    let mut old = ProvedLedger::new(Protocol::PRIVACY, &[10]);
+    assert!(!old.change(Setting::PruneUnattested(true).change()));
+    old.restart();
+    assert!(old.replica.rows(Table::Meta).iter().all(|(key, _)| key != "evidence" && key != "prune-unattested"));
+    let upgraded = (old, ConfigurationChange::RaiseProtocol(Protocol::PRUNING_WAITS));
+    for (mut ledger, change) in [upgraded, (ProvedLedger::new(Protocol::NEWEST, &[]), AddProvers(parties(&[10])))] {
+        ledger.pay(2 * PERIOD);
+        assert!(ledger.change(change) && ledger.is_fully_pruned());
+        let first = ledger.boundary();
+        ledger.pay(2 * PERIOD);
+        ledger.catch_up(10);
+        ledger.restart();
+        // the new prover may have no checkpoint yet
+        assert_serves_evidence(ledger.state(), first);
+        assert!(ledger.change(RemoveProvers(parties(&[10]))) && ledger.is_fully_pruned());
+    }
+}
+
+#[test]
+fn key_rotation_does_not_delay_pruning() {
+    let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
+    ledger.run_with(10);
+    ledger.change(AddProvers(parties(&[11])));
+    ledger.attest(11, ledger.newest()..=ledger.newest(), Verdict::Proved);
+    ledger.change(RemoveProvers(parties(&[10])));
+    for _ in 0..PERIOD {
+        ledger.pay(1);
+        ledger.catch_up(11);
+        assert!(ledger.attested() == ledger.newest() && ledger.is_fully_pruned());
+    }
+}
+
+#[test]
+fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
+    for (protocol, verdict) in
+        [Protocol::PRIVACY, Protocol::NEWEST].into_iter().flat_map(|it| failures().map(|verdict| (it, verdict)))
+    {
+        let mut ledger = ProvedLedger::new(protocol, &[10, 11]);
+        ledger.run_with(10);
+        ledger.pay(2);
+        let gap = ledger.newest() - 1;
+        ledger.attest(10, gap..=gap, verdict);
+        ledger.attest(11, gap + 1..=gap + 1, Verdict::Proved);
+        ledger.change(RemoveProvers(parties(&[10])));
+        assert_eq!(ledger.attested() > gap, protocol == Protocol::PRIVACY);
+        ledger.replica.raise_protocol();
+        let first = ledger.boundary();
+        ledger.run_with(11);
+        assert_eq!(ledger.attested(), gap - 1);
+
+        ledger.change(RemoveProvers(parties(&[11])));
+        ledger.pay(PERIOD);
+        ledger.change(AddProvers(parties(&[12])));
+        ledger.attest(12, gap..=ledger.newest(), Verdict::Proved);
+        ledger.pay(PERIOD / 2);
+        ledger.catch_up(12);
+        ledger.restart();
+        assert_eq!((ledger.attested(), ledger.state().attestations_of(gap).unwrap().len()), (ledger.newest(), 2));
+        assert_serves_evidence(ledger.state(), first);
+        ledger.run_with(12);
+        assert!(ledger.is_fully_pruned());
+    }
+}
+
+#[test]
+fn a_spare_prover_that_keeps_failing_does_not_stop_pruning() {
+    let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10, 11]);
+    for _ in 0..PERIOD {
+        ledger.pay(1);
+        ledger.attest(11, ledger.newest()..=ledger.newest(), failures()[1].clone());
+        ledger.catch_up(10);
+    }
+    assert!(ledger.is_fully_pruned());
+}
+
+#[test]
+fn only_the_governors_override_the_wait_on_a_governed_ledger() {
+    let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
+    assert!(ledger.change(signed(&ledger.replica, appoint, &[71, 72]).carrier()));
+    ledger.pay(2 * PERIOD);
+    let [too_few, enough] =
+        [&[71][..], &[71, 72]].map(|signers| signed(&ledger.replica, |it| it.after.prunes_unattested = true, signers));
+    assert!(!ledger.change(Setting::PruneUnattested(true).change()) && !ledger.change(too_few.carrier()));
+    assert_eq!(ledger.boundary(), 1);
+    assert!(ledger.change(enough.carrier()) && ledger.is_fully_pruned());
+    ledger.restart();
+    assert!(ledger.state().prunes_unattested());
+
+    // earlier releases decode the override as one more prover key
+    type Released = ([u8; 16], Quorum, BTreeMap<u64, Party>, Quorum, Quorum, Option<u64>, Option<u64>, u8);
+    let bytes = canonical_bytes(&enough.change.after);
+    assert_eq!(borsh::from_slice::<Released>(&bytes).unwrap().4.keys.len(), 2);
+    assert_eq!(borsh::from_slice::<GovernedSettings>(&bytes).unwrap(), enough.change.after);
+}
+
+#[derive(Debug, Clone)]
+enum EvidenceStep {
+    Pay(u64),
+    /// A prover attests up to `count` batches. A new key starts `skip` batches after the boundary.
+    Attest {
+        prover: u8,
+        skip: u64,
+        count: u64,
+        verdict: Verdict,
+    },
+    Change(ConfigurationChange),
+    Restart,
+}
+
+fn evidence_step() -> impl Strategy<Value = EvidenceStep> {
+    let verdict = prop_oneof![9 => Just(Verdict::Proved), 1 => prop::sample::select(failures().to_vec())];
+    let change = prop_oneof![
+        (10..14_u8).prop_map(|prover| AddProvers(parties(&[prover]))),
+        (10..14_u8).prop_map(|prover| RemoveProvers(parties(&[prover]))),
+        (1..3_u16).prop_map(RequireProvers),
+        prop::bool::weighted(0.3).prop_map(|is_allowed| Setting::PruneUnattested(is_allowed).change()),
+    ];
+    prop_oneof![
+        6 => (1..PERIOD).prop_map(EvidenceStep::Pay),
+        14 => (10..14_u8, 0..40_u64, 1..40_u64, verdict)
+            .prop_map(|(prover, skip, count, verdict)| EvidenceStep::Attest { prover, skip, count, verdict }),
+        5 => change.prop_map(EvidenceStep::Change),
+        1 => Just(EvidenceStep::Restart),
+    ]
+}
+
+/// Tracks every batch separately.
+#[derive(Default)]
+struct ProofModel {
+    /// The keys that proved each batch before their first failure.
+    proofs: BTreeMap<u64, BTreeSet<Party>>,
+    failed_keys: BTreeSet<Party>,
+    /// The retained batches that a key failed to prove, until enough keys have proved them.
+    disputed: BTreeSet<u64>,
+}
+
+impl ProofModel {
+    fn take(&mut self, ledger: &mut ProvedLedger, step: EvidenceStep) {
+        match step {
+            EvidenceStep::Pay(batches) => ledger.pay(batches),
+            EvidenceStep::Change(change) => drop(ledger.change(change)),
+            EvidenceStep::Restart => ledger.restart(),
+            EvidenceStep::Attest { prover, skip, count, verdict } => {
+                let (party, first) = (key(prover).party(), ledger.next_of(prover).unwrap_or(ledger.boundary() + skip));
+                let batches = first..=ledger.newest().min(first + count - 1);
+                if batches.is_empty() || !ledger.state().configuration().provers.keys.contains(&party) {
+                    return;
+                }
+                if !verdict.is_proved() {
+                    self.failed_keys.insert(party);
+                    self.disputed.extend(batches.clone());
+                } else if !self.failed_keys.contains(&party) {
+                    batches.clone().for_each(|batch| self.proofs.entry(batch).or_default().extend([party]));
+                }
+                ledger.attest(prover, batches, verdict);
+            }
+        }
+    }
+
+    /// The last batch that may count as attested, given the first retained batch.
+    fn attested(&mut self, state: &LedgerState, boundary: u64) -> u64 {
+        let set = state.configuration().provers;
+        let required = usize::from(set.required);
+        self.disputed.retain(|batch| *batch >= boundary && self.proofs.get(batch).map_or(0, BTreeSet::len) < required);
+        let has_reached = |key: &Party, batch: u64| self.proofs.range(batch..).any(|(_, keys)| keys.contains(key));
+        let is_attested = |batch: &u64| {
+            !self.disputed.contains(batch) && set.keys.iter().filter(|key| has_reached(key, *batch)).count() >= required
+        };
+        (1..).take_while(is_attested).last().unwrap_or(0)
+    }
+}
+
+proptest! {
+    #![proptest_config(cases(32))]
+
+    #[test]
+    fn evidence_is_pruned_only_after_attestation_and_always_in_the_end(
+        steps in prop::collection::vec(evidence_step(), 40..80),
+    ) {
+        let (mut ledger, mut model) = (ProvedLedger::new(Protocol::NEWEST, &[10, 11]), ProofModel::default());
+        for step in steps {
+            let (before, was_overridden) = (ledger.boundary(), ledger.state().prunes_unattested());
+            let had_provers = !ledger.state().proof_status().provers.is_empty();
+            model.take(&mut ledger, step);
+            let (state, after) = (ledger.state(), ledger.boundary());
+            let needed = ledger.beginnings.get(&model.attested(state, before)).copied().unwrap_or(1);
+            let has_provers = had_provers && !state.proof_status().provers.is_empty();
+            if was_overridden || state.prunes_unattested() {
+                prop_assert_eq!(after, state.earliest_batch());
+            } else if has_provers || !model.disputed.is_empty() {
+                prop_assert!((before..=before.max(needed)).contains(&after), "{before}, {needed}, {after}");
+            }
+            // a gap also includes the batches between two failures of one key, so the ledger may be more cautious
+            let attested = model.attested(state, after);
+            prop_assert!(ledger.attested() <= attested);
+            prop_assert!(ledger.attested() == attested || !model.failed_keys.is_empty());
+        }
+        ledger.restart();
+        assert_serves_evidence(ledger.state(), ledger.boundary());
+        ledger.change(AddProvers(parties(&[20])));
+        ledger.change(RequireProvers(1));
+        ledger.run_with(20);
+        prop_assert!(ledger.is_fully_pruned() && ledger.attested() == ledger.newest());
+    }
+}

@@ -1,0 +1,113 @@
+//! Health conditions of the proof service. All are warnings: provers share code, so a bug in it must not stop settlement.
+
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use ledger::LogTime;
+use seams::offload;
+use service::health::HealthReport;
+use state::{LedgerState, ProofProgress};
+
+use super::Api;
+
+/// The age at which an unattested batch raises a warning. The alert `SeriatimProofLags` has the same threshold.
+const UNATTESTED_AGE_MAX: Duration = Duration::from_secs(300);
+const RUNBOOK: &str = "docs/runbooks/proof-alarms.md";
+
+/// The oldest unattested batch as of the last check. Probes must not wait for the disk, so its log time is read in the background.
+/// The health monitor checks once per second.
+#[derive(Debug, Default)]
+pub(super) struct UnattestedCache {
+    batch: Option<(u64, LogTime)>,
+    is_loading: bool,
+}
+
+impl Api {
+    pub(super) fn check_proofs(&self, report: &mut HealthReport) {
+        let state = self.replica().ok().map(|replica| replica.state());
+        let proofs = state.map(|state| state.proof_status());
+        report.warning("proof_refuted", proofs.as_ref().and_then(refuted));
+        report.warning("proof_inconclusive", proofs.as_ref().and_then(inconclusive));
+        report.warning("proof_overdue", state.zip(proofs).and_then(|(state, proofs)| self.overdue(state, &proofs)));
+        report.warning("pruning_held_back", state.and_then(|state| held_back(state)));
+    }
+
+    /// The oldest retained batch that is waiting for proofs, and its age, which also grows while the ledger is idle.
+    pub(crate) fn oldest_unattested(&self) -> Option<(u64, Duration)> {
+        let replica = self.replica().ok()?;
+        let oldest = replica.state().oldest_unattested();
+        let mut cache = self.unattested_cache();
+        let Some(oldest) = oldest else {
+            cache.batch = None;
+            return None;
+        };
+        if cache.batch.is_none_or(|(batch, _)| batch != oldest) && !std::mem::replace(&mut cache.is_loading, true) {
+            let (api, replica, state) = (self.clone(), replica.clone(), Arc::clone(replica.state()));
+            self.spawn(async move {
+                // a failing disk has conditions of its own
+                let record = offload(replica.compute(), move || state.evidence(oldest)).await.ok().flatten();
+                *api.unattested_cache() =
+                    UnattestedCache { batch: record.map(|it| (oldest, it.head.log_time)), is_loading: false };
+            });
+        }
+        let (batch, since) = cache.batch?;
+        drop(cache);
+        Some((
+            batch,
+            Duration::from_millis(self.log_time().ok()?.unix_millis().saturating_sub(since.unix_millis())),
+        ))
+    }
+
+    fn unattested_cache(&self) -> MutexGuard<'_, UnattestedCache> {
+        self.0.unattested.lock().expect("no holder panics")
+    }
+
+    fn overdue(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
+        let oldest = self.oldest_unattested();
+        if state.prunes_unattested() && state.oldest_unattested()? > proofs.attested_batch + 1 {
+            return Some(format!(
+                "batches are being pruned without attestations. Start a prover from a recent checkpoint, then run \
+                 `seriatim admin prune-unattested deny`. See {RUNBOOK}"
+            ));
+        }
+        let (batch, age) = oldest?;
+        (age > UNATTESTED_AGE_MAX).then(|| {
+            format!(
+                "batch {batch} has been waiting for attestation for more than {} minutes. Check that the required \
+                 provers are running and keeping up. See {RUNBOOK}",
+                UNATTESTED_AGE_MAX.as_secs() / 60
+            )
+        })
+    }
+}
+
+/// Health probes need no credentials, so the message does not quote the prover.
+fn refuted(proofs: &ProofProgress) -> Option<String> {
+    let alarms = proofs.provers.values().flatten().filter_map(|progress| Some(progress.alarm.as_ref()?.batch));
+    let batch = alarms.chain(proofs.gaps.values().filter(|gap| gap.is_refuted).map(|gap| gap.first_batch)).min()?;
+    Some(format!(
+        "a prover has refuted or disputed batch {batch}, so either the ledger or the prover is faulty. Settlement \
+         continues. Run `seriatim verify ledger` and follow {RUNBOOK}"
+    ))
+}
+
+fn inconclusive(proofs: &ProofProgress) -> Option<String> {
+    let undecided = proofs.provers.values().flatten().filter(|progress| progress.inconclusive > 0);
+    let gaps = proofs.gaps.values().filter(|gap| !gap.is_refuted).map(|gap| gap.first_batch);
+    let batch = undecided.filter_map(state::ProverProgress::first_unproved).chain(gaps).min()?;
+    Some(format!(
+        "a prover gave an inconclusive verdict, and its proofs do not count from batch {batch} on. This points to the \
+         prover, not to the ledger. Prove the batch again with a new key, as described in {RUNBOOK}"
+    ))
+}
+
+fn held_back(state: &LedgerState) -> Option<String> {
+    (state.held_back_batches() > 0).then(|| {
+        format!(
+            "pruning is waiting for the provers, so disk usage is growing: batches are retained from batch {} on. \
+             Restore the provers ({RUNBOOK}), or give up these proofs with `seriatim admin prune-unattested allow` \
+             (docs/runbooks/pruning.md)",
+            state.earliest_evidence_batch()
+        )
+    })
+}
