@@ -97,7 +97,7 @@ async fn a_prover_catches_up_from_repaired_nodes_after_a_long_outage(seed: u64) 
 async fn an_idle_ledger_warns_about_an_old_unattested_batch(seed: u64) -> Verdict {
     let (scenario, provers) = Scenario::with_prover(seed, Protocol::NEWEST).await;
     scenario.warns_of(&[]).await?;
-    sleep(SECOND * 300).await;
+    scenario.roles.into_iter().for_each(|id| scenario.cluster.clock(id).jump(290_000, 290_000));
     scenario.warns_of(&["proof_overdue"]).await?;
     provers.start_all().await;
     let verdict = scenario.warns_of(&[]).await;
