@@ -49,8 +49,8 @@ impl LedgerView for InMemory<'_> {
         if terms.iter().any(may_have_settled) { on_disk() } else { Ok(None) }
     }
 
-    fn log_root_at(&self, _size: Sequence) -> Result<Option<Hash>, ViewFault> {
-        on_disk()
+    fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
+        self.0.recent_log_root(size).map_or_else(on_disk, |root| Ok(Some(root)))
     }
 
     fn positions(&self, _owner: &Party, _asset: &AssetType, _limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {

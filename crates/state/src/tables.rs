@@ -362,6 +362,20 @@ impl View<'_> {
         Ok(self.kv.get(Table::Batches, &number.to_be_bytes())?)
     }
 
+    /// The log root at this size, if memory shows that a retained batch ended there.
+    pub(super) fn recent_log_root(&self, size: Sequence) -> Option<Hash> {
+        if size == Sequence::default() {
+            return Some(ledger::merkle::empty_root());
+        }
+        let (newest, first_batch) = (self.memory.core.commitments.head(), self.beginning().batch);
+        if newest.size == size && newest.batch >= first_batch {
+            return Some(newest.log_root);
+        }
+        let found =
+            self.overlays().find_map(|overlay| overlay.heads.range((size, first_batch)..=(size, u64::MAX)).next());
+        found.map(|(_, root)| Hash::from_bytes(*root))
+    }
+
     /// The first batch after which the log has at least this size: log size, batch number, log root.
     pub(super) fn head_from(&self, size: Sequence) -> Result<Option<(Sequence, u64, [u8; 32])>, StateFault> {
         let beginning = self.beginning();
@@ -515,8 +529,8 @@ impl LedgerView for View<'_> {
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
-        if size == Sequence::default() {
-            return Ok(Some(ledger::merkle::empty_root()));
+        if let Some(root) = self.recent_log_root(size) {
+            return Ok(Some(root));
         }
         let found = self.head_from(size).map_err(view_fault)?;
         Ok(found.filter(|(at, ..)| *at == size).map(|(_, _, root)| Hash::from_bytes(root)))

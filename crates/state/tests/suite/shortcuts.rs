@@ -6,10 +6,11 @@ use bytes::Bytes;
 use ledger::apply::MemberResult;
 use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
 use ledger::parallel::Serial;
-use ledger::{RecordedOutcome, Rejection, Signature, Transaction};
+use ledger::transaction::SeenHead;
+use ledger::{Hash, Head, RecordedOutcome, Rejection, Signature, Transaction};
 use state::EntryResult;
 
-use crate::support::{TestReplica, all_holdings, bundle_of, issue, issuer_terms, pay, settle_by_issue};
+use crate::support::{TestReplica, all_holdings, bundle_of, issue, issuer_terms, key, pay, settle_by_issue};
 
 fn entry(replica: &TestReplica, bundle: CertifiedBundle) -> Vec<u8> {
     LogEntry { log_time: replica.now(), payload: LogPayload::Bundle(bundle) }.encode()
@@ -64,6 +65,31 @@ fn only_a_small_bundle_that_needs_nothing_from_the_disk_is_applied_at_once() {
     assert!(!submit(&mut both, &[issue(1, 1, 100)]), "a duplicate on disk");
     assert!(!submit(&mut both, &[settle_by_issue(9, &issuer_terms(1))]), "terms on disk");
     assert!(submit(&mut both, &[settle_by_issue(10, &issuer_terms(2))]), "the filter knows that these are new");
+}
+
+#[test]
+fn a_recent_head_needs_nothing_from_the_disk() {
+    let (mut both, mut nonces) = ([raised(), raised()], 0..);
+    let mut submit_after = |both: &mut [TestReplica; 2], head: Head| {
+        let mut transaction = issue(nonces.next().unwrap(), 1, 1);
+        transaction.body.seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
+        transaction.signatures = vec![key(0).sign_transaction(&transaction.body)];
+        let bundle = bundle_of(both[1].state(), &[transaction]);
+        apply_to_both(both, bundle)
+    };
+    let mut heads = vec![both[0].state().head(); 3];
+    for round in 0..12 {
+        assert!(submit_after(&mut both, heads[round]), "a head that is two batches old, in round {round}");
+        heads.push(both[0].state().head());
+        if round % 4 == 3 {
+            both[0].state().flush().unwrap();
+        }
+    }
+    both[0].state().flush().unwrap();
+    assert!(submit_after(&mut both, heads[14]), "the newest head, after its batch has left memory");
+    let forked = Head { log_root: Hash::from_bytes([1; 32]), ..both[0].state().head() };
+    assert!(submit_after(&mut both, forked), "a false root");
+    assert!(!submit_after(&mut both, heads[3]), "a head on disk");
 }
 
 #[test]
