@@ -340,8 +340,8 @@ impl Account {
     }
 
     /// Claims inputs, builds, signs and submits. Starts again with other inputs if another transaction spent one of them,
-    /// once with a later expiry if this clock was behind, and with an earlier one if the ledger's limit was shortened.
-    /// At the client's deadline, returns the last rejection.
+    /// once with a later expiry if this clock was behind, with an earlier one if the ledger's limit was shortened, and with a
+    /// newer head if its head was pruned. At the client's deadline, returns the last rejection.
     async fn run_observed(
         &self,
         needs: Needs<'_>,
@@ -376,11 +376,11 @@ impl Account {
             }
             let lost_race = matches!(needs, Needs::Funds(_)) && lost_race(&outcome, &inputs);
             let was_late = rebuilds == 0 && matches!(outcome.rejection(), Some(Rejection::Expired { .. }));
-            refusals += u32::from(outcome.is_valid_for_too_long());
-            let was_too_long = outcome.is_valid_for_too_long() && refusals <= REBUILDS_MAX;
+            refusals += u32::from(outcome.needs_rebuild());
+            let was_outdated = outcome.needs_rebuild() && refusals <= REBUILDS_MAX;
             // accounts that compete for one position succeed sooner if they do not all retry at the same time
             let pause = if lost_race { self.client.jittered_pause(rebuilds) } else { Duration::ZERO };
-            if !(lost_race || was_late || was_too_long) || Instant::now() + pause >= deadline {
+            if !(lost_race || was_late || was_outdated) || Instant::now() + pause >= deadline {
                 return Ok(outcome);
             }
             sleep(pause).await;

@@ -12,7 +12,7 @@ use ledger::{
 };
 
 use crate::build_fault::BuildFault;
-use crate::context::Context;
+use crate::context::{Context, ObservedHead};
 use crate::prepared::Prepared;
 
 /// Collects movements. Whatever a party puts in or receives from settled terms, and does not pay, returns to it as change:
@@ -23,6 +23,7 @@ use crate::prepared::Prepared;
 pub struct TransactionBuilder {
     context: Context,
     seen_head: Option<SeenHead>,
+    observed_head: ObservedHead,
     movements: Movements,
     /// Positions in `movements.terms`, by the terms' nonce.
     revealed: BTreeMap<u64, Vec<usize>>,
@@ -40,9 +41,14 @@ impl TransactionBuilder {
     /// Starts an empty transaction.
     #[must_use]
     pub fn new(context: Context) -> Self {
+        Self::observing(context, ObservedHead::default())
+    }
+
+    pub(crate) fn observing(context: Context, observed_head: ObservedHead) -> Self {
         Self {
             context,
             seen_head: None,
+            observed_head,
             movements: Movements::default(),
             revealed: BTreeMap::new(),
             supply: BTreeMap::new(),
@@ -60,7 +66,7 @@ impl TransactionBuilder {
         &self.context
     }
 
-    /// Puts the same content into another envelope, which makes it another transaction.
+    /// Puts the same content into another envelope, which makes it another transaction. The head is unchanged.
     pub const fn renew(&mut self, context: Context) -> &mut Self {
         self.context = context;
         self
@@ -72,7 +78,8 @@ impl TransactionBuilder {
         self
     }
 
-    /// Ties the transaction to a head: a ledger that does not contain this head rejects it.
+    /// Ties the transaction to a head: a ledger that does not contain this head rejects it. This overrides
+    /// [`crate::ClientBuilder::sign_observed_head`], and applies to any number of signers.
     pub fn after_head(&mut self, head: &Head) -> &mut Self {
         self.seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
         self
@@ -258,9 +265,9 @@ impl TransactionBuilder {
         let mut movements = self.movements;
         movements.outputs.extend(change);
         movements.supply = changes.map(|(asset, quantity)| SupplyChange { asset, quantity }).collect();
-        let signers = self.signers.into_iter().collect();
-        let body =
-            Body { notes: self.notes, ..self.context.body(self.seen_head, signers, Intent::Movements(movements)) };
+        let signers: Vec<Party> = self.signers.into_iter().collect();
+        let seen_head = self.seen_head.or(self.observed_head.for_signers(&signers));
+        let body = Body { notes: self.notes, ..self.context.body(seen_head, signers, Intent::Movements(movements)) };
         Prepared::check(body, &self.context.identity, &self.context.limits).map_err(BuildFault::from)
     }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod cosigned;
 mod events;
 mod fastest;
+mod observed;
 mod passes;
 mod probes;
 mod proofs;
@@ -19,30 +20,34 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ledger::{ClusterId, Party, Rejection};
-use proto::convert::ConversionFault;
+use ledger::{ClusterId, Command, Party, Rejection, SettlementReference};
+use proto::convert::{Cluster, ConversionFault};
 use proto::{Problem, ProblemKind};
 use seams::{Clock, Entropy, OsEntropy, SystemClock, next_u64};
 use tls::Identity;
 use tokio::time::Instant;
 
+use crate::account::AccountFault;
 use crate::api::LedgerApi;
+use crate::build_fault::BuildFault;
 use crate::builder::TransactionBuilder;
-use crate::context::Context;
+use crate::context::{Context, ObservedHead};
 use crate::endpoint_table::{EndpointTable, SILENCE_TIMEOUT};
 use crate::grpc::{GrpcNode, KEEP_ALIVE_INTERVAL};
 use crate::outcome::Outcome;
+use crate::prepared::Prepared;
 use crate::retry::{Budget, RetryPolicy};
 use crate::route::ConfigurationFault;
 
 use cluster::ClusterCache;
 use fastest::BackgroundSearch;
 pub(crate) use fastest::{FasterEndpoint, SEARCH_INTERVAL};
+use observed::ObservedHeads;
 use passes::Passes;
 pub use probes::NodeProbe;
 pub use proofs::Numbered;
 pub use reads::{ConsistencyProof, Watch};
-pub(crate) use submit::{definite, millis, only, outcomes};
+pub(crate) use submit::{definite, millis, only};
 pub use witnesses::{SecondOpinion, ServedBatch, Witnesses};
 
 /// The default deadline of a call.
@@ -85,6 +90,8 @@ struct ClientInner {
     validity: Duration,
     cluster: Arc<ClusterCache>,
     passes: Arc<Passes>,
+    /// Present if the client signs the heads that it observes.
+    heads: Option<Arc<ObservedHeads>>,
     /// How long calls keep trying while no node has ever answered.
     contact: Duration,
     was_answered: AtomicBool,
@@ -110,6 +117,7 @@ pub struct ClientBuilder {
     ping_interval: Duration,
     silence_timeout: Duration,
     prefers_leader: bool,
+    signs_observed_head: bool,
     expected: Option<ClusterId>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -209,6 +217,19 @@ impl ClientBuilder {
         self
     }
 
+    /// Whether the client signs the latest head that it has observed into each transaction with one signer. That head covers every
+    /// outcome that the client had received, so provers and auditors can check real-time order without trusting the nodes. Heads
+    /// arrive with responses, so this costs no extra round trip. Default: false.
+    ///
+    /// The option applies to accounts, strategies, [`Client::begin`] and [`Client::prepare_command`]. Accounts and strategies rebuild a
+    /// transaction whose head was pruned. If the ledger has lost an observed head, they all fail with
+    /// [`crate::LedgerMismatch::OtherIncarnation`].
+    #[must_use]
+    pub const fn sign_observed_head(mut self, sign: bool) -> Self {
+        self.signs_observed_head = sign;
+        self
+    }
+
     /// How calls are retried.
     #[must_use]
     pub const fn retries(mut self, policy: RetryPolicy) -> Self {
@@ -273,6 +294,7 @@ impl ClientBuilder {
             was_answered: AtomicBool::new(false),
             cluster: Arc::default(),
             passes: Arc::default(),
+            heads: self.signs_observed_head.then(Arc::default),
             clock: self.clock,
             log_time: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
@@ -298,6 +320,7 @@ impl Client {
             ping_interval: KEEP_ALIVE_INTERVAL,
             silence_timeout: SILENCE_TIMEOUT,
             prefers_leader: true,
+            signs_observed_head: false,
             expected: None,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
@@ -322,6 +345,7 @@ impl Client {
             validity: all.validity,
             cluster: Arc::default(),
             passes: Arc::clone(&all.passes),
+            heads: all.heads.clone(),
             contact: all.contact,
             was_answered: AtomicBool::new(false),
             clock: Arc::clone(&all.clock),
@@ -340,25 +364,50 @@ impl Client {
     /// # Errors
     /// If the ledger is not known yet and no node answers in time.
     pub async fn context(&self) -> Result<Context, Problem> {
-        let cluster = self.cluster().await?;
+        self.cluster().await.map(|cluster| self.context_in(&cluster))
+    }
+
+    fn context_in(&self, cluster: &Cluster) -> Context {
         let now = self.now();
         let validity = u64::try_from(self.shared.validity.as_millis()).unwrap_or(u64::MAX);
         // half of the ledger's maximum, which leaves the other half for clocks that differ
         let validity = validity.min(cluster.limits.validity_ms_max / 2);
-        Ok(Context {
+        Context {
             identity: cluster.identity,
             limits: cluster.limits,
             valid_until: now.plus_millis(validity),
             nonce: next_u64(&*self.shared.entropy),
-        })
+        }
     }
 
-    /// Starts a transaction.
+    /// Starts a transaction. With [`ClientBuilder::sign_observed_head`], this call chooses its head.
     ///
     /// # Errors
-    /// If the ledger is not known yet and no node answers in time.
+    /// If the client needs the ledger's identity or a head and no node responds in time, or the ledger has lost an observed head.
     pub async fn begin(&self) -> Result<TransactionBuilder, Problem> {
-        self.context().await.map(TransactionBuilder::new)
+        let (context, head) = self.context_and_head().await?;
+        Ok(TransactionBuilder::observing(context, head))
+    }
+
+    /// Prepares a command, optionally with a reference of one of its payers. Unlike [`Prepared::command_as`], this applies
+    /// [`ClientBuilder::sign_observed_head`].
+    ///
+    /// # Errors
+    /// As [`Self::begin`], or if the command breaks a rule.
+    pub async fn prepare_command(
+        &self,
+        command: Command,
+        reference: Option<(Party, SettlementReference)>,
+    ) -> Result<Prepared, AccountFault> {
+        let (context, head) = self.context_and_head().await?;
+        Ok(Prepared::command_observing(&context, head, command, reference).map_err(BuildFault::from)?)
+    }
+
+    pub(crate) async fn context_and_head(&self) -> Result<(Context, ObservedHead), Problem> {
+        let cluster = self.cluster().await?;
+        // waiting for a head must not use up the transaction's validity
+        let head = self.head_to_sign(&cluster.limits).await?;
+        Ok((self.context_in(&cluster), ObservedHead(head)))
     }
 
     pub(crate) fn policy(&self) -> &RetryPolicy {

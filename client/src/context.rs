@@ -32,3 +32,14 @@ impl Context {
         }
     }
 }
+
+/// The head that a client has chosen for a new transaction, if the client signs heads.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ObservedHead(pub(crate) Option<SeenHead>);
+
+impl ObservedHead {
+    /// The head for a transaction with these signers. Counterparties up to release 0.3.0 refuse to co-sign a head.
+    pub(crate) fn for_signers(self, signers: &[Party]) -> Option<SeenHead> {
+        self.0.filter(|_| signers.len() == 1)
+    }
+}

@@ -12,7 +12,7 @@ use crate::prepared::SignedTransaction;
 
 /// The field that a problem names if a transaction is valid for too long.
 pub(crate) const VALID_UNTIL: &str = "valid_until";
-/// How often a transaction that is valid for too long is built again. Once is enough, unless a node that is behind tells the old limit.
+/// How often a transaction is rebuilt for its validity or its head. Once is enough, unless a lagging node reports an old limit or head.
 pub(crate) const REBUILDS_MAX: u32 = 3;
 
 /// The outcome of a transaction.
@@ -78,6 +78,16 @@ impl Outcome {
     #[must_use]
     pub fn is_valid_for_too_long(&self) -> bool {
         matches!(self, Self::Refused { problem } if problem.violations.iter().any(|violation| violation.field == VALID_UNTIL))
+    }
+
+    /// Whether the log records the transaction as rejected for its head. That is final, so no copy of it can commit.
+    pub(crate) const fn has_unknown_head(&self) -> bool {
+        matches!(self, Self::Rejected { rejection: Rejection::HeadUnknown { .. }, record: Some(_) })
+    }
+
+    /// Whether the transaction failed for a validity or a head that the client chose, and can safely be replaced by a new one.
+    pub(crate) fn needs_rebuild(&self) -> bool {
+        self.is_valid_for_too_long() || self.has_unknown_head()
     }
 
     /// The reason, if the transaction was rejected.

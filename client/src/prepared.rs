@@ -15,7 +15,7 @@ use ledger::{
 };
 
 use crate::build_fault::BuildFault;
-use crate::context::Context;
+use crate::context::{Context, ObservedHead};
 use crate::key::Key;
 
 /// A transaction that passes every order-free rule, but still lacks signatures.
@@ -81,6 +81,15 @@ impl Prepared {
         command: Command,
         reference: Option<(Party, SettlementReference)>,
     ) -> Result<Self, Rejection> {
+        Self::command_observing(context, ObservedHead::default(), command, reference)
+    }
+
+    pub(crate) fn command_observing(
+        context: &Context,
+        head: ObservedHead,
+        command: Command,
+        reference: Option<(Party, SettlementReference)>,
+    ) -> Result<Self, Rejection> {
         let target = match command {
             Command::Transfer { .. } => ReferenceTarget::Payment(0),
             Command::Settle { .. } => ReferenceTarget::Terms(0),
@@ -92,7 +101,7 @@ impl Prepared {
         };
         signers.sort_unstable();
         signers.dedup();
-        let body = Body { notes, ..context.body(None, signers, Intent::Command(command)) };
+        let body = Body { notes, ..context.body(head.for_signers(&signers), signers, Intent::Command(command)) };
         Self::check(body, &context.identity, &context.limits)
     }
 

@@ -183,7 +183,7 @@ impl LocalLedger {
         self.core.state().validity_ms_max = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
     }
 
-    /// Forgets all batches but the newest, with their outcomes, proofs and references, as pruning does before protocol 7.
+    /// Forgets all batches but the newest, with their outcomes, heads, proofs and references, as pruning does before protocol 7.
     pub fn prune_history(&self) {
         self.core.state().prune_history();
     }

@@ -1,6 +1,7 @@
 //! Connects the client library to a simulated node: the production services, over the simulated network.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use client::{BatchStream, EventStream, EvidenceStream, LedgerApi, Problem, ProblemKind, UpdateStream};
@@ -235,9 +236,16 @@ impl LedgerApi for SimNodeApi {
             let (outgoing, sent) = mpsc::channel(IN_FLIGHT_MAX);
             let (results, responses) = mpsc::channel(IN_FLIGHT_MAX);
             let requests = access.clone().relay_requests(sent);
+            // the relay outlives a crash, and must not keep the node's replica alive
+            let api = Arc::new(api);
+            let running = Arc::downgrade(&api);
             drop(group.spawn(async move { api.pipeline(None, requests, results, Default::default()).await }));
-            let answer = |group: Vec<SubmissionResult>| {
-                Ok(wire::SubmitResponse { results: group.iter().map(wire::SubmissionResult::from).collect() })
+            let answer = move |group: Vec<SubmissionResult>| {
+                let headless = || wire::SubmitResponse {
+                    results: group.iter().map(wire::SubmissionResult::from).collect(),
+                    ..Default::default()
+                };
+                Ok(running.upgrade().map_or_else(headless, |api| api.submit_response(&group)))
             };
             let (sender, arrived) = mpsc::channel(IN_FLIGHT_MAX);
             drop(tokio::spawn(access.relay_responses(ReceiverStream::new(responses).map(answer), sender)));

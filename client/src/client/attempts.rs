@@ -46,20 +46,8 @@ impl Client {
     where
         F: Future<Output = Result<T, Problem>>,
     {
-        self.call_until(self.deadline(), attempt).await.map_err(|(problem, _)| problem)
-    }
-
-    /// Retries a call until it succeeds, fails for good, or reaches the deadline. A failure comes with a flag: whether any
-    /// attempt may have been executed.
-    pub(crate) async fn call_until<T, F>(
-        &self,
-        deadline: Instant,
-        attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
-    ) -> Result<T, (Problem, bool)>
-    where
-        F: Future<Output = Result<T, Problem>>,
-    {
-        self.call_with_endpoint(deadline, attempt).await.map(|(_, answer)| answer)
+        let result = self.call_with_endpoint(self.deadline(), attempt).await;
+        result.map(|(_, response)| response).map_err(|(problem, _)| problem)
     }
 
     /// Opens a stream with the client's deadline. Also returns the position of its endpoint.
@@ -95,7 +83,9 @@ impl Client {
         Ok(BatchStream { outgoing, incoming: self.watched(position, incoming) })
     }
 
-    async fn call_with_endpoint<T, F>(
+    /// Retries a call until it succeeds, fails permanently or reaches the deadline. Returns the response with the position of its
+    /// endpoint. A failure comes with a flag that says whether any attempt may have been executed.
+    pub(super) async fn call_with_endpoint<T, F>(
         &self,
         deadline: Instant,
         attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
@@ -241,6 +231,7 @@ impl Client {
     /// Records a failure, and moves from a silent node to one that answers.
     fn record_failure(&self, position: usize, failure: AttemptFailure) -> Problem {
         self.shared.endpoint_table.record_failure(self.table_index(position), &failure.problem);
+        self.observe_failure(&failure.problem);
         if let Some(answering) = failure.answering {
             self.move_from(position, answering);
         }

@@ -76,7 +76,8 @@ impl Client {
             let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
             node.watch_events(wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes }).await
         };
-        Ok(self.open(attempt).await?.1)
+        let (position, events) = self.open(attempt).await?;
+        Ok(self.observing(position, events, |batch| &batch.head))
     }
 
     /// The event to which a party has given this reference, and the head after its batch. `None` if the party has not used the
@@ -111,7 +112,9 @@ impl Client {
                 Ok(Some((event.ok_or_else(other)?, head)))
             }
         };
-        self.call(attempt).await
+        let (position, found) =
+            self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
+        Ok(found.inspect(|(_, head)| self.observe_head(position, head)))
     }
 
     /// What the issuer says about its asset, and whether the asset was used before that.

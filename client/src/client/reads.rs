@@ -81,7 +81,9 @@ impl Client {
                 TransactionStatus::of(transaction, &answer).map_err(|fault| invalid_answer(&fault))
             }
         };
-        self.call_until(deadline, attempt).await
+        let (position, status) = self.call_with_endpoint(deadline, attempt).await?;
+        self.observe_head(position, &status.head);
+        Ok(status)
     }
 
     /// A proof of a transaction's outcome. Trust it only after [`Receipt::verify`].
@@ -101,7 +103,7 @@ impl Client {
             }
             Err(Problem::new(ProblemKind::DoubtfulAnswer, "the receipt is for a different transaction"))
         };
-        self.call(attempt).await
+        self.call_observing(attempt, |receipt| &receipt.head.head).await
     }
 
     /// The newest head, with the signatures collected for it.
@@ -115,7 +117,9 @@ impl Client {
             let answer = node.get_head(request).await?;
             convert::canonical("signed_head", &answer.signed_head).map_err(|fault| invalid_answer(&fault))
         };
-        self.call(attempt).await.inspect(|signed: &SignedHead| self.shared.cluster.note_head(&signed.head))
+        let signed = self.call_observing(attempt, |signed: &SignedHead| &signed.head).await?;
+        self.shared.cluster.note_head(&signed.head);
+        Ok(signed)
     }
 
     /// A proof that the log of `new_size` transactions starts with the log of `old_size`.
@@ -161,7 +165,7 @@ impl Client {
                 Ok(page)
             }
         };
-        self.call(attempt).await
+        self.call_observing(attempt, |page| &page.head).await
     }
 
     /// All live outputs of an owner. Each was live at some time between the first page and the last.
@@ -266,7 +270,7 @@ impl Client {
                 Proposals::try_from(&page).map_err(|fault| invalid_answer(&fault))
             }
         };
-        self.call(attempt).await
+        self.call_observing(attempt, |page| &page.head).await
     }
 
     /// Streams batches as they are applied. The stream ends with the first problem: watch again from the batch after the last
@@ -309,7 +313,8 @@ impl Client {
             };
             node.watch_updates(request).await
         };
-        self.open(attempt).await
+        let (position, updates) = self.open(attempt).await?;
+        Ok((position, self.observing(position, updates, |update| &update.head)))
     }
 
     /// The newest head without its signatures.
@@ -322,7 +327,9 @@ impl Client {
     }
 }
 
-fn read_consistency(answer: &wire::GetConsistencyResponse) -> Result<ConsistencyProof, convert::ConversionFault> {
+pub(super) fn read_consistency(
+    answer: &wire::GetConsistencyResponse,
+) -> Result<ConsistencyProof, convert::ConversionFault> {
     let hashes = answer.proof.iter().map(|hash| convert::identifier("proof", hash)).collect::<Result<_, _>>()?;
     Ok(ConsistencyProof {
         hashes,

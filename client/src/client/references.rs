@@ -43,7 +43,7 @@ impl Client {
                 Some(_) | None => Ok(status),
             }
         };
-        self.call(attempt).await
+        self.call_observing(attempt, |status| &status.head).await
     }
 
     /// The event that has last locked funds of an open proposal, and the head after its batch, if it has a reference that the
@@ -63,7 +63,7 @@ impl Client {
             let passes = self.passes(Readers::All).await?;
             status_at(node, &wire::FindReferenceRequest { passes, ..request.clone() }).await
         };
-        let found = self.call(attempt).await?.found;
+        let found = self.call_observing(attempt, |status| &status.head).await?.found;
         Ok(found.filter(|(event, _)| event.terms == Some(*terms)))
     }
 

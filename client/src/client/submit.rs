@@ -51,19 +51,29 @@ impl Client {
                 return Err(Problem::new(ProblemKind::DoubtfulAnswer, message));
             };
             let result = SubmissionResult::try_from(result).map_err(|fault| invalid_answer(&fault))?;
-            definite(result.answers?, &submission.ids).inspect_err(|_| self.doubt_limits())
+            let decisions = definite(result.answers?, &submission.ids).inspect_err(|_| self.doubt_limits())?;
+            Ok((decisions, response.seen_head))
         };
         self.move_to_faster();
-        match self.call_until(deadline, attempt).await {
-            Ok(decisions) => {
+        match self.call_with_endpoint(deadline, attempt).await {
+            Ok((position, (decisions, head))) => {
                 self.search_in_background();
-                outcomes(submission, decisions)
+                self.observe_response_head(position, &head);
+                self.outcomes(submission, decisions)
             }
             Err((problem, may_have_happened)) => {
                 span.fail(problem.kind.name());
                 submission.unanswered(&problem, may_have_happened)
             }
         }
+    }
+
+    /// Converts a node's decisions to outcomes, and records them for the choice of the next head.
+    pub(crate) fn outcomes(&self, submission: &SignedSubmission, decisions: Vec<Decision>) -> Vec<Outcome> {
+        let outcome = |(member, decision)| Outcome::of_decision(decision, || Unresolved::of(submission, member));
+        let outcomes: Vec<Outcome> = decisions.into_iter().enumerate().map(outcome).collect();
+        submission.members.iter().zip(&outcomes).for_each(|(member, outcome)| self.observe_outcome(member, outcome));
+        outcomes
     }
 
     /// Finds out the outcome of a transaction, until the client's deadline. Looks the transaction up, and submits the same
@@ -104,7 +114,11 @@ impl Client {
             Err((problem, _)) => return unknown(problem),
         };
         if let Some((record, batch)) = status.sequenced {
-            return Some(Outcome::of_decision(Decision::Sequenced { record, batch }, || token.clone()));
+            let outcome = Outcome::of_decision(Decision::Sequenced { record, batch }, || token.clone());
+            if let Some(member) = token.members.get(token.position()) {
+                self.observe_outcome(member, &outcome);
+            }
+            return Some(outcome);
         }
         if token.valid_until() <= status.forgotten_until {
             let message = "the transaction expired before the retained history begins, so any outcome has been pruned";
@@ -165,11 +179,6 @@ fn is_torn(answers: &[Answer]) -> bool {
     };
     let happened = answers.iter().filter(committed).count();
     happened != 0 && happened != answers.len()
-}
-
-pub(crate) fn outcomes(submission: &SignedSubmission, decisions: Vec<Decision>) -> Vec<Outcome> {
-    let outcome = |(member, decision)| Outcome::of_decision(decision, || Unresolved::of(submission, member));
-    decisions.into_iter().enumerate().map(outcome).collect()
 }
 
 pub(crate) fn only(outcomes: Vec<Outcome>) -> Outcome {

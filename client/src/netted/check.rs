@@ -15,9 +15,8 @@ use crate::swap::{SwapFault, check_net_change, require};
 /// # Errors
 /// With the first thing that differs.
 pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Result<(), SwapFault> {
-    // no `..`: a new field has to be judged here
-    let Body { cluster: _, group: _, valid_until: _, nonce: _, seen_head, signers: _, notes, intent, atomic } = body;
-    require(seen_head.is_none(), "the transaction is tied to a head")?;
+    // No `..`, so that a new field must be considered here. Any head is safe: a false one only causes a rejection.
+    let Body { cluster: _, group: _, valid_until: _, nonce: _, seen_head: _, signers: _, notes, intent, atomic } = body;
     require(atomic.is_none(), "the transaction belongs to an atomic group")?;
     let Intent::Movements(movements) = intent else {
         return Err(SwapFault::NotAsAgreed("the transaction is a command"));

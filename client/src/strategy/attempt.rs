@@ -149,7 +149,7 @@ impl TransactionSender {
         }
     }
 
-    /// Builds and sends the transaction, and waits for its outcome. Builds it again if the ledger's limit of validity was shortened.
+    /// Builds and sends the transaction, and waits for its outcome. Rebuilds it if its validity or its head is outdated.
     pub(super) async fn execute(self: Arc<Self>, mut draft: Draft) -> (Draft, AttemptResult) {
         let mut rebuilds = 0;
         loop {
@@ -158,7 +158,7 @@ impl TransactionSender {
                 Err(fault) => return (draft, AttemptResult::Failed(fault)),
             };
             let (outcome, delivery) = self.send(signed, draft.items.len()).await;
-            if outcome.is_valid_for_too_long() && rebuilds < REBUILDS_MAX {
+            if outcome.needs_rebuild() && rebuilds < REBUILDS_MAX {
                 rebuilds += 1;
                 continue;
             }

@@ -152,7 +152,7 @@ impl CommandWorker {
                 None => Command::Settle { terms: terms.clone() },
             };
             let (outcome, delivery) = self.send(command, reference.clone()).await?;
-            if outcome.is_valid_for_too_long() && rebuilds < REBUILDS_MAX {
+            if outcome.needs_rebuild() && rebuilds < REBUILDS_MAX {
                 rebuilds += 1;
                 continue;
             }
@@ -181,9 +181,9 @@ impl CommandWorker {
         command: Command,
         reference: Option<SettlementReference>,
     ) -> Result<(Outcome, Option<PendingDelivery>), Unsettled> {
-        let context = self.sender.client.context().await.map_err(Unsettled::Refused)?;
+        let (context, head) = self.sender.client.context_and_head().await.map_err(Unsettled::Refused)?;
         let reference = reference.map(|reference| (self.sender.party(), reference));
-        let prepared = Prepared::command_as(&context, command, reference).map_err(BuildFault::from)?;
+        let prepared = Prepared::command_observing(&context, head, command, reference).map_err(BuildFault::from)?;
         if !prepared.required_signers().contains(&self.sender.party()) {
             return Err(SignatureFault::NotASigner(self.sender.party()).into());
         }

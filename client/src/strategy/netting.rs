@@ -114,7 +114,7 @@ impl Netting {
         Ok(Self { lenders: swappers.into_iter().map(with_needs).collect(), sending, trades, moves_nothing })
     }
 
-    /// Tries again after a lost race or an expiry, and if the ledger's limit of validity was shortened.
+    /// Tries again after a lost race or an expiry, and if the transaction's validity or head is outdated.
     async fn settle(&self) -> Result<(Settled, Option<PendingDelivery>), JointFault> {
         let mut retries = 0;
         loop {
@@ -127,6 +127,7 @@ impl Netting {
             };
             let is_passing = may_succeed_later(&fault.reason)
                 || matches!(&fault.reason, Unsettled::Rejected(rejection) if lost_input(rejection).is_some())
+                || matches!(&fault.reason, Unsettled::Rejected(Rejection::HeadUnknown { .. }))
                 || matches!(&fault.reason, Unsettled::Refused(problem) if is_valid_for_too_long(problem));
             if !is_passing || retries >= self.sending.pacing.retries_max {
                 return Err(fault);

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::SubmitterOptions;
 use super::flights::{Flight, Flights};
 use crate::api::BatchStream;
-use crate::client::{Client, FasterEndpoint, SEARCH_INTERVAL, definite, invalid_answer, millis, outcomes};
+use crate::client::{Client, FasterEndpoint, SEARCH_INTERVAL, definite, invalid_answer, millis};
 
 /// The most flights taken from the queue at once.
 const ADMIT_MAX: usize = 1_024;
@@ -236,6 +236,7 @@ impl Pipeline {
             LinkEvent::Received(response) => {
                 self.search_if_due();
                 self.heard_at = Instant::now();
+                self.client.observe_response_head(self.endpoint, &response.seen_head);
                 response.results.iter().for_each(|result| self.handle_result(result));
             }
         }
@@ -267,7 +268,7 @@ impl Pipeline {
             Ok(decisions) => {
                 self.failures = 0;
                 self.in_flight_max = self.in_flight_max.saturating_add(1).min(self.options.open_max);
-                self.flights.conclude(tag, |submission| outcomes(submission, decisions));
+                self.flights.conclude(tag, |submission| self.client.outcomes(submission, decisions));
             }
             Err(problem) => {
                 let attempts = flight.attempts;

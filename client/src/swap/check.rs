@@ -31,11 +31,10 @@ pub(crate) fn check_terms(terms: &Terms, limits: &Limits) -> Result<(), Rejectio
 
 /// Checks that the transaction settles the offer's terms, takes exactly `own` from its party, and does nothing else.
 pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) -> Result<(), SwapFault> {
-    // no `..`: a new field has to be judged here
-    let Body { cluster, group, valid_until, nonce: _, seen_head, signers, notes, intent, atomic } = body;
+    // No `..`, so that a new field must be considered here. Any head is safe: a false one only causes a rejection.
+    let Body { cluster, group, valid_until, nonce: _, seen_head: _, signers, notes, intent, atomic } = body;
     require((*cluster, *group) == (offer.cluster, offer.group), "the transaction is for another ledger")?;
     require(*valid_until == offer.valid_until, "the transaction's expiry differs from the offer's")?;
-    require(seen_head.is_none(), "the transaction is tied to a head")?;
     require(atomic.is_none(), "the transaction belongs to an atomic group")?;
     require(signers.iter().eq(&offer.terms.parties()), "the signers are not the two parties")?;
     let Intent::Movements(movements) = intent else {

@@ -10,7 +10,8 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use ledger::description::{FirstDescription, SignedDescription};
 use ledger::identifier::canonical_bytes;
-use ledger::{LogTime, NoteId, Party, Receipt, SignedHead, TermsId};
+use ledger::transaction::SeenHead;
+use ledger::{Head, LogTime, NoteId, Party, Receipt, SignedHead, TermsId};
 use proto::convert::{self, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
 use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
@@ -161,7 +162,8 @@ impl Submissions {
             };
             results.push((&SubmissionResult { tag: submission.tag, answers }).into());
         }
-        Ok(wire::SubmitResponse { results })
+        let Head { size, log_root, .. } = self.core.state().head();
+        Ok(wire::SubmitResponse { results, seen_head: canonical_bytes(&SeenHead { size, log_root }).into() })
     }
 
     fn sequence(&self, submission: &wire::Submission) -> Result<Vec<convert::Answer>, Problem> {

@@ -190,6 +190,8 @@ impl LocalLedgerState {
         self.forgotten_until = self.forgotten_until.max(self.head().log_time);
         self.places.retain(|_, (_, batch)| *batch >= newest);
         self.proved_from = self.places.values().map(|(place, _)| *place).min().unwrap_or(self.head().size);
+        let newest_size = self.head().size;
+        self.roots.retain(|size, _| [Sequence::default(), newest_size].contains(size));
         self.settled.retain(|_, by| self.places.contains_key(by));
         self.refunds.retain(|_, refund| self.places.contains_key(&refund.transaction));
     }

@@ -8,6 +8,7 @@ mod everyday;
 mod evidence;
 mod grpc;
 mod limits;
+mod observed_heads;
 mod outcomes;
 mod proof;
 mod refusals;

@@ -8,8 +8,9 @@ use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesOrdered, FuturesUnordered, Stream};
 use futures::{FutureExt, StreamExt};
 use ledger::bundle::BundleBuilder;
+use ledger::identifier::canonical_bytes;
 use ledger::protocol::Protocol;
-use ledger::transaction::ReceivedTransaction;
+use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{Sequence, TransactionId};
 use proto::convert::{self, Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
@@ -66,6 +67,17 @@ impl Api {
         results.extend(waiting.collect::<Vec<_>>().await);
         assert_eq!(results.len(), submissions, "every submission of a request has one result");
         Ok(results)
+    }
+
+    /// The response with these results. Its head covers them, because a replica publishes a head before the outcomes of its batch.
+    #[must_use]
+    pub fn submit_response(&self, results: &[SubmissionResult]) -> wire::SubmitResponse {
+        let head = self.replica().map(|replica| *replica.watch_heads().borrow());
+        let seen_head = head.map(|head| canonical_bytes(&SeenHead { size: head.size, log_root: head.log_root }));
+        wire::SubmitResponse {
+            results: results.iter().map(wire::SubmissionResult::from).collect(),
+            seen_head: seen_head.unwrap_or_default().into(),
+        }
     }
 
     /// Waits for the permits of a single request's turn.

@@ -87,7 +87,7 @@ impl Ledger for LedgerService {
         let client = Subject::of(request.extensions());
         let arrival = Arrival::with_headers(request.metadata().as_ref(), Call::Grpc("seriatim.v1.Ledger/Submit"));
         let results = Stage::Admission.poll(self.api.submit(client.as_ref(), request.into_inner(), &arrival)).await?;
-        Ok(Response::new(response(&results)))
+        Ok(Response::new(self.api.submit_response(&results)))
     }
 
     async fn submit_stream(
@@ -107,7 +107,8 @@ impl Ledger for LedgerService {
         request: Request<Streaming<wire::SubmitRequest>>,
     ) -> Result<Response<Self::SubmitBatchesStream>, Status> {
         let results = self.pipeline("seriatim.v1.Ledger/SubmitBatches", request, |request| request);
-        Ok(Response::new(results.map(|group| Ok(response(&group))).boxed()))
+        let api = self.api.clone();
+        Ok(Response::new(results.map(move |group| Ok(api.submit_response(&group))).boxed()))
     }
 
     async fn get_transaction(
@@ -322,8 +323,4 @@ impl Ledger for LedgerService {
     ) -> Result<Response<wire::ClusterInfo>, Status> {
         Ok(Response::new(self.api.cluster()?))
     }
-}
-
-fn response(results: &[SubmissionResult]) -> wire::SubmitResponse {
-    wire::SubmitResponse { results: results.iter().map(wire::SubmissionResult::from).collect() }
 }

@@ -7,6 +7,7 @@ mod network;
 mod cluster;
 mod failover;
 mod updates;
+mod observed_heads;
 mod http;
 mod bad_input;
 mod any_bytes;

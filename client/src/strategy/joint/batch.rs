@@ -48,7 +48,7 @@ impl SwapBatch {
         BatchEnd { swaps, latency, again }
     }
 
-    /// Returns once the loans have ended. Builds the transaction again if the ledger's limit of validity was shortened.
+    /// Returns once the loans have ended. Rebuilds the transaction if its validity or its head is outdated.
     async fn send(&self, loans: Vec<Loan>) -> Result<(Settled, Option<PendingDelivery>), JointFault> {
         let mut rebuilds = 0;
         loop {
@@ -62,7 +62,7 @@ impl SwapBatch {
                 }
             };
             let (outcome, delivery) = self.parties.sending.sender.send(signed, self.swaps.len()).await;
-            if outcome.is_valid_for_too_long() && rebuilds < REBUILDS_MAX {
+            if outcome.needs_rebuild() && rebuilds < REBUILDS_MAX {
                 rebuilds += 1;
                 continue;
             }

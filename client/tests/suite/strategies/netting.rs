@@ -185,6 +185,8 @@ async fn cheats_that_pass() -> Vec<&'static str> {
     let body = |transaction: &client::TransactionBuilder| transaction.prepare().unwrap().body().clone();
     let honest = body(&build(&trades));
     assert!((0..3).all(|party| check_netting(&honest, &fixture.party(party), &trades).is_ok()));
+    let head = fixture.client.position(client::Consistency::Linearizable).await.unwrap();
+    check_netting(&body(build(&trades).after_head(&head)), &victim, &trades).unwrap();
 
     let (cash, one) = (fixture.cash, Quantity::new(1));
     let own_asset = ledger::AssetType { issuer: victim, ..cash };

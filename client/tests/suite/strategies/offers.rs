@@ -8,8 +8,7 @@ use ledger::transaction::{SeenHead, SupplyChange};
 use ledger::view::LiveOutput;
 use ledger::{
     AssetDescription, AtomicGroupId, Body, ClusterId, Command, Contract, EventKind, Grant, Hash, Input, Intent,
-    Movements, Note, Party, Position, Quantity, Reference, ReferenceTarget, Rejection, Sequence, Signature, Terms,
-    Unlock,
+    Movements, Note, Party, Position, Quantity, Reference, ReferenceTarget, Rejection, Signature, Terms, Unlock,
 };
 use tokio::time::sleep;
 
@@ -251,9 +250,6 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
         ("expiry differs", &|body| body.valid_until = body.valid_until.plus_millis(1)),
         ("another ledger", &|body| body.cluster = ClusterId::of_name("elsewhere")),
         ("atomic group", &|body| body.atomic = Some(AtomicGroupId::of(&[]))),
-        ("a head", &|body| {
-            body.seen_head = Some(SeenHead { size: Sequence::default(), log_root: Hash::from_bytes([0; 32]) })
-        }),
         ("signers", &|body| body.signers.push(c)),
         ("NotConserved", &|body| movements(body).outputs.push(position(b, cash, 1))),
     ];
@@ -275,6 +271,23 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
             open.settle(&acceptance_of(&body, fixture.keys[signer].sign(&body))).err().map(|it| it.code()),
             code
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_acceptance_may_name_a_head_and_a_false_head_moves_nothing() {
+    let fixture = SwapFixture::open(None).await;
+    let alice = fixture.strategy(0, "serial").await;
+    let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
+    let of_bob = own(&fixture, 1, |contract| contract.value().is_some_and(|(asset, _)| asset == fixture.stock)).await;
+    let head = fixture.client.position(Consistency::Linearizable).await.unwrap();
+    for (log_root, code) in [(Hash::from_bytes([0; 32]), Some(202)), (head.log_root, None)] {
+        let open = swapper(&alice).offer(terms.clone(), &named("A")).await.unwrap();
+        let share = SwapShare::new(fixture.party(1), [&of_bob], vec![]);
+        let mut body = open.offer().complete(&context, &terms, &share).unwrap().body().clone();
+        body.seen_head = Some(SeenHead { size: head.size, log_root });
+        let settled = open.settle(&acceptance_of(&body, fixture.keys[1].sign(&body))).unwrap().await;
+        assert_eq!(settled.err().map(|fault| fault.code()), code);
     }
 }
 

@@ -8,4 +8,5 @@ mod honest;
 mod lies;
 mod rules;
 mod signatures;
+mod signed_heads;
 mod table;

@@ -1,0 +1,76 @@
+//! A signed head exposes a reordered history even if the nodes set every stamp to zero.
+
+use checker::{Finding, collect};
+use ledger::transaction::{SeenHead, SupplyChange};
+use ledger::{Body, Contract, Intent, LogTime, Movements, Position, Quantity, Sequence, Transaction};
+
+use crate::fixture;
+use crate::support::{Submitted, TestLedger, asset, identity, key, party};
+
+const NOW: LogTime = LogTime::from_unix_millis(1_000);
+
+/// An issue with the stamp zero. Issues do not conflict, so only a head constrains their order.
+fn issue(nonce: u64, seen_head: Option<SeenHead>) -> Submitted {
+    let (asset, quantity) = (asset("USD"), Quantity::new(1));
+    let movements = Movements {
+        outputs: vec![Contract::Position(Position { asset, owner: party("alice"), quantity })],
+        supply: vec![SupplyChange { asset, quantity }],
+        ..Movements::default()
+    };
+    let body = Body {
+        cluster: identity().cluster,
+        group: identity().group,
+        valid_until: NOW.plus_millis(1_000),
+        nonce,
+        seen_head,
+        signers: vec![asset.issuer],
+        notes: Vec::new(),
+        intent: Intent::Movements(movements),
+        atomic: None,
+    };
+    let signatures = vec![key("bank").sign_transaction(&body)];
+    Submitted { stamp: Sequence::default(), members: vec![Transaction { body, signatures }] }
+}
+
+/// Checks the history of faulty nodes that commit these batches, and pretend that their log contains `head`.
+fn check(batches: &[Vec<&Submitted>], head: SeenHead) -> Result<(), Finding> {
+    let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis());
+    for batch in batches {
+        let submissions: Vec<Submitted> = batch.iter().copied().cloned().collect();
+        ledger.state.roots.insert(head.size, head.log_root);
+        let effects = ledger.batch(NOW, &submissions);
+        assert!(effects.records.iter().all(|it| it.outcome.is_committed() && it.stamp == Sequence::default()));
+        let mut testimony = fixture::testimony_of(*ledger.commitments.head(), &effects, &submissions);
+        // as in production evidence
+        testimony.lines.iter_mut().for_each(|line| line.responded = None);
+        for chunk in collect::chunks(&testimony, &replay) {
+            replay.accept(&chunk)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_history_that_is_reordered_against_a_signed_head_is_refuted_although_all_stamps_are_zero() {
+    let (first, unrelated, mut honest) = (issue(1, None), issue(2, None), TestLedger::new());
+    honest.batch(NOW, std::slice::from_ref(&first));
+    let head = SeenHead { size: honest.next(), log_root: honest.commitments.head().log_root };
+    for signed in [None, Some(head)] {
+        let second = issue(3, signed);
+        check(&[vec![&first], vec![&second]], head).unwrap();
+        let reorderings = [
+            vec![vec![&second], vec![&first]],
+            vec![vec![&second, &first]],
+            vec![vec![&unrelated], vec![&second], vec![&first]],
+        ];
+        for batches in reorderings {
+            match (signed, check(&batches, head)) {
+                (None, Ok(())) => {}
+                (Some(_), Err(Finding::Refuted(found))) => {
+                    assert!(found.to_string().contains("HeadUnknown"), "{found}")
+                }
+                unexpected => panic!("{unexpected:?}"),
+            }
+        }
+    }
+}
