@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use client::{Client, Update, Watch};
+use client::{Client, Total, Update, Watch};
 use futures::StreamExt;
 use ledger::digest::UnspentDigest;
 use ledger::merkle::MerkleFrontier;
@@ -30,7 +30,7 @@ const RECEIPTS: usize = 50;
 pub struct ExpectedState<'a> {
     /// The transactions that were acknowledged as committed.
     pub acknowledged: &'a [TransactionId],
-    /// The supply of each asset.
+    /// The supply of each asset. Entries for the same asset are added up.
     pub supply: &'a [(AssetType, Quantity)],
 }
 
@@ -154,11 +154,10 @@ impl RecomputedHistory {
         digest
     }
 
-    fn totals(&self) -> BTreeMap<AssetType, Quantity> {
-        let mut totals: BTreeMap<AssetType, Quantity> = BTreeMap::new();
+    fn totals(&self) -> BTreeMap<AssetType, Total> {
+        let mut totals: BTreeMap<AssetType, Total> = BTreeMap::new();
         for (asset, quantity) in self.live.values().filter_map(Contract::value) {
-            let total = totals.entry(asset).or_default();
-            *total = total.checked_add(quantity).unwrap_or(*total);
+            totals.entry(asset).or_default().add(quantity);
         }
         totals
     }
@@ -201,7 +200,9 @@ fn check_history(
         report.locked += u64::try_from(locked).unwrap_or(u64::MAX);
     }
     let totals = history.totals();
-    for (asset, supply) in expected.supply {
+    let mut supplies: BTreeMap<AssetType, Total> = BTreeMap::new();
+    expected.supply.iter().for_each(|(asset, issued)| supplies.entry(*asset).or_default().add(*issued));
+    for (asset, supply) in &supplies {
         let total = totals.get(asset).copied().unwrap_or_default();
         if total != *supply {
             problem(format!("unspent outputs of {} add up to {total}, but the supply is {supply}", asset.symbol));

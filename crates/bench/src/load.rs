@@ -34,6 +34,8 @@ pub struct Load {
     pub trade: TradeOptions,
     /// Client connections that share the pairs.
     pub connections: usize,
+    /// Whether the clients use [`client::ClientBuilder::sign_observed_head`].
+    pub signs_observed_head: bool,
     /// How many live outputs the ledger is filled with before the run.
     pub live_outputs: u64,
     /// How long the load runs before the measurement. Not part of any figure.
@@ -88,17 +90,19 @@ impl Load {
         observer: &dyn LoadObserver,
         report: &mut Report,
     ) -> Result<LoadSummary, LoadFault> {
-        let connect = || nodes.client().connect();
+        let connect = || nodes.client().sign_observed_head(self.signs_observed_head).connect();
         let connections: Vec<Client> = (0..self.connections.max(1)).map(|_| connect()).collect::<Result<_, _>>()?;
+        // on an idle ledger, the first batch of the preparation can prune the head that its other transactions would sign
+        let preparing = if self.signs_observed_head { nodes.client().connect()? } else { connections[0].clone() };
         let mut done = LoadSummary::default();
         if self.live_outputs > 0 {
             let progress = |issued| observer.preloaded(issued, self.live_outputs);
-            let mut preloaded = preload(&connections[0], self.trade.run, self.live_outputs, &progress).await?;
+            let mut preloaded = preload(&preparing, self.trade.run, self.live_outputs, &progress).await?;
             done.acknowledged.append(&mut preloaded.acknowledged);
             done.supply.push(preloaded.supply);
         }
         observer.endowing(self.trade.pairs);
-        let market = Market::open(&connections[0], self.trade).await?;
+        let market = Market::open(&preparing, self.trade).await?;
         observer.begun();
         let begin = Instant::now();
         let measured_from = begin + self.warm_up;

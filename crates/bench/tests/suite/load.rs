@@ -78,3 +78,18 @@ async fn a_ledger_is_filled_with_as_many_outputs_as_asked_for() {
     audit(&[client], &expected, &|_, _| {}, &mut report).await;
     assert!(report.is_good(), "{:?}", report.problems);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_audit_is_exact_for_a_supply_beyond_128_bits() {
+    let nodes = [LocalLedger::new("load").client()];
+    let bank = client::Account::open(&nodes[0], client::Key::from_seed([1; 32])).await.unwrap();
+    let issues = [(bank.asset("BIG".parse().unwrap()), ledger::Quantity::new(i128::MAX)); 3];
+    for (asset, quantity) in issues {
+        assert!(bank.issue(asset.symbol, bank.party(), quantity).await.unwrap().is_committed());
+    }
+    for count in 1..=issues.len() {
+        let mut report = Report::default();
+        audit(&nodes, &ExpectedState { acknowledged: &[], supply: &issues[..count] }, &|_, _| {}, &mut report).await;
+        assert_eq!(report.conserved, count == issues.len(), "{:?}", report.problems);
+    }
+}

@@ -115,7 +115,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
         hot: false,
         run: fresh_run(),
     };
-    let client = cluster.client()?;
+    let client = trading_client(&cluster)?;
     let arrivals = AttestationTimes::default();
     let timing = tokio::spawn(arrivals.clone().watch(cluster.client()?));
     eprintln!("Issuing cash and bonds to {} parties", 2 * arguments.pairs);
@@ -170,7 +170,7 @@ async fn trade_through_crash(
 ) -> anyhow::Result<(Traded, Vec<String>)> {
     let stop = Arc::new(AtomicBool::new(false));
     let connections: Vec<Client> =
-        (0..cluster.endpoints().len()).map(|_| cluster.client()).collect::<Result<_, _>>()?;
+        (0..cluster.endpoints().len()).map(|_| trading_client(cluster)).collect::<Result<_, _>>()?;
     let trading = tokio::spawn({
         let stop = Arc::clone(&stop);
         async move { market.trade(&connections, meter, stop).await }
@@ -211,4 +211,8 @@ async fn audit_end_state(cluster: &LocalCluster, traded: &Traded, report: &mut R
 /// If an address is invalid.
 pub fn single_clients(nodes: &Access) -> anyhow::Result<Vec<Client>> {
     Ok(nodes.each().map(|node| node.client().connect()).collect::<Result<_, _>>()?)
+}
+
+fn trading_client(cluster: &LocalCluster) -> anyhow::Result<Client> {
+    Ok(cluster.access().client().sign_observed_head(true).connect()?)
 }

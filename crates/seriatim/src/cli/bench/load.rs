@@ -68,6 +68,9 @@ pub(crate) struct LoadArguments {
     /// Settle in one transaction that both parties sign, instead of two steps
     #[arg(long)]
     one_transaction: bool,
+    /// Sign the latest observed head into each transaction, so that provers can check real-time order
+    #[arg(long, conflicts_with = "one_transaction")]
+    sign_observed_head: bool,
     /// Settlements per transaction
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=200))]
     settlements_per_tx: u16,
@@ -164,6 +167,7 @@ impl LoadArguments {
                 run: fresh_run(),
             },
             connections: usize::from(self.connections),
+            signs_observed_head: self.sign_observed_head,
             live_outputs: self.live_outputs,
             warm_up: Duration::from_secs(self.warm_up),
             duration: Duration::from_secs(self.duration),
@@ -196,6 +200,7 @@ impl LoadArguments {
             .chain(governors)
             .chain(self.private.then(|| ("private", true.to_string())))
             .chain(steps)
+            .chain(self.sign_observed_head.then(|| ("sign-observed-head", true.to_string())))
             .chain(self.topology.flags())
             .map(|(name, value)| (name.to_owned(), value))
             .collect()

@@ -116,6 +116,7 @@ impl ScaleArguments {
                 run: fresh_run(),
             },
             connections: usize::from(self.connections),
+            signs_observed_head: false,
             live_outputs: 0,
             warm_up: Duration::from_secs(self.warm_up),
             duration,
