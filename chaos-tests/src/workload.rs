@@ -3,11 +3,13 @@
 mod market;
 mod trade;
 mod swaps;
+mod edge_cases;
 
 use bytes::Bytes;
 use client::SignedTransaction;
 use ledger::Transaction;
 
+pub(crate) use edge_cases::{EdgeCase, EdgeClient, Unfinished};
 pub use market::WorkloadMarket;
 pub(crate) use swaps::SwapTraders;
 pub use trade::TradeKind;

@@ -1,14 +1,16 @@
 //! Replays a reported order on the naive ledger, and checks what that leaves out: heads, signatures and conservation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
+use client::Total;
 use ledger::digest::UnspentDigest;
 use ledger::governance::GovernedSettings;
 use ledger::merkle::{empty_root, node_hash};
 use ledger::protocol::Protocol;
 use ledger::signature::{SignatureClaim, transaction_message};
 use ledger::{
-    AssetType, AtomicGroupId, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId, Party,
+    AssetType, AtomicGroupId, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId, Party, Quantity,
     RecordedOutcome, Reference, Rejection, Transaction, TransactionId,
 };
 use testing::model::{Model, ModelOutput, StateChange};
@@ -26,8 +28,8 @@ pub struct OrderReplay {
     peaks: Vec<(u64, Hash)>,
     unspent: UnspentDigest,
     /// Issued minus redeemed quantity of each asset.
-    supply: BTreeMap<AssetType, i128>,
-    sums: BTreeMap<AssetType, i128>,
+    supply: AssetTotals,
+    sums: AssetTotals,
     groups: usize,
     head: Option<Head>,
     /// Present if the replay sees only a part of the log.
@@ -43,8 +45,8 @@ impl Default for OrderReplay {
             held: BTreeMap::new(),
             peaks: Vec::new(),
             unspent: UnspentDigest::default(),
-            supply: BTreeMap::new(),
-            sums: BTreeMap::new(),
+            supply: AssetTotals::default(),
+            sums: AssetTotals::default(),
             groups: 0,
             head: None,
             partial: None,
@@ -172,19 +174,17 @@ impl OrderReplay {
     /// Adds a committed transaction to the digest, the holdings and the sums.
     fn account(&mut self, transaction: &Transaction, change: &StateChange) {
         for (output, ModelOutput { contract, .. }) in &change.consumed {
-            add(&mut self.sums, contract, -1);
+            self.sums.subtract(contract.value());
             self.unspent.remove(output);
             self.held.entry(contract.holder()).or_default().remove(output);
         }
         for (output, contract) in &change.created {
-            add(&mut self.sums, contract, 1);
+            self.sums.add(contract.value());
             self.unspent.insert(output);
             self.held.entry(contract.holder()).or_default().insert(*output);
         }
         if let Intent::Movements(movements) = &transaction.body.intent {
-            for issued in &movements.supply {
-                *self.supply.entry(issued.asset).or_default() += issued.quantity.minor_units();
-            }
+            self.supply.add(movements.supply.iter().map(|issued| (issued.asset, issued.quantity)));
         }
     }
 
@@ -252,19 +252,13 @@ impl OrderReplay {
     /// The first difference.
     pub fn check_totals(&self) -> Result<(), PropertyViolation> {
         let mut unspent = UnspentDigest::default();
-        let mut sums = BTreeMap::new();
+        let mut sums = AssetTotals::default();
         for (id, ModelOutput { contract, .. }) in &self.model.live {
             unspent.insert(id);
-            add(&mut sums, contract, 1);
+            sums.add(contract.value());
         }
-        let same = |left: &BTreeMap<AssetType, i128>, right: &BTreeMap<AssetType, i128>| {
-            let non_zero = |sums: &BTreeMap<AssetType, i128>| -> BTreeMap<AssetType, i128> {
-                sums.iter().filter(|(_, sum)| **sum != 0).map(|(asset, sum)| (*asset, *sum)).collect()
-            };
-            non_zero(left) == non_zero(right)
-        };
-        if !same(&sums, &self.supply) || !same(&sums, &self.sums) {
-            let what = format!("the unspent outputs total {sums:?}, but {:?} were issued", self.supply);
+        if sums.non_zero().ne(self.supply.non_zero()) || sums.non_zero().ne(self.sums.non_zero()) {
+            let what = format!("the unspent outputs total [{sums}], but [{}] were issued", self.supply);
             return Err(PropertyViolation::new(Property::Conservation, what));
         }
         if self.partial.is_none() && self.head.is_some_and(|head| head.unspent != unspent) {
@@ -277,9 +271,31 @@ impl OrderReplay {
     }
 }
 
-fn add(sums: &mut BTreeMap<AssetType, i128>, contract: &Contract, sign: i128) {
-    if let Some((asset, quantity)) = contract.value() {
-        *sums.entry(asset).or_default() += sign * quantity.minor_units();
+/// Exact sums by asset. An asset's supply may exceed the range of a quantity.
+#[derive(Debug, Default)]
+struct AssetTotals(BTreeMap<AssetType, Total>);
+
+impl AssetTotals {
+    fn add(&mut self, values: impl IntoIterator<Item = (AssetType, Quantity)>) {
+        values.into_iter().for_each(|(asset, quantity)| self.0.entry(asset).or_default().add(quantity));
+    }
+
+    fn subtract(&mut self, values: impl IntoIterator<Item = (AssetType, Quantity)>) {
+        for (asset, quantity) in values {
+            // in two steps, because `i128::MIN` cannot be negated
+            self.add([-1 - quantity.minor_units(), 1].map(|units| (asset, Quantity::new(units))));
+        }
+    }
+
+    fn non_zero(&self) -> impl Iterator<Item = (&AssetType, &Total)> {
+        self.0.iter().filter(|(_, total)| **total != Total::default())
+    }
+}
+
+impl fmt::Display for AssetTotals {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let totals: Vec<String> = self.non_zero().map(|(asset, total)| format!("{total} of {asset}")).collect();
+        out.write_str(&totals.join(", "))
     }
 }
 
@@ -337,9 +353,9 @@ fn check_quantities(transaction: &Transaction, change: &StateChange) -> Result<(
         Intent::Movements(movements) => (&movements.references[..], &movements.supply[..]),
         Intent::Command(_) => Default::default(),
     };
-    let mut balance = BTreeMap::new();
+    let mut balance = AssetTotals::default();
     for (_, ModelOutput { contract, .. }) in &change.consumed {
-        add(&mut balance, contract, -1);
+        balance.subtract(contract.value());
     }
     for (_, contract) in &change.created {
         let is_granted = |asset| {
@@ -352,12 +368,10 @@ fn check_quantities(transaction: &Transaction, change: &StateChange) -> Result<(
             let what = format!("{} creates a position of {quantity} of {asset}", transaction.id());
             return Err(PropertyViolation::new(Property::NonNegativity, what));
         }
-        add(&mut balance, contract, 1);
+        balance.add(contract.value());
     }
-    for issued in supply {
-        *balance.entry(issued.asset).or_default() -= issued.quantity.minor_units();
-    }
-    let Some((asset, sum)) = balance.into_iter().find(|(_, sum)| *sum != 0) else { return Ok(()) };
+    balance.subtract(supply.iter().map(|issued| (issued.asset, issued.quantity)));
+    let Some((asset, sum)) = balance.non_zero().next() else { return Ok(()) };
     let what = format!("{} creates {sum} of {asset} from nothing", transaction.id());
     Err(PropertyViolation::new(Property::Conservation, what))
 }

@@ -217,7 +217,7 @@ pub(super) fn recorded(
     nodes: impl IntoIterator<Item = Arc<dyn LedgerApi>>,
 ) -> anyhow::Result<Client> {
     let nodes = nodes.into_iter().map(|node| Arc::new(RecordingNode { node, journal: context.clone() }));
-    Ok(nodes.fold(client, |client, node| client.node(node)).deadline(DEADLINE).connect()?)
+    Ok(nodes.fold(client, |client, node| client.node(node)).deadline(DEADLINE).sign_observed_head(true).connect()?)
 }
 
 /// Compares the books of those who swap with the journal, whose outcomes another check proves.

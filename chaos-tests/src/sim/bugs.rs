@@ -101,6 +101,8 @@ flaws! {
     ValidatorApprovesAll, affects AffectedNodes::Nobody, found by Authority | Outcomes, within 40;
     /// Validators' verdicts are those on the transactions before.
     ShiftedVerdicts, affects AffectedNodes::Nobody, found by Authority | Outcomes, within 40;
+    /// A prover stops attesting after a pause, without an alarm.
+    ProverHangsAfterPause, affects AffectedNodes::Nobody, found by Recovery under StallProver, within 20;
     /// Reads that should be linearizable reflect whatever the replica has.
     ReadLocally, affects AffectedNodes::Nobody, found by RealTime, within 20;
     /// Reads that should be fresh enough reflect whatever the replica has.

@@ -244,6 +244,11 @@ impl SimCluster {
         &self.machine(id).key
     }
 
+    /// The bug that is injected into the simulated environment.
+    pub(super) fn bug(&self) -> Option<PlantedBug> {
+        self.0.options.bug
+    }
+
     /// The keys that a thief has.
     pub(super) fn stolen(&self) -> &[StolenKey] {
         &self.0.options.stolen

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 use crate::check::{Property, attestations};
 use crate::dice::lock;
 use crate::sim::access::SimNodeApi;
+use crate::sim::bugs::PlantedBug;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ProverBehaviour, ProverKey, SimCluster};
 use crate::sim::liars::LyingProver;
@@ -161,6 +162,9 @@ impl Provers {
 
     /// Resumes a suspended prover.
     pub fn resume(&self, number: usize) {
+        if self.0.cluster.bug() == Some(PlantedBug::ProverHangsAfterPause) {
+            return;
+        }
         self.group(number).into_iter().for_each(|group| group.go_on());
     }
 

@@ -24,6 +24,7 @@ use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ClusterOptions, ProverBehaviour, ProverKey, SimCluster};
 use crate::sim::desks;
+use crate::sim::edge_cases::EdgeConditions;
 use crate::sim::fault::SimFault;
 use crate::sim::governors;
 use crate::sim::liars::ValidatorLie;
@@ -252,6 +253,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let traders =
         if options.swaps || options.private { swaps::open(&world, &network, &cluster, &history).await } else { None };
     addresses.extend(traders.as_ref().map(|_| swaps::address()));
+    let edges = EdgeConditions::draw(&options, &world, &network, &cluster, &history);
+    addresses.extend(edges.address());
     if let Some(links) = &links {
         world.tally("runs across sites");
         network.place_at_sites(links.topology(), [cluster.addresses(), addresses.clone()].concat());
@@ -263,6 +266,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let mut tasks: Vec<_> = clients.iter().map(|client| tokio::spawn(client.clone().run(until))).collect();
     let clock = world.clone();
     tasks.extend(traders.clone().map(|traders| tokio::spawn(traders.trade(move || clock.now() < until))));
+    tasks.extend(edges.start(&world, &provers, until));
     let outsider = options.private.then(|| Outsider::new(&world, &network, &cluster, &observations));
     tasks.extend(outsider.clone().map(|outsider| tokio::spawn(outsider.run(until))));
     if is_private_later {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Client;
+use client::{Client, ClientBuilder};
 use ledger::{Limits, Rejection, Sequence, TransactionId};
 use proto::convert::{Answer, Decision};
 use seams::Address;
@@ -28,18 +28,19 @@ const CLIENT: u64 = 100;
 const DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-struct SwapJournal {
+struct ClientJournal {
+    number: u64,
     history: Recorder,
     /// A retry belongs to the same call.
     tickets: Mutex<BTreeMap<TransactionId, Ticket>>,
 }
 
-impl SubmissionJournal for SwapJournal {
+impl SubmissionJournal for ClientJournal {
     fn sent(&self, members: &[Bytes]) {
         let ids: Vec<TransactionId> = decoded(members).iter().map(client::SignedTransaction::id).collect();
         let Some(first) = ids.first().copied() else { return };
         let call = ClientCall::Submission { members: members.to_vec(), ids, answers: vec![None; members.len()] };
-        lock(&self.tickets).entry(first).or_insert_with(|| self.history.invoke(CLIENT, call));
+        lock(&self.tickets).entry(first).or_insert_with(|| self.history.invoke(self.number, call));
     }
 
     fn answered(&self, answers: &[Answer]) {
@@ -51,7 +52,7 @@ impl SubmissionJournal for SwapJournal {
         let is_final =
             |decision: &&Decision| !matches!(decision, Decision::Rejected(Rejection::ValidityTooLong { .. }));
         let learned = answers.iter().map(|answer| Some(&answer.decision).filter(is_final).and_then(reported));
-        self.history.learn(CLIENT, ticket, &learned.collect::<Vec<_>>());
+        self.history.learn(self.number, ticket, &learned.collect::<Vec<_>>());
     }
 }
 
@@ -60,19 +61,31 @@ pub(super) fn address() -> Address {
     Address::new("swaps:1")
 }
 
+/// An SDK client that signs observed heads, and whose submissions enter the history under this number.
+pub(super) fn recorded_client(
+    world: &Simulation,
+    network: &SimNetwork,
+    cluster: &SimCluster,
+    history: &Recorder,
+    (number, address): (u64, &Address),
+) -> ClientBuilder {
+    let journal: Arc<dyn SubmissionJournal> =
+        Arc::new(ClientJournal { number, history: history.clone(), tickets: Mutex::default() });
+    let mut client = Client::builder().deadline(DEADLINE).clock(Arc::new(NodeClock::exact(world)));
+    for id in cluster.machines() {
+        let node = Arc::new(SimNodeApi::new(network, cluster, address, id).without_certificate());
+        client = client.node(Arc::new(RecordingNode { node, journal: Arc::clone(&journal) }));
+    }
+    client.sign_observed_head(true)
+}
+
 pub(super) async fn open(
     world: &Simulation,
     network: &SimNetwork,
     cluster: &SimCluster,
     history: &Recorder,
 ) -> Option<Arc<SwapTraders>> {
-    let journal: Arc<dyn SubmissionJournal> =
-        Arc::new(SwapJournal { history: history.clone(), tickets: Mutex::default() });
-    let mut client = Client::builder().deadline(DEADLINE).clock(Arc::new(NodeClock::exact(world)));
-    for id in cluster.machines() {
-        let node = Arc::new(SimNodeApi::new(network, cluster, &address(), id).without_certificate());
-        client = client.node(Arc::new(RecordingNode { node, journal: Arc::clone(&journal) }));
-    }
+    let client = recorded_client(world, network, cluster, history, (CLIENT, &address()));
     let client = client.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes");
     let opened = Box::pin(SwapTraders::open(client, world.branch())).await;
     opened.inspect_err(|fault| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"))).ok()

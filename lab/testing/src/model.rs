@@ -349,22 +349,23 @@ impl Model {
         let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
         change.created.extend(legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)));
         for ((party, asset), owed) in owed {
-            let mut found = 0;
+            // the chosen positions may add up to more than a quantity can hold, so the model counts down
+            let mut missing = owed;
             for (id, quantity) in self.payable.get(&(party, asset)).into_iter().flatten() {
-                if found >= owed {
+                if missing <= 0 {
                     break;
                 }
                 if change.chosen.len() >= limits.command_inputs_max {
                     return Err(Rejection::TooFragmented { party, asset });
                 }
-                found += quantity;
+                missing -= quantity;
                 change.chosen.push(*id);
             }
-            if found < owed {
-                return Err(Rejection::InsufficientFunds { party, asset, available: Quantity::new(found) });
+            if missing > 0 {
+                return Err(Rejection::InsufficientFunds { party, asset, available: Quantity::new(owed - missing) });
             }
-            if found > owed {
-                change.created.push(position(party, asset, Quantity::new(found - owed)));
+            if missing < 0 {
+                change.created.push(position(party, asset, Quantity::new(-missing)));
             }
         }
         change.consumed.clone_from(&change.chosen);

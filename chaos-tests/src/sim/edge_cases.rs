@@ -1,0 +1,116 @@
+//! Adds unusual but valid conditions to a simulation: the client in `workload/edge_cases.rs`, and slow provers.
+//!
+//! The choices come from a separate random stream, so seeds without these conditions are not affected.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seams::Address;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use crate::dice::Dice;
+use crate::sim::cluster::SimCluster;
+use crate::sim::network::SimNetwork;
+use crate::sim::options::SimulationOptions;
+use crate::sim::provers::Provers;
+use crate::sim::recorder::Recorder;
+use crate::sim::swaps::recorded_client;
+use crate::sim::world::Simulation;
+use crate::workload::{EdgeCase, EdgeClient, Unfinished};
+
+/// Distinguishes this module's random stream from the others of the same seed.
+const STREAM: u64 = u64::from_be_bytes(*b"extremes");
+/// The client's number in the history.
+const CLIENT: u64 = 101;
+/// The share of ledgers with provers or pruning that get the client, in thousandths.
+const CLIENT_PER_MILLE: u32 = 600;
+/// The share of provers that are slow, in thousandths.
+const SLOW_PER_MILLE: u32 = 400;
+const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(2_000);
+/// How long a slow prover runs between two pauses.
+const TIME_SLICE: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_millis(200);
+const THROTTLING_PAUSE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(900);
+/// The upper end exceeds the shortest retention period.
+const LONG_PAUSE: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_secs(15);
+
+/// The conditions of one seed.
+#[derive(Debug)]
+pub(super) struct EdgeConditions {
+    dice: Dice,
+    client: Option<EdgeClient>,
+    may_slow_provers: bool,
+}
+
+impl EdgeConditions {
+    pub(super) fn draw(
+        options: &SimulationOptions,
+        world: &Simulation,
+        network: &SimNetwork,
+        cluster: &SimCluster,
+        history: &Recorder,
+    ) -> Self {
+        let dice = Dice::new(options.seed ^ STREAM);
+        let has_client = dice.chance(CLIENT_PER_MILLE) && (!cluster.provers().is_empty() || cluster.forgets());
+        let client = has_client.then(|| {
+            let client = recorded_client(world, network, cluster, history, (CLIENT, &address()));
+            let client = client.entropy(Arc::new(dice.branch())).connect().expect("a cluster has nodes");
+            EdgeClient::new(client, dice.branch())
+        });
+        Self { dice, client, may_slow_provers: options.faults }
+    }
+
+    /// The client's address, if there is a client.
+    pub(super) fn address(&self) -> Option<Address> {
+        self.client.as_ref().map(|_| address())
+    }
+
+    /// Starts the tasks, which end at this virtual time.
+    pub(super) fn start(self, world: &Simulation, provers: &Provers, until: Duration) -> Vec<JoinHandle<()>> {
+        let Self { dice, client, may_slow_provers } = self;
+        let length = until.saturating_sub(world.now());
+        let mut tasks = Vec::new();
+        if let Some(client) = client {
+            let submitting = Box::pin(submit_cases(world.clone(), client, dice.branch()));
+            tasks.push(tokio::spawn(async move {
+                let _elapsed = timeout(length, submitting).await;
+            }));
+        }
+        for number in (0..provers.count()).filter(|_| may_slow_provers && dice.chance(SLOW_PER_MILLE)) {
+            world.tally("a prover is slow");
+            let (provers, dice) = (provers.clone(), dice.branch());
+            tasks.push(tokio::spawn(async move {
+                let _elapsed = timeout(length, slow_down(&provers, number, &dice)).await;
+                provers.resume(number);
+            }));
+        }
+        tasks
+    }
+}
+
+fn address() -> Address {
+    Address::new("edge-cases:1")
+}
+
+async fn submit_cases(world: Simulation, mut client: EdgeClient, dice: Dice) {
+    while let Some(&case) = dice.pick(&EdgeCase::ALL) {
+        match Box::pin(client.run(case)).await {
+            Ok(()) => world.tally(case.label()),
+            Err(Unfinished::Interrupted) => {}
+            Err(Unfinished::Violated(found)) => world.violation(found.property, format!("{case:?}: {}", found.what)),
+        }
+        sleep(dice.pause(&THINK_TIME)).await;
+    }
+}
+
+/// Throttles a prover, with an occasional long pause.
+async fn slow_down(provers: &Provers, number: usize, dice: &Dice) {
+    loop {
+        sleep(dice.pause(&TIME_SLICE)).await;
+        if provers.suspend(number) {
+            sleep(dice.pause(if dice.chance(100) { &LONG_PAUSE } else { &THROTTLING_PAUSE })).await;
+            provers.resume(number);
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Every batch is attested despite extreme transactions and slow provers, and the check for that can fail.
+
+use std::collections::BTreeSet;
+
+use chaos_tests::check::Property;
+use chaos_tests::sim::fault::SimFault;
+use chaos_tests::{PlantedBug, SimulationOptions, simulate};
+
+use crate::bug_search::{BugSearch, find_bugs};
+use crate::planted_bugs::search_for;
+
+/// Six edge cases, and a slow prover.
+const CONDITIONS: usize = 7;
+
+#[test]
+fn every_edge_case_is_attested_and_slow_provers_catch_up_in_full() {
+    let mut attested = BTreeSet::new();
+    for seed in 1..=100 {
+        let kinds = vec![SimFault::CrashProver];
+        let report = simulate(&SimulationOptions { kinds, steps: 8, ..SimulationOptions::new(seed) });
+        assert!(report.is_sound(), "{report}");
+        if report.findings.checked(Property::Attestations) > 0 {
+            let tallies = report.tallies.into_keys();
+            attested.extend(tallies.filter(|name| name.starts_with("edge case") || *name == "a prover is slow"));
+        }
+        if attested.len() == CONDITIONS {
+            return;
+        }
+    }
+    panic!("the seeds covered only {attested:?}");
+}
+
+#[test]
+fn a_prover_that_never_catches_up_fails_the_liveness_check() {
+    find_bugs(&[BugSearch { words: "batches are attested", ..search_for(PlantedBug::ProverHangsAfterPause) }]);
+}
