@@ -354,6 +354,11 @@ impl SimCluster {
         &self.0.options.provers
     }
 
+    /// Whether pruning may leave a prover behind, because it is a spare or the ledger began before protocol 10.
+    pub(super) fn may_strand_provers(&self) -> bool {
+        self.0.options.protocol < Protocol::PRUNING_WAITS || self.provers().len() > 1
+    }
+
     /// The running replicas.
     #[must_use]
     pub fn replicas(&self) -> Vec<(NodeId, Replica)> {

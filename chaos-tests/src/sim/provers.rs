@@ -207,6 +207,9 @@ impl Provers {
     /// The checks at the end of a simulation. Each honest prover that saw what the nodes report has attested every batch, with
     /// the result of a replay. Deceived and lying provers have led to an alarm, and an audit that trusts only a lying prover
     /// finds its lies. Every replica has the same attestations and alarms.
+    ///
+    /// # Panics
+    /// If the auditor's client cannot be configured.
     pub async fn check(&self) {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
         let Some(&node) = cluster.nodes().first() else { return };
@@ -217,7 +220,7 @@ impl Provers {
         };
         for machine in machines.iter().filter(|machine| machine.prover.behaviour == ProverBehaviour::Honest) {
             let client = auditor(machine);
-            if cluster.forgets() && self.missed_too_much(machine).await {
+            if cluster.forgets() && self.missed_too_much(machine).await && cluster.may_strand_provers() {
                 continue;
             }
             let start = if cluster.forgets() { self.newest_copy(machine) } else { None };

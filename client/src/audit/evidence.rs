@@ -145,7 +145,9 @@ impl<'a> EvidenceReader<'a> {
         while group.len() < count && bytes < GROUP_BYTES_MAX {
             match self.next_record(evidence).await {
                 Ok(record) => {
-                    bytes = bytes.saturating_add(unpacked_bytes(&record.bundle));
+                    bytes = bytes
+                        .saturating_add(unpacked_bytes(&record.bundle))
+                        .saturating_add(record.chosen_bytes_about());
                     group.push(record);
                 }
                 Err(problem) => return (group, Some(problem)),
