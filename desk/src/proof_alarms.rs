@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::{Client, Consistency};
-use proto::convert::ProverStatus;
+use proto::convert::{ProofStatus, ProverStatus};
 use service::health::HealthReport;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -19,11 +19,22 @@ impl ProofAlarms {
     pub(crate) async fn poll_for_ever(&self, client: &Client) -> ! {
         loop {
             match client.proof_status(Consistency::Local).await {
-                Ok(status) => drop(self.0.send_replace(status.provers)),
+                Ok(status) => self.update(status),
                 Err(problem) => tracing::debug!(%problem, "cannot read the proof status"),
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Removing a key does not settle its alarm, so the alarm is kept until other provers have attested the batch.
+    fn update(&self, status: ProofStatus) {
+        self.0.send_modify(|provers| {
+            provers.retain(|prover| {
+                let is_unproved = prover.alarm.as_ref().is_some_and(|(batch, _)| *batch > status.attested_batch);
+                is_unproved && status.prover(&prover.key).is_none()
+            });
+            provers.extend(status.provers);
+        });
     }
 
     /// Health needs no token, so the messages omit the prover's reason, which may quote transactions.
@@ -42,5 +53,22 @@ impl ProofAlarms {
             )
         });
         report.warning("proof_inconclusive", inconclusive);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_alarm_of_a_removed_key_lasts_until_its_batch_is_attested() {
+        let (key, alarm) = (ledger::Party::from_bytes([1; 32]), Some((7, "refuted".to_owned())));
+        let prover = ProverStatus { key, last: None, number: 1, last_batch: 7, proved: 6, inconclusive: 0, alarm };
+        let alarms = ProofAlarms::default();
+        let counts = [(6, vec![prover]), (6, vec![]), (7, vec![])].map(|(attested_batch, provers)| {
+            alarms.update(ProofStatus { attestations: 1, attested_batch, required: 1, provers });
+            alarms.0.borrow().len()
+        });
+        assert_eq!(counts, [1, 1, 0]);
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct EvidenceRetention {
     first_batches: BTreeMap<Party, u64>,
     /// The open gaps, by the key that reported them. Removing a key does not close its gap.
     gaps: BTreeMap<Party, ProofGap>,
+    /// The last batch for which a prover was configured: `u64::MAX` while there is one, and 0 if there has been none.
+    provers_until: u64,
 }
 
 /// Retained batches that a prover failed to prove, and that the required number of other keys have not proved either.
@@ -124,6 +126,7 @@ impl CoreRow {
             grace: Vec::new(),
             first_batches: provers.iter().map(|(key, progress)| (*key, progress.first_batch_at_most())).collect(),
             gaps: provers.iter().filter_map(gap).collect(),
+            provers_until: 0,
         });
     }
 
@@ -165,9 +168,16 @@ impl CoreRow {
     pub(super) fn release_evidence(&mut self) {
         let provers = &self.configuration.provers;
         if let Some(evidence) = &mut self.evidence {
-            evidence.close_gaps(&self.proofs.provers, provers.required, self.commitments.head().batch);
+            let newest_batch = self.commitments.head().batch;
+            evidence.close_gaps(&self.proofs.provers, provers.required, newest_batch);
+            // a configuration change is activated before its batch is added
+            let if_removed = evidence.provers_until.min(newest_batch + 1);
+            evidence.provers_until = if provers.keys.is_empty() { if_removed } else { u64::MAX };
         }
-        let waits = self.expects_proofs() && !self.prunes_unattested && !is_planted(Flaw::UnattestedPruned);
+        // an operator who removes the last key has one retention period to add its replacement
+        let had_provers = self.evidence.as_ref().is_some_and(|it| it.provers_until >= self.history.beginning().batch);
+        let waits =
+            (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_planted(Flaw::UnattestedPruned);
         let attested_batch = self.attested_batch();
         let Some(evidence) = &mut self.evidence else { return };
         let next = if waits { evidence.attested_step(attested_batch) } else { Some(self.history.beginning().into()) };

@@ -67,6 +67,24 @@ async fn a_batch_that_the_solver_cannot_decide_raises_an_alarm_until_a_successor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_continues_after_a_key_that_was_already_removed() {
+    let cluster = TestCluster::start(1).await;
+    let (client, directory, old) = (cluster.client(), tempfile::tempdir().unwrap(), key(7).party());
+    configure(&cluster, &[7], 1).await;
+    let first = start(&addresses(&cluster), 7, directory.path());
+    attested(&client).await;
+    first.stop().await;
+    work(&client, 2).await;
+    remove(&cluster, old).await;
+    configure(&cluster, &[8], 1).await;
+    let successor = prover::attester::AttesterOptions { succeeds: Some(old), ..options(8, directory.path()) };
+    let _successor = start_with(successor, &addresses(&cluster));
+    attested(&client).await;
+    let found = audit(&cluster, &client, &[7, 8], 1).await;
+    assert_eq!((found.problems, found.missing_batches, found.attested_transactions), (Vec::new(), 0, 2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_attests_every_batch_once_across_stops_and_crashes() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();

@@ -207,8 +207,24 @@ fn pruning_waits_only_with_provers_and_from_protocol_10_on() {
         ledger.restart();
         // the new prover may have no checkpoint yet
         assert_serves_evidence(ledger.state(), first);
-        assert!(ledger.change(RemoveProvers(parties(&[10]))) && ledger.is_fully_pruned());
+        ledger.change(RemoveProvers(parties(&[10])));
+        ledger.pay(PERIOD);
+        assert!(ledger.is_fully_pruned());
     }
+}
+
+#[test]
+fn removing_the_only_key_before_adding_its_replacement_loses_no_evidence() {
+    let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
+    ledger.run_with(10);
+    let first = ledger.boundary();
+    ledger.pay(2 * PERIOD);
+    ledger.change(RemoveProvers(parties(&[10])));
+    ledger.restart();
+    ledger.pay(PERIOD / 2);
+    ledger.change(AddProvers(parties(&[11])));
+    ledger.pay(2 * PERIOD);
+    assert_serves_evidence(ledger.state(), first);
 }
 
 #[test]

@@ -96,13 +96,14 @@ impl LedgerFollower {
         }
         let end = configured.map(|it| it.last_batch).or_else(|| Some(self.verdicts.of(predecessor)?.last_batch));
         let Some((gap, end)) = gaps.into_iter().min().zip(end) else {
-            let Some(configured) = configured else {
-                return Err(SessionEnd::Retry(format!(
-                    "the predecessor's key is not configured, so its last attested batch is unknown. Run `seriatim admin \
-                     add-prover {predecessor}` and keep that key until this prover has attested, or start without --succeeds"
-                )));
+            return match (configured, end) {
+                (Some(configured), _) => Ok(self.chain_after(configured).await),
+                (None, Some(_)) => Ok(Chain { last_batch: end, ..Chain::NEW }),
+                (None, None) => Err(SessionEnd::Retry(format!(
+                    "the predecessor's key {predecessor} is not configured and has no retained attestations. Check \
+                     --succeeds, or start without it"
+                ))),
             };
-            return Ok(self.chain_after(configured).await);
         };
         let last_batch = end.min(gap.saturating_sub(1));
         if !self.can_replay_to(last_batch)? {
