@@ -192,7 +192,10 @@ impl Api {
         }
         self.ensure(Setting::PruneUnattested(is_allowed).change()).await?;
         let summary = match is_allowed {
-            true => "pruning does not wait for provers; undo this with `seriatim admin prune-unattested deny`",
+            true => {
+                "pruning no longer waits for provers: unattested and refuted batches older than the retention period are \
+                 deleted permanently. To wait again, run `seriatim admin prune-unattested deny`"
+            }
             false => "pruning waits for the required provers",
         };
         Ok(summary.to_owned())

@@ -64,11 +64,11 @@ impl Api {
 
     fn overdue(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
         let oldest = self.oldest_unattested();
-        if state.prunes_unattested() && state.oldest_unattested()? > proofs.attested_batch + 1 {
-            return Some(format!(
-                "batches are being pruned without attestations. Start a prover from a recent checkpoint, then run \
-                 `seriatim admin prune-unattested deny`. See {RUNBOOK}"
-            ));
+        // a ledger that gets its first prover after pruning has begun has lost nothing
+        let may_be_stranded = state.prunes_unattested() || proofs.attested_batch > 0;
+        if may_be_stranded && state.oldest_unattested()? > proofs.attested_batch + 1 {
+            let remedy = "Start a prover with a new key from a recent checkpoint. See docs/runbooks/pruning.md";
+            return Some(format!("unattested batches have been pruned, so the provers cannot continue. {remedy}"));
         }
         let (batch, age) = oldest?;
         (age > UNATTESTED_AGE_MAX).then(|| {

@@ -16,8 +16,8 @@ impl ProverMetrics {
     pub(super) fn check_health(&self, report: &mut HealthReport) {
         let stuck = "the prover is stuck: see its log for the cause";
         report.not_ready("prover_stuck", self.0.stuck.is_some().then(|| stuck.to_owned()));
-        let unknown = "the prover's key is not configured in the ledger, or no node responds. Register the key shown in \
-             the prover's log with `seriatim admin add-prover`";
+        let unknown = "the prover's key or its --succeeds key is unknown to the ledger, or no node responds. Register \
+             the key shown in the prover's log with `seriatim admin add-prover`";
         report.not_ready("prover_not_configured", (!self.0.configured).then(|| unknown.to_owned()));
         let cut_off = "cannot reach a node that has a quorum. Check --nodes and `seriatim admin status`";
         report.not_ready("ledger_unreachable", self.0.is_cut_off.then(|| cut_off.to_owned()));

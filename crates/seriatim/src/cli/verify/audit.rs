@@ -195,8 +195,8 @@ fn with_advice(fault: AuditFault) -> anyhow::Error {
         return fault;
     }
     fault.context(
-        "the ledger has pruned its first batches: start from a checkpoint with --replay-copy FILE. Use a \
-         checkpoint that an earlier run saved with --save-replay, or download one from any prover (`curl -o FILE \
-         http://PROVER:7680/v1/replay-copy`)",
+        "the ledger has pruned its first batches: start with --replay-copy FILE, from a checkpoint that is recent \
+         enough for its next batch to be retained. Use one that an earlier run saved with --save-replay, or download \
+         one from any prover (`curl -f -o FILE http://PROVER:7680/v1/replay-copy`)",
     )
 }

@@ -162,7 +162,7 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
         reported.push(commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await);
     }
     let large: BTreeSet<_> = reported.iter().map(|(transaction, _)| transaction.id()).collect();
-    stage.download("curl -s http://a:7480/v1/heads/latest >head.json").await;
+    stage.download("curl -fsS http://a:7480/v1/heads/latest >head.json").await;
 
     let load = BackgroundLoad::start(client.clone());
     load.wait_for_progress().await;

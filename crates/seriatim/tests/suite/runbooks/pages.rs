@@ -23,10 +23,12 @@ fn name(path: &Path) -> &str {
 /// Whether a test includes a page, and requires that every command of this section ran.
 fn runs_section(source: &str, page: &str, title: &str) -> bool {
     let has_line = |wanted: &str| source.lines().any(|line| line == wanted);
-    let sections = source.lines().find(|line| line.starts_with("const SECTIONS:")).unwrap_or_default();
+    let mut lists = source.split("\nconst ").filter_map(|constant| constant.split(';').next()?.split_once(':'));
+    let is_listed = lists.any(|(name, titles)| {
+        has_line(&format!("    stage.all_ran_in({name});")) && titles.contains(&format!("\"{title}\""))
+    });
     source.contains(&format!("const PAGE: &str = include_str!(\"../../../../../docs/runbooks/{page}\");"))
-        && (has_line("    stage.all_ran();")
-            || (has_line("    stage.all_ran_in(SECTIONS);") && sections.contains(&format!("\"{title}\""))))
+        && (has_line("    stage.all_ran();") || is_listed)
 }
 
 #[test]
@@ -64,7 +66,7 @@ fn every_command_of_a_page_is_in_a_shell_block() {
         assert_eq!(page.lines().filter(|line| line.starts_with("```")).count() % 2, 0, "{page_name}: an open fence");
         let commands = commands_of(&page);
         for command in &commands {
-            assert!(command.starts_with("seriatim ") || command.starts_with("curl -s "), "{page_name}: {command}");
+            assert!(command.starts_with("seriatim ") || command.starts_with("curl -fsS "), "{page_name}: {command}");
         }
         let outside = page.lines().filter(|line| line.starts_with("seriatim ") && !commands.contains(line));
         assert_eq!(outside.collect::<Vec<_>>(), Vec::<&str>::new(), "{page_name}");

@@ -16,11 +16,12 @@ use super::clients::{asset, eventually, in_time, issue, key};
 use super::load::{Acknowledged, assert_outcomes_unchanged, assert_same_ledger, total_held};
 use super::pace::Pace;
 use super::roles::{FIRST, attested, key_file, prover, run_ok, wait_for_node_keys};
-use super::stage::{LEDGER, Running, Stage, errors, run, sections_of};
+use super::stage::{LEDGER, Running, Stage, errors, run};
 
 const PAGE: &str = include_str!("../../../../../docs/runbooks/pruning.md");
-/// The section that has a test of its own.
-const WAITING: &str = "Pruning waits for provers";
+const SECTIONS: &[&str] =
+    &["Set the retention period", "References", "Effects on clients", "Audits and provers", "Backups"];
+const WAITING_SECTIONS: &[&str] = &["Pruning waits for provers"];
 /// Used in place of the page's 30 days.
 const KEPT: &str = "20s";
 /// The validity of transactions: shorter than history is kept, and longer than an election takes.
@@ -158,7 +159,7 @@ async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key:
     // a copy is usable only until the ledger prunes the batches after it
     in_time(async {
         loop {
-            stage.download("curl -s http://prover:7680/v1/replay-copy >replay.copy").await;
+            stage.download("curl -fsS http://prover:7680/v1/replay-copy >replay.copy").await;
             drop(fs::remove_file(&trust));
             run_ok(&["trust", "init", "--trust", &trust, "--endpoint", stage.grpc('a')]).await;
             let line = "seriatim verify ledger --trust trust.toml --endpoint a:7400 --replay-copy replay.copy";
@@ -250,8 +251,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let newest = reported.committed.into_iter().rev().take(10).collect();
     assert_outcomes_unchanged(&client, &newest).await;
     println!("{committed} transactions, {} unknown; history from batch {first}", reported.unknown - 1);
-    let titles = sections_of(PAGE).map(|(title, _)| title).filter(|title| *title != WAITING);
-    stage.all_ran_in(&titles.collect::<Vec<_>>());
+    stage.all_ran_in(SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -290,8 +290,9 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     assert!(refusal(&stage, 'a').await > last_attested + 1);
     stage.run_ok("seriatim admin prune-unattested deny --endpoint a:7400").await;
     eventually(|| async { warns(&stage.status('a').await, "pruning_held_back").then_some(()) }).await;
+    assert!(warns(&stage.status('a').await, "proof_overdue"), "the prover is still stranded");
     issuing.stop().await;
-    stage.all_ran_in(&[WAITING]);
+    stage.all_ran_in(WAITING_SECTIONS);
 }
 
 /// The first pruning step removes every batch before the new period. A prover that crashes then needs a later checkpoint.

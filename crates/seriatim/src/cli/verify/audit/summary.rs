@@ -79,10 +79,11 @@ impl Summary {
         let mut problems = audit.problems.clone();
         let needs_provers = !self.options.provers.is_empty() || self.options.required > 0;
         if needs_provers && audit.missing_batches > 0 {
-            problems.push(format!(
-                "{} batches are not attested by the trusted provers (if earlier provers attested them, start later with --from)",
-                audit.missing_batches
-            ));
+            // after another problem, this advice could lead the auditor to skip a disputed batch
+            let advice =
+                " (if earlier provers attested them, list every key with --prover-key, or start later with --from)";
+            let advice = if problems.is_empty() { advice } else { "" };
+            problems.push(format!("{} batches are not attested by the trusted provers{advice}", audit.missing_batches));
         }
         if !audit.signed {
             problems.push("the replayed history is not covered by a signed head".to_owned());
@@ -176,7 +177,8 @@ impl Summary {
             audit.transactions, audit.batches, self.report.signatures
         );
         println!(
-            "order: {} of {} transactions ({:.2} %) were checked against a head that their clients signed",
+            "order: {} of {} transactions ({:.2} %) were checked against a head that their clients signed, and \
+             all against the nodes' stamps",
             self.report.client_ordered_transactions,
             audit.transactions,
             self.client_ordered_share() * 100.0
