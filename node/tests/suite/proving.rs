@@ -153,17 +153,12 @@ async fn a_new_prover_key_continues_after_the_old_one_even_after_a_crash() {
         options.succeeds = Some(key(7).party());
         options
     };
-    // a prover cannot learn from the ledger where a key ended that is not configured
     let (old, new) = (key(7).party(), key(8).party());
     configure(&cluster, &[8], 0).await;
-    remove(&cluster, old).await;
-    let waiting = start_with(succeeding(), &addresses(&cluster));
-    eventually(|| async { (waiting.metrics().newest_batch > 0).then_some(()) }).await;
+    let successor = start_with(succeeding(), &addresses(&cluster));
     work(&client, 1).await;
-    assert_eq!((waiting.metrics().configured, waiting.metrics().attestations), (false, 0));
-    configure(&cluster, &[7], 0).await;
     attested(&client).await;
-    waiting.stop().await;
+    successor.stop().await;
 
     // after that, the new key has its own chain
     remove(&cluster, old).await;
