@@ -129,7 +129,7 @@ impl AsyncRuntime for SeamsRuntime {
 }
 
 /// openraft's configuration. It differs from the defaults for safety, or because we do the work ourselves
-/// (docs/decisions/0001-openraft-alpha.md).
+/// (docs/decisions/0001-openraft.md).
 pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Config>, StartFault> {
     // openraft's followers first wait for the leader's lease, its `election_timeout_max`, and then for a random time
     let lease = options.election_timeout_max / 2;
@@ -144,18 +144,18 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         election_timeout_min: millis(options.election_timeout_min.saturating_sub(lease)),
         election_timeout_max: millis(lease),
         // A leader that receives no answers must stay silent long enough for an election. Its last heartbeat may leave one timeout late,
-        // and followers need a timer tick and a pre-vote after their own timeout.
+        // and followers need a pre-vote after their own timeout.
         quorum_loss_probe_interval: Some(millis(options.election_timeout_max + options.heartbeat_timeout() * 3)),
         enable_pre_vote: Some(options.pre_vote),
-        // a leader that lost its unsynced entries in a restart must not continue in the same term
-        enable_leader_restore: Some(is_planted(Flaw::LeaderRestored)),
+        // a restarted leader would campaign without a pre-vote, and could depose its successor
+        enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         // `compaction` decides when to snapshot and what to purge
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         // the log reader limits messages by bytes; this only limits the count
         max_payload_entries: 4096,
-        backoff: format!("{}ms", millis(options.heartbeat)),
+        backoff: Some(format!("{}ms", millis(options.heartbeat))),
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(|error| StartFault::Options(error.to_string()))

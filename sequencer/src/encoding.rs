@@ -11,8 +11,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flaws::{Flaw, is_planted};
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
 use seams::{Address, Method};
@@ -339,32 +339,58 @@ fn read_append(mut bytes: Bytes) -> Option<AppendEntriesRequest<TypeConfig>> {
     })
 }
 
-#[derive(Debug, BorshSerialize, BorshDeserialize)]
-pub(crate) enum AppendForm {
+/// The response to an append that was sent as a single call. It omits the log ids of the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) enum AppendResponse {
     Success,
     Partial(Option<EntryId>),
     Conflict,
     HigherVote(VoteForm),
 }
 
-impl EncodedForm for AppendEntriesResponse<TypeConfig> {
-    type Form = AppendForm;
-    const NAME: &'static str = "append answer";
-    fn to_form(&self) -> AppendForm {
-        match self {
-            AppendEntriesResponse::Success => AppendForm::Success,
-            AppendEntriesResponse::PartialSuccess(id) => AppendForm::Partial(id.map(EntryId::from)),
-            AppendEntriesResponse::Conflict => AppendForm::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => AppendForm::HigherVote((*vote).into()),
+/// The log id up to which a follower matches the leader once it has accepted the request.
+pub(crate) fn last_log_id(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
+}
+
+impl AppendResponse {
+    /// `last` is the request's [`last_log_id`].
+    pub(crate) fn new(result: &AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
+        match result {
+            Ok(matched) if *matched == last => Self::Success,
+            Ok(matched) => Self::Partial(matched.map(EntryId::from)),
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote((*vote).into()),
         }
     }
-    fn from_form(form: AppendForm) -> Option<Self> {
-        Some(match form {
-            AppendForm::Success => AppendEntriesResponse::Success,
-            AppendForm::Partial(id) => AppendEntriesResponse::PartialSuccess(id.map(LogId::from)),
-            AppendForm::Conflict => AppendEntriesResponse::Conflict,
-            AppendForm::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-        })
+
+    /// Fails if no follower could respond like this to the request.
+    pub(crate) fn into_result(
+        self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResult<TypeConfig>, Malformed> {
+        let (previous, last) = (request.prev_log_id, last_log_id(request));
+        let result = match self {
+            Self::Success => Some(Ok(last)),
+            Self::Partial(matched) => {
+                let matched = matched.map(LogId::from);
+                (previous..=last).contains(&matched).then_some(Ok(matched))
+            }
+            Self::Conflict => previous.map(|log_id| Err(AppendError::Conflict { log_id, hint: None })),
+            Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote.into()))),
+        };
+        result.ok_or(Malformed(Self::NAME))
+    }
+}
+
+impl EncodedForm for AppendResponse {
+    type Form = Self;
+    const NAME: &'static str = "append response";
+    fn to_form(&self) -> Self {
+        *self
+    }
+    fn from_form(form: Self) -> Option<Self> {
+        Some(form)
     }
 }
 
@@ -375,21 +401,21 @@ pub(crate) enum StreamForm {
     HigherVote(VoteForm),
 }
 
-impl EncodedForm for StreamAppendResult<TypeConfig> {
+impl EncodedForm for AppendResult<TypeConfig> {
     type Form = StreamForm;
     const NAME: &'static str = "append stream answer";
     fn to_form(&self) -> StreamForm {
         match self {
             Ok(matched) => StreamForm::Matched(matched.map(EntryId::from)),
-            Err(StreamAppendError::Conflict(id)) => StreamForm::Conflict((*id).into()),
-            Err(StreamAppendError::HigherVote(vote)) => StreamForm::HigherVote((*vote).into()),
+            Err(AppendError::Conflict { log_id, .. }) => StreamForm::Conflict((*log_id).into()),
+            Err(AppendError::HigherVote(vote)) => StreamForm::HigherVote((*vote).into()),
         }
     }
     fn from_form(form: StreamForm) -> Option<Self> {
         Some(match form {
             StreamForm::Matched(matched) => Ok(matched.map(LogId::from)),
-            StreamForm::Conflict(id) => Err(StreamAppendError::Conflict(id.into())),
-            StreamForm::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+            StreamForm::Conflict(id) => Err(AppendError::Conflict { log_id: id.into(), hint: None }),
+            StreamForm::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         })
     }
 }
@@ -400,6 +426,8 @@ impl EncodedForm for StreamAppendResult<TypeConfig> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Ballot {
     pub(crate) is_pre_vote: bool,
+    /// Whether the leader asked the candidate to take over. The encoding does not say which leader.
+    pub(crate) is_transfer: bool,
     pub(crate) request: VoteRequest<TypeConfig>,
 }
 
@@ -419,13 +447,12 @@ impl EncodedForm for Ballot {
             is_pre_vote: self.is_pre_vote,
             vote: self.request.vote.into(),
             last: self.request.last_log_id.map(EntryId::from),
-            leadership_transfer: self.request.leadership_transfer,
+            leadership_transfer: self.is_transfer,
         }
     }
     fn from_form(form: BallotForm) -> Option<Self> {
-        let mut request = VoteRequest::new(form.vote.into(), form.last.map(LogId::from));
-        request.leadership_transfer = form.leadership_transfer;
-        Some(Ballot { is_pre_vote: form.is_pre_vote, request })
+        let request = VoteRequest::new(form.vote.into(), form.last.map(LogId::from));
+        Some(Ballot { is_pre_vote: form.is_pre_vote, is_transfer: form.leadership_transfer, request })
     }
 }
 

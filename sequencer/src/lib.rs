@@ -2,7 +2,7 @@
 //!
 //! The leader takes proposals (bytes). Every node passes the committed entries to its [`Machine`] in order, and the
 //! leader returns its machine's responses to the proposers. Raft itself is openraft;
-//! docs/decisions/0001-openraft-alpha.md lists what we rely on. This crate adds a log on a [`storage::LogEngine`], a
+//! docs/decisions/0001-openraft.md lists what we rely on. This crate adds a log on a [`storage::LogEngine`], a
 //! network on a [`seams::Transport`], snapshots sent in pieces, our own encoding for disk and wire, and a limit on
 //! the log's size in bytes.
 //!

@@ -159,8 +159,6 @@ impl Sequencer {
         if let Some(successor) = successor {
             return Ok(successor);
         }
-        // once a transfer has begun, openraft's leader accepts no proposals until there is a new election
-        self.raft().trigger().elect(false).await.map_err(unknown)?;
         Err(MemberFault::Unknown(format!(
             "node {to} did not take over in time; a new election will choose the leader"
         )))
@@ -267,7 +265,9 @@ fn member_fault(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> M
     };
     match error {
         ClientWriteError::ForwardToLeader(forward) => MemberFault::NotLeader { leader: leader(&forward) },
-        ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => MemberFault::InProgress,
+        ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+        ) => MemberFault::InProgress,
         ClientWriteError::ChangeMembershipError(error) => MemberFault::Refused(error.to_string()),
         ClientWriteError::PreconditionFailed(PreconditionFailed::CommittedLeaderIdMismatch { .. }) => {
             MemberFault::NotLeader { leader: None }

@@ -6,7 +6,7 @@
 
 mod peer;
 mod pipeline;
-mod search;
+mod probe;
 pub(crate) mod serve;
 mod waiters;
 
@@ -18,7 +18,7 @@ use seams::{Address, CallError, Transport};
 
 pub(crate) use self::peer::PeerConnection;
 use self::peer::Reachability;
-pub(crate) use self::serve::{LeaderContact, NOT_SERVED, STOPPED, UNREADABLE, refused};
+pub(crate) use self::serve::{NOT_SERVED, STOPPED, UNREADABLE, refused};
 pub(crate) use self::waiters::Waiters;
 use crate::NodeId;
 use crate::config::{RaftNode, TypeConfig};
@@ -47,7 +47,7 @@ impl PeerFactory {
             waiters: Arc::clone(&self.waiters),
             pipelined,
             reachability: Reachability::default(),
-            search: search::LogSearch::default(),
+            probes: 0,
         }
     }
 }

@@ -86,7 +86,6 @@ impl Sequencer {
     /// # Errors
     /// [`ReadFault::Stopped`].
     pub(crate) async fn own_read_index(&self, timeout: Duration) -> Result<ReadAnswer, ReadFault> {
-        let _reading = self.waiters().begin_read();
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
         match self.raft().get_read_linearizer(option).await {
             Ok(linearizer) => Ok(ReadAnswer::Index(linearizer.read_log_id().index())),

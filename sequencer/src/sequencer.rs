@@ -26,7 +26,7 @@ use crate::encoding;
 use crate::fault::{FatalSwitch, InitializeFault, ProposeFault, StartFault};
 use crate::log_store;
 use crate::machine::{EntryId, Machine};
-use crate::network::{LeaderContact, NOT_SERVED, PeerFactory, STOPPED, UNREADABLE, Waiters, refused, serve};
+use crate::network::{NOT_SERVED, PeerFactory, STOPPED, UNREADABLE, Waiters, refused, serve};
 use crate::options::SequencerOptions;
 use crate::snapshot_transfer::{self, Receiver};
 use crate::state_machine::{Raft, StateMachine};
@@ -82,7 +82,6 @@ struct SequencerInner {
     receiver: Receiver,
     status: watch::Receiver<Status>,
     leadership: watch::Receiver<Leadership>,
-    leader_contact: Arc<LeaderContact>,
     waiters: Arc<Waiters>,
     transfers: Transfers,
     fatal: FatalSwitch,
@@ -153,7 +152,6 @@ impl Sequencer {
             log,
             status,
             leadership,
-            leader_contact: Arc::default(),
             waiters,
             transfers,
             fatal,
@@ -187,7 +185,9 @@ impl Sequencer {
         match self.0.raft.initialize(members).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(InitializeFault::AlreadyInitialized),
-            Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(InitializeFault::NotAMember),
+            Err(RaftError::APIError(InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_))) => {
+                Err(InitializeFault::NotAMember)
+            }
             Err(RaftError::Fatal(_)) => Err(InitializeFault::Stopped(self.stop_reason())),
         }
     }
@@ -218,10 +218,6 @@ impl Sequencer {
     /// of with the next entries.
     pub fn follower_waits(&self) {
         self.0.waiters.add_follower();
-    }
-
-    pub(crate) fn waiters(&self) -> &Waiters {
-        &self.0.waiters
     }
 
     fn acquire_permits(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, ProposeFault> {
@@ -337,7 +333,10 @@ impl Sequencer {
         let status = self.0.status.borrow();
         match &status.leader {
             None => false,
-            Some(leader) if leader.id != status.id => self.0.leader_contact.within(silence_max),
+            Some(leader) if leader.id != status.id => {
+                let contact = self.0.raft.metrics().borrow_watched().last_leader_contact;
+                contact.is_some_and(|at| openraft::Instant::elapsed(&*at) <= silence_max)
+            }
             Some(_) => {
                 let voters = &status.members.voters;
                 let answering = voters.keys().filter(|voter| self.answers(**voter, silence_max)).count();
@@ -382,7 +381,7 @@ impl Sequencer {
     async fn serve(&self, method: Method, body: Bytes) -> Result<Bytes, CallError> {
         let raft = &self.0.raft;
         match method {
-            Method::RaftAppend => serve::append(raft, &self.0.leader_contact, body).await,
+            Method::RaftAppend => serve::append(raft, body).await,
             Method::RaftVote => serve::vote(raft, body).await,
             Method::RaftTransferLeader => serve::transfer_leader(raft, body).await,
             Method::RaftSnapshotChunk => self.0.receiver.step(body).await,
@@ -412,8 +411,7 @@ impl Service for Sequencer {
             return;
         }
         let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
-        let (raft, leader_contact) = (self.0.raft.clone(), Arc::clone(&self.0.leader_contact));
-        drop(seams::tasks::spawn(seeded(seed, serve::stream(raft, leader_contact, duplex))));
+        drop(seams::tasks::spawn(seeded(seed, serve::stream(self.0.raft.clone(), duplex))));
     }
 }
 

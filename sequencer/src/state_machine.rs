@@ -299,7 +299,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 previous.replace(index).is_none_or(|previous| previous + 1 == index),
                 "entries reach the machine without a gap"
             );
-            batch.push(entry, responder);
+            batch.push(self.0.log.with_payload(entry).await?, responder);
             if batch.bytes >= self.0.apply_bytes_max || batch.entries.len() >= self.0.apply_entries_max {
                 self.apply_batch(std::mem::take(&mut batch)).await?;
             }

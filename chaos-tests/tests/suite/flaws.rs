@@ -56,7 +56,6 @@ const fn by_check(
 /// in simulations, validators of an earlier set are honest, and nobody forges a prover's chain.
 const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
     match flaw {
-        Flaw::LeaderRestored => by(&[EqualReplicas, Acknowledgements], 60),
         Flaw::AppendBeforeSync => by(&[EqualReplicas, Acknowledgements], 60),
         Flaw::SyncErrorSwallowed => by(&[EqualReplicas, Acknowledgements], 100),
         Flaw::PurgeBeforeFlush => by(&[EqualReplicas, Acknowledgements, AppendOnly], 60),

@@ -32,8 +32,6 @@ macro_rules! flaws {
 }
 
 flaws! {
-    /// A restarted leader goes on in its term, as openraft does by default.
-    LeaderRestored;
     /// Appended entries are reported as durable when they are queued.
     AppendBeforeSync;
     /// A vote is given when it is queued.

@@ -14,8 +14,8 @@ pub fn any_bytes(bytes: &[u8]) {
     form::<LogId>(bytes);
     form::<Vote>(bytes);
     form::<StoredMembership>(bytes);
-    form::<AppendEntriesResponse<TypeConfig>>(bytes);
-    form::<StreamAppendResult<TypeConfig>>(bytes);
+    form::<AppendResponse>(bytes);
+    form::<AppendResult<TypeConfig>>(bytes);
     form::<Ballot>(bytes);
     form::<VoteResponse<TypeConfig>>(bytes);
     form::<TransferLeaderRequest<TypeConfig>>(bytes);

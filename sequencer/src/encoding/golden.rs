@@ -111,25 +111,18 @@ fn the_encoding_of_appends_is_fixed() {
 #[test]
 fn the_encodings_of_other_messages_are_fixed() {
     golden(
-        AppendEntriesResponse::<TypeConfig>::PartialSuccess(Some(id(2, 1, 9))),
+        AppendResponse::Partial(Some(id(2, 1, 9).into())),
         "010101020000000000000001000000000000000900000000000000",
     );
-    golden(
-        AppendEntriesResponse::<TypeConfig>::HigherVote(Vote::new(4, 3)),
-        "01030400000000000000030000000000000000",
-    );
-    golden::<StreamAppendResult<TypeConfig>>(
-        Ok(Some(id(2, 1, 9))),
-        "010001020000000000000001000000000000000900000000000000",
-    );
-    golden::<StreamAppendResult<TypeConfig>>(
-        Err(StreamAppendError::Conflict(id(2, 1, 9))),
+    golden(AppendResponse::HigherVote(Vote::new(4, 3).into()), "01030400000000000000030000000000000000");
+    golden::<AppendResult<TypeConfig>>(Ok(Some(id(2, 1, 9))), "010001020000000000000001000000000000000900000000000000");
+    golden::<AppendResult<TypeConfig>>(
+        Err(AppendError::Conflict { log_id: id(2, 1, 9), hint: None }),
         "0101020000000000000001000000000000000900000000000000",
     );
-    let mut request = VoteRequest::new(Vote::new(4, 3), Some(id(2, 1, 9)));
-    request.leadership_transfer = true;
+    let request = VoteRequest::new(Vote::new(4, 3), Some(id(2, 1, 9)));
     golden(
-        Ballot { is_pre_vote: false, request },
+        Ballot { is_pre_vote: false, is_transfer: true, request },
         "010004000000000000000300000000000000000102000000000000000100000000000000090000000000000001",
     );
     golden(
@@ -181,9 +174,9 @@ fn encodings() -> Vec<Bytes> {
     encodings.extend([
         encode_append(&request),
         encode(&StoredMembership::new(Some(id(2, 1, 10)), membership())),
-        encode(&AppendEntriesResponse::<TypeConfig>::PartialSuccess(Some(id(2, 1, 9)))),
-        encode::<StreamAppendResult<TypeConfig>>(&Err(StreamAppendError::Conflict(id(2, 1, 9)))),
-        encode(&Ballot { is_pre_vote: false, request: VoteRequest::new(vote, Some(id(2, 1, 9))) }),
+        encode(&AppendResponse::Partial(Some(id(2, 1, 9).into()))),
+        encode::<AppendResult<TypeConfig>>(&Err(AppendError::Conflict { log_id: id(2, 1, 9), hint: None })),
+        encode(&Ballot { is_pre_vote: false, is_transfer: true, request: VoteRequest::new(vote, Some(id(2, 1, 9))) }),
         encode(&TransferLeaderRequest::<TypeConfig>::new(vote, 2, None)),
         encode(&ReadAnswer::NotLeader(Some(Leader { id: 2, address: Address::new("n2:7") }))),
         encode_transfer(&TransferRequest::Begin { vote, manifest: Bytes::from_static(b"manifest") }),

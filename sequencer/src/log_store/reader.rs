@@ -5,18 +5,21 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use futures::Stream;
-use futures::stream;
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt, stream};
 use openraft::storage::RaftLogReader;
-use openraft::{OptionalSend, type_config::alias};
+use openraft::{EntryPayload, OptionalSend, type_config::alias};
 use storage::StorageFault;
 
 use super::LogStoreInner;
-use crate::config::{RaftEntry, TypeConfig, Vote};
+use crate::config::{Payload, RaftEntry, TypeConfig, Vote};
 use crate::encoding;
 
 /// Attempts to read while the log is truncated or purged. These are rare, so one retry would suffice.
 const ATTEMPTS_MAX: u32 = 8;
+/// openraft holds about 2,000 committed entries in memory ahead of the state machine, whatever their size. Larger payloads than this
+/// are left out of them, and read again when they are applied.
+const PREFETCHED_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Reads the log while it is written, truncated and purged.
 #[derive(Clone)]
@@ -71,6 +74,17 @@ impl LogStoreInner {
         Err(io::Error::other("the log is being truncated faster than it can be read"))
     }
 
+    /// Completes an entry from `entries_stream`, whose payload may have been left out.
+    pub(crate) async fn with_payload(self: &Arc<Self>, entry: RaftEntry) -> io::Result<RaftEntry> {
+        if !matches!(&entry.payload, EntryPayload::Normal(Payload(bytes)) if bytes.is_empty()) {
+            return Ok(entry);
+        }
+        let index = entry.log_id.index;
+        let stored = self.read(index, index.saturating_add(1), 1).await?.pop();
+        let stored = stored.filter(|stored| stored.log_id == entry.log_id);
+        stored.ok_or_else(|| io::Error::other(format!("the log is missing the committed entry {index}")))
+    }
+
     fn read_disk(&self, begin: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         let records = self.engine.read(begin..end, bytes_max).map_err(io::Error::other)?;
         let mut entries = Vec::with_capacity(records.len());
@@ -120,6 +134,15 @@ impl LogStoreInner {
     }
 }
 
+fn without_large_payload(mut entry: RaftEntry) -> RaftEntry {
+    if let EntryPayload::Normal(Payload(bytes)) = &mut entry.payload
+        && bytes.len() > PREFETCHED_PAYLOAD_BYTES_MAX
+    {
+        *bytes = Bytes::new();
+    }
+    entry
+}
+
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let begin = match range.start_bound() {
         Bound::Included(begin) => *begin,
@@ -159,6 +182,7 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
         Ok(self.shared.state().vote)
     }
 
+    /// Only for the state machine, which calls [`LogStoreInner::with_payload`].
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -181,5 +205,6 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
                 }
             }
         })
+        .map_ok(without_large_payload)
     }
 }

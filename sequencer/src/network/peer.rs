@@ -12,8 +12,8 @@ use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use seams::{Address, CallError, Method, Transport};
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::{Waiters, pipeline, rpc_error, unreadable};
 use crate::NodeId;
 use crate::config::{TypeConfig, Vote};
-use crate::encoding::{self, Ballot, EncodedForm};
+use crate::encoding::{self, AppendResponse, Ballot, EncodedForm};
 use crate::options::SequencerOptions;
 use crate::snapshot_transfer;
 use crate::state_machine::{RaftSnapshot, SnapshotData, StateMachine};
@@ -70,7 +70,8 @@ pub(crate) struct PeerConnection {
     pub(crate) pipelined: bool,
     /// Tracks whether the node answers.
     pub(crate) reachability: Reachability,
-    pub(super) search: super::search::LogSearch,
+    /// How many log probes were sent as single calls.
+    pub(super) probes: u32,
 }
 
 impl PeerConnection {
@@ -78,7 +79,17 @@ impl PeerConnection {
         self.transport.call_node(self.id, &self.address, method, body, timeout).await
     }
 
-    pub(super) async fn ask<A: EncodedForm>(
+    /// Sends an append as a single call.
+    pub(super) async fn append(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let response: AppendResponse = self.ask(Method::RaftAppend, encoding::encode_append(request), timeout).await?;
+        response.into_result(request).map_err(|error| unreadable(&error))
+    }
+
+    async fn ask<A: EncodedForm>(
         &self,
         method: Method,
         body: Bytes,
@@ -94,7 +105,8 @@ impl PeerConnection {
         request: VoteRequest<TypeConfig>,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = encoding::encode(&Ballot { is_pre_vote, request });
+        let is_transfer = request.leadership_transfer_from.is_some();
+        let body = encoding::encode(&Ballot { is_pre_vote, is_transfer, request });
         self.ask(Method::RaftVote, body, option.hard_ttl()).await
     }
 }
@@ -106,8 +118,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.ask(Method::RaftAppend, encoding::encode_append(&request), option.hard_ttl()).await;
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let answer = self.append(&request, option.hard_ttl()).await;
         if !self.pipelined {
             self.reachability.record(self.id, "heartbeats", &answer);
         }
@@ -120,7 +132,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,

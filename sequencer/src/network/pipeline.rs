@@ -7,7 +7,6 @@
 //! entries carry the commit too. That halves the messages under steady load. Entries that follow each other closely carry the commit
 //! only now and then, so that the follower applies several at once, which costs it much less than one at a time.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +15,12 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use seams::{CallError, Duplex, Method};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{PeerConnection, Waiters, rpc_error, search, unreadable};
+use super::{PeerConnection, Waiters, probe, rpc_error, unreadable};
 use crate::config::{LogId, TypeConfig};
 use crate::encoding;
 
@@ -31,7 +30,7 @@ const UNANSWERED_MAX: usize = 256;
 const NOTICE_DELAY: Duration = Duration::from_millis(5);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
-type AppendReply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendReply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 struct AppendPipeline<S> {
     requests: S,
@@ -41,7 +40,7 @@ struct AppendPipeline<S> {
     /// A reserved slot in the channel, so that no request is taken that cannot be sent.
     permit: Option<mpsc::OwnedPermit<Bytes>>,
     incoming: mpsc::Receiver<Result<Bytes, CallError>>,
-    unanswered: VecDeque<SentAppend>,
+    unanswered: usize,
     /// A commit notice that is held back. `permit` is reserved for it.
     notice: Option<AppendRequest>,
     /// The commit that the last message carried.
@@ -54,13 +53,6 @@ struct AppendPipeline<S> {
     /// When the oldest unanswered message was sent, or the one before it was answered.
     waiting_since: Instant,
     answer_timeout: Duration,
-}
-
-struct SentAppend {
-    /// The entry before its own, if it has any.
-    follows: Option<LogId>,
-    /// Whether a commit notice came next, sent or not.
-    before_notice: bool,
 }
 
 enum PipelineEvent {
@@ -78,10 +70,8 @@ pub(super) async fn open<S>(
 where
     S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
 {
-    // after a failure, openraft pauses only before it provides the first request; opening the connection earlier
-    // would retry without a pause
     let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
-    if let Some(answer) = search::answer(peer, &first).await? {
+    if let Some(answer) = probe::send(peer, &first).await? {
         return Ok(stream::iter([Ok(answer)]).boxed());
     }
     let answer_timeout = peer.options.append_timeout;
@@ -94,7 +84,7 @@ where
         outgoing: Some(outgoing),
         permit: None,
         incoming,
-        unanswered: VecDeque::new(),
+        unanswered: 0,
         notice: None,
         commit_sent: None,
         entries_sent_at: Instant::now(),
@@ -119,17 +109,15 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
     /// The next answer; `None` once all requests have been answered.
     async fn next(&mut self) -> Option<AppendReply> {
         loop {
-            if self.outgoing.is_none() && self.permit.is_none() && self.unanswered.is_empty() {
+            if self.outgoing.is_none() && self.permit.is_none() && self.unanswered == 0 {
                 return None;
             }
             let is_first = self.first.is_some();
             match self.event().await {
                 PipelineEvent::Answer(Some(Ok(bytes))) => {
                     self.waiting_since = Instant::now();
-                    let answer = encoding::decode(&bytes).map_err(|error| unreadable(&error));
-                    if let Some(answer) = self.answered(answer) {
-                        return Some(answer);
-                    }
+                    self.unanswered = self.unanswered.saturating_sub(1);
+                    return Some(encoding::decode(&bytes).map_err(|error| unreadable(&error)));
                 }
                 PipelineEvent::Answer(Some(Err(error))) => return Some(Err(rpc_error(&error))),
                 PipelineEvent::Answer(None) | PipelineEvent::Permit(None) => return Some(Err(rpc_error(&lost()))),
@@ -152,7 +140,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
     /// request in its stream.
     async fn event(&mut self) -> PipelineEvent {
         let deadline = self.waiting_since + self.answer_timeout;
-        let may_send = self.unanswered.len() < UNANSWERED_MAX;
+        let may_send = self.unanswered < UNANSWERED_MAX;
         let notice_due = self.held_since.map_or(deadline, |since| since + NOTICE_DELAY);
         tokio::select! {
             biased;
@@ -160,38 +148,17 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
             request = next(&mut self.first, &mut self.requests), if self.permit.is_some() && may_send => PipelineEvent::Request(request),
             permit = reserve(self.outgoing.clone()), if self.permit.is_none() && self.outgoing.is_some() => PipelineEvent::Permit(permit),
             () = sleep_until(notice_due), if self.notice.is_some() => PipelineEvent::NoticeDue,
-            () = sleep_until(deadline), if !self.unanswered.is_empty() => PipelineEvent::TimedOut,
-        }
-    }
-
-    /// What openraft may learn from the answer to the oldest message.
-    ///
-    /// openraft matches answers to messages by their last entry, so it takes this one as the answer to a later commit notice, too. An
-    /// answer from before a read began would then confirm the leadership for that read. So while reads wait, such an answer
-    /// counts only for the earlier messages. The next answer makes up for it.
-    fn answered(&mut self, answer: AppendReply) -> Option<AppendReply> {
-        match (self.unanswered.pop_front(), answer) {
-            (Some(sent), Ok(Ok(_))) if sent.before_notice && self.waiters.has_reads() => {
-                sent.follows.map(|earlier| Ok(Ok(Some(earlier))))
-            }
-            (_, answer) => Some(answer),
+            () = sleep_until(deadline), if self.unanswered > 0 => PipelineEvent::TimedOut,
         }
     }
 
     fn hold(&mut self, notice: AppendRequest) {
         assert!(notice.entries.is_empty(), "only a message without entries may be delayed or replaced");
-        if let Some(last) = self.unanswered.back_mut() {
-            last.before_notice = true;
-        }
         self.notice = Some(notice);
         self.held_since.get_or_insert_with(Instant::now);
-        if self.is_awaited() {
+        if self.waiters.has_followers() {
             self.send_notice();
         }
-    }
-
-    fn is_awaited(&self) -> bool {
-        self.waiters.has_followers() || self.waiters.has_reads()
     }
 
     /// An older commit is always true. It is sent only with entries that are not committed yet: their own notice will follow.
@@ -202,8 +169,10 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         let gap = std::mem::replace(&mut self.entries_sent_at, Instant::now()).elapsed();
         // at this pace, or at half of it, further entries carry the commit before a notice is due
         let is_steady = since.elapsed() + 2 * gap < NOTICE_DELAY;
-        let is_held =
-            is_new && request.leader_commit.map(|commit| commit.index) < last && is_steady && !self.is_awaited();
+        let is_held = is_new
+            && request.leader_commit.map(|commit| commit.index) < last
+            && is_steady
+            && !self.waiters.has_followers();
         if is_held {
             request.leader_commit = self.commit_sent;
         }
@@ -218,7 +187,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
     }
 
     fn send(&mut self, request: &AppendRequest) {
-        assert!(self.unanswered.len() < UNANSWERED_MAX, "the messages in flight are bounded");
+        assert!(self.unanswered < UNANSWERED_MAX, "the messages in flight are bounded");
         let next = request.prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
         assert!(
             request.entries.first().is_none_or(|first| first.log_id.index == next),
@@ -226,12 +195,11 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         );
         let permit = self.permit.take().expect("a request is only taken with a permit");
         drop(permit.send(encoding::encode_append(request)));
-        if self.unanswered.is_empty() {
+        if self.unanswered == 0 {
             self.waiting_since = Instant::now();
         }
         (self.notice, self.held_since, self.commit_sent) = (None, None, request.leader_commit);
-        let follows = request.prev_log_id.filter(|_| !request.entries.is_empty());
-        self.unanswered.push_back(SentAppend { follows, before_notice: false });
+        self.unanswered += 1;
     }
 }
 

@@ -1,17 +1,11 @@
 //! The server side: passes messages of other nodes to openraft.
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures::StreamExt;
-use openraft::errors::Fatal;
-use openraft::raft::{AppendEntriesResponse, StreamAppendError, StreamAppendResult};
+use openraft::async_runtime::WatchReceiver;
 use seams::{CallError, Duplex};
-use tokio::time::Instant;
 
-use crate::config::TypeConfig;
-use crate::encoding::{self, Ballot, EncodedForm, Malformed};
+use crate::encoding::{self, AppendResponse, Ballot, EncodedForm, Malformed};
 use crate::state_machine::Raft;
 
 /// [`CallError::Refused`] codes of this crate.
@@ -35,32 +29,20 @@ fn stopped(fatal: impl ToString) -> CallError {
     refused(STOPPED, fatal)
 }
 
-/// When this node last accepted a message from a leader. openraft does not report this: it names the last leader
-/// until there is another one, however long that one has been silent.
-#[derive(Debug, Default)]
-pub(crate) struct LeaderContact(Mutex<Option<Instant>>);
-
-impl LeaderContact {
-    fn record(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-    }
-
-    pub(crate) fn within(&self, time: Duration) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() <= time)
-    }
-}
-
-pub(crate) async fn append(raft: &Raft, contact: &LeaderContact, body: Bytes) -> Result<Bytes, CallError> {
+pub(crate) async fn append(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
     let request = encoding::decode_append(body).map_err(unreadable)?;
-    let answer = raft.append_entries(request).await.map_err(stopped)?;
-    if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-        contact.record();
-    }
-    Ok(encoding::encode(&answer))
+    let last = encoding::last_log_id(&request);
+    let result = raft.append_entries(request).await.map_err(stopped)?;
+    Ok(encoding::encode(&AppendResponse::new(&result, last)))
 }
 
 pub(crate) async fn vote(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
-    let Ballot { is_pre_vote, request } = read(&body)?;
+    let Ballot { is_pre_vote, is_transfer, mut request } = read(&body)?;
+    // a successor campaigns in the term after that of the leader that chose it
+    let current = raft.metrics().borrow_watched().vote;
+    if is_transfer && current.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term) {
+        request.leadership_transfer_from = Some(current);
+    }
     let answer = if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
     Ok(encoding::encode(&answer.map_err(stopped)?))
 }
@@ -71,7 +53,7 @@ pub(crate) async fn transfer_leader(raft: &Raft, body: Bytes) -> Result<Bytes, C
 }
 
 /// Serves a stream of entries until either side ends it.
-pub(crate) async fn stream(raft: Raft, contact: Arc<LeaderContact>, duplex: Duplex) {
+pub(crate) async fn stream(raft: Raft, duplex: Duplex) {
     let Duplex { outgoing, incoming } = duplex;
     let requests = futures::stream::unfold(incoming, |mut incoming| async move {
         match incoming.recv().await? {
@@ -89,11 +71,7 @@ pub(crate) async fn stream(raft: Raft, contact: Arc<LeaderContact>, duplex: Dupl
         }
     });
     let mut answers = std::pin::pin!(raft.stream_append(requests));
-    while let Some(answer) = answers.next().await {
-        let Ok(answer): Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>> = answer else { return };
-        if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
-            contact.record();
-        }
+    while let Some(Ok(answer)) = answers.next().await {
         if outgoing.send(encoding::encode(&answer)).await.is_err() {
             return;
         }

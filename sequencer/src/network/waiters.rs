@@ -1,6 +1,6 @@
-//! The reads and followers that wait for the leader's messages. While there are any, pipelines delay no commit notice.
+//! The followers that wait for the leader's messages. While there are any, pipelines delay no commit notice.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,21 +10,10 @@ const FOLLOWER_WAIT_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    /// Each read in progress holds a clone.
-    reads: Arc<()>,
     follower_waited: Mutex<Option<Instant>>,
 }
 
 impl Waiters {
-    /// Counts a linearizable read until the result is dropped.
-    pub(crate) fn begin_read(&self) -> Arc<()> {
-        Arc::clone(&self.reads)
-    }
-
-    pub(super) fn has_reads(&self) -> bool {
-        Arc::strong_count(&self.reads) > 1
-    }
-
     pub(crate) fn add_follower(&self) {
         *self.follower_waited.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }

@@ -1,0 +1,37 @@
+//! A new leader's probes for the end of a follower's log.
+//!
+//! openraft ends a stream after each probe, so the first probes are single calls, which saves a round trip each.
+//!
+//! Our wire format carries no conflict hints, and without one openraft bisects the whole log. Across sites, that delays the first
+//! commit by seconds. Most followers have the last committed entry, so the leader supplies that as the hint. A wrong hint only costs
+//! another probe: openraft counts nothing as replicated until the follower has confirmed it.
+
+use flaws::{Flaw, is_planted};
+use openraft::errors::RPCError;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
+
+use super::PeerConnection;
+use crate::config::TypeConfig;
+
+/// After this many calls, entries use a stream, because the follower is far behind.
+const CALLS_MAX: u32 = 8;
+
+/// Sends the first request of a stream as a single call, if it is a probe.
+pub(super) async fn send(
+    peer: &mut PeerConnection,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Result<Option<AppendResult<TypeConfig>>, RPCError<TypeConfig>> {
+    let follows_older_term = request.prev_log_id.is_some_and(|id| id.leader_id.term < request.vote.leader_id.term);
+    if !follows_older_term || request.entries.is_empty() || peer.probes >= CALLS_MAX {
+        return Ok(None);
+    }
+    let mut result = peer.append(request, peer.options.append_timeout).await?;
+    peer.probes += 1;
+    if let Err(AppendError::Conflict { log_id, hint }) = &mut result
+        && !is_planted(Flaw::WholeLogBisected)
+    {
+        let committed = request.leader_commit.filter(|committed| committed.index < log_id.index);
+        *hint = committed.map(|committed| ConflictHint::new(vec![committed]));
+    }
+    Ok(Some(result))
+}
