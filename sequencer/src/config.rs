@@ -145,7 +145,8 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         election_timeout_max: millis(lease),
         // A leader that receives no answers must stay silent long enough for an election. Its last heartbeat may leave one timeout late,
         // and followers need a pre-vote after their own timeout.
-        quorum_loss_probe_interval: Some(millis(options.election_timeout_max + options.heartbeat_timeout() * 3)),
+        quorum_loss_probe_interval: (!is_planted(Flaw::DeafLeaderKeepsLeading))
+            .then(|| millis(options.election_timeout_max + options.heartbeat_timeout() * 3)),
         enable_pre_vote: Some(options.pre_vote),
         // a restarted leader would campaign without a pre-vote, and could depose its successor
         enable_leader_restore: Some(false),

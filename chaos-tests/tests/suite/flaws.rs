@@ -142,6 +142,12 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::PreferenceWithoutDelay
         | Flaw::ReceiptWaitsForAll
         | Flaw::WholeLogBisected
+        | Flaw::DeafLeaderKeepsLeading
+        | Flaw::NoRelayToLeader
+        | Flaw::NoPeerCertificates
+        | Flaw::SuccessorUnchecked
+        | Flaw::TransferWithoutBackoff
+        | Flaw::SlowLeaderStays
         | Flaw::RepairFromStaleSource
         | Flaw::RepairKeepsConflictingLog
         | Flaw::RepairDropsLogTail

@@ -244,6 +244,18 @@ flaws! {
     ReceiptWaitsForAll;
     /// A new leader bisects each follower's whole log over the network.
     WholeLogBisected;
+    /// A leader that receives no responses keeps sending heartbeats, which prevents elections.
+    DeafLeaderKeepsLeading;
+    /// A node that cannot connect to the leader does not relay its calls through a peer.
+    NoRelayToLeader;
+    /// A node that reaches too few validators does not ask its peers for certificates.
+    NoPeerCertificates;
+    /// The leader chooses its successor without checking the candidate's health.
+    SuccessorUnchecked;
+    /// A failed leadership transfer is retried without a back-off.
+    TransferWithoutBackoff;
+    /// A leader with a slow disk does not transfer leadership.
+    SlowLeaderStays;
     /// A repair accepts a state that is older than the start of the log.
     RepairFromStaleSource;
     /// A repair leaves log entries in place that conflict with the new state.
