@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use self::record::IntegrityRecord;
 use self::scrubber::ScrubProgress;
 use crate::peers::Peers;
+use crate::replica::StopReason;
 
 pub(crate) use self::repair::open_state;
 pub(crate) use self::scheduler::schedule_repairs;
@@ -114,17 +115,17 @@ impl Integrity {
     /// To be called when the replica has stopped, or failed to start, for this reason. If it returns true, the owner ends the
     /// replica's tasks and starts a new one, which repairs the tables. Otherwise the node has to exit.
     #[must_use]
-    pub fn restarts_for_repair(&self, reason: &str) -> bool {
+    pub fn restarts_for_repair(&self, reason: &StopReason) -> bool {
         if self.can_repair(reason) {
             self.0.due.send_replace(Some(RepairMode::Forced));
             return true;
         }
-        self.due() == Some(RepairMode::Planned) && reason == scheduler::STOP_REASON
+        self.due() == Some(RepairMode::Planned) && *reason == StopReason::PlannedRepair
     }
 
     /// Whether new tables would fix this failure. A full disk or a disputed head does not trigger a repair.
-    pub(crate) fn can_repair(&self, reason: &str) -> bool {
-        StorageFault::is_corruption_message(reason)
+    pub(crate) fn can_repair(&self, reason: &StopReason) -> bool {
+        matches!(reason, StopReason::CorruptTables(_))
             && self.has_corrupt_tables()
             && self.due() != Some(RepairMode::Forced)
     }

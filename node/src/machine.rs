@@ -54,7 +54,7 @@ struct BackgroundFlush {
     /// The fill at which the next flush starts, in percent of the usual one.
     threshold: AtomicUsize,
     running: AtomicBool,
-    fault: Mutex<Option<String>>,
+    fault: Mutex<Option<MachineFault>>,
 }
 
 /// The fill at which a flush starts, in percent of the usual one. Each flush draws it at random. Otherwise all replicas, which
@@ -301,7 +301,7 @@ impl LedgerMachine {
         self.compute.execute(Box::new(move || {
             // nobody receives once the order has gone on
             if let Err(fault) = state.flush_for_room(&|| made_room.send(()).unwrap_or_default()) {
-                *flush.fault.lock().expect("no holder panics") = Some(fault.to_string());
+                *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
             }
         }));
         // without a message, the flush has failed or the node is stopping
@@ -311,7 +311,7 @@ impl LedgerMachine {
     /// Starts a flush in the background if one is due.
     fn flush_if_due(&self) -> Result<(), MachineFault> {
         if let Some(fault) = self.flush.fault.lock().expect("no holder panics").clone() {
-            return Err(MachineFault::new(fault));
+            return Err(fault);
         }
         let fill = self.state.fill_percent();
         let is_due = fill >= self.flush.threshold.load(Ordering::Relaxed) || self.state.is_sealed();
@@ -322,7 +322,7 @@ impl LedgerMachine {
                 // the order or a snapshot may have flushed since
                 let is_due = state.fill_percent() >= FLUSH_THRESHOLD.start || state.is_sealed();
                 if is_due && let Err(fault) = state.flush_paced() {
-                    *flush.fault.lock().expect("no holder panics") = Some(fault.to_string());
+                    *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
                 }
                 let was_running = flush.running.swap(false, Ordering::AcqRel);
                 assert!(was_running, "one background flush runs at a time");
@@ -373,7 +373,7 @@ fn answer(applied: &AppliedEntry) -> Bytes {
 }
 
 fn machine_fault(fault: StateFault) -> MachineFault {
-    MachineFault::caused_by(fault.to_string(), fault)
+    MachineFault::caused_by(fault.is_corruption(), fault)
 }
 
 fn applied_cluster(state: &LedgerState) -> Result<AppliedCluster, MachineFault> {

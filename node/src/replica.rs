@@ -1,5 +1,7 @@
 //! One member of the cluster, assembled from its dependencies: storage, sequencer, state machine, validators, gateway, heads.
 
+mod stop;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -36,6 +38,8 @@ use crate::restore_guard::{self, LINEAGE, RestoreGuard, RestoreObstacle};
 use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
 use crate::vouching::{self, Fetcher, Vouching, VouchingDependencies};
+
+pub use self::stop::StopReason;
 
 /// How long a stopping leader waits for its successor.
 pub(crate) const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -622,23 +626,6 @@ impl Replica {
     #[compiled_once]
     pub async fn attest(&self, attestation: Vec<u8>, deadline: Instant) -> Result<(), gateway::ConfigureFault> {
         gateway::attest(&self.0.dependencies, attestation, deadline).await
-    }
-
-    /// Waits until the replica cannot continue, and returns the reason: its disk or state machine failed, it diverged, or it is
-    /// no member ([`Self::is_removed`], or on a copy of a member's disk). Pass the reason to [`Integrity::restarts_for_repair`].
-    pub async fn failed(&self) -> String {
-        let mut fatal = self.0.dependencies.sequencer.fatal();
-        let mut diverged = self.0.heads.diverged();
-        let mut excluded = self.0.peers.ended();
-        let mut unreadable = self.0.vouching.fatal();
-        let reason = tokio::select! {
-            reason = excluded.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
-            reason = fatal.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
-            reason = unreadable.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
-            reason = diverged.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
-            reason = self.0.integrity.repair_planned() => Some(reason),
-        };
-        reason.unwrap_or_else(|| "the replica stopped".to_owned())
     }
 
     /// Whether this node has learned that it was removed from the cluster.

@@ -31,6 +31,7 @@ pub use self::messages::GOVERNED_QUESTION;
 pub(crate) use self::messages::{is_chunk_request, is_vouching};
 use crate::integrity::Integrity;
 use crate::peers::Peers;
+use crate::replica::StopReason;
 
 /// Members that have to vouch for a state, so that one stolen key is not enough.
 pub(crate) const VOUCHERS_MIN: usize = 2;
@@ -62,7 +63,7 @@ pub(crate) struct Vouching {
     /// When a node last asked about a copy.
     asked: Mutex<Instant>,
     /// The fault of the disk at which the node has to stop. Otherwise a node that needs a state would wait for ever.
-    fatal: watch::Sender<Option<String>>,
+    fatal: watch::Sender<Option<StopReason>>,
 }
 
 impl Vouching {
@@ -93,7 +94,7 @@ impl Vouching {
     }
 
     /// Watches the reason why this node cannot go on.
-    pub(crate) fn fatal(&self) -> watch::Receiver<Option<String>> {
+    pub(crate) fn fatal(&self) -> watch::Receiver<Option<StopReason>> {
         self.fatal.subscribe()
     }
 

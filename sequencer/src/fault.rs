@@ -7,7 +7,30 @@ use seams::CallError;
 use storage::StorageFault;
 use tokio::sync::watch;
 
+use crate::machine::MachineFault;
 use crate::status::Leader;
+
+/// Why a node has stopped. It is recorded before it reaches openraft, which keeps only the text of an error.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum FatalFault {
+    /// The log cannot be written.
+    #[error("log: {0}")]
+    Log(StorageFault),
+    /// The state machine failed.
+    #[error("state machine: {0}")]
+    Machine(MachineFault),
+    /// openraft stopped for another reason.
+    #[error("{0}")]
+    Raft(String),
+}
+
+impl FatalFault {
+    /// Whether the state machine's stored state is corrupt. Unlike the log, that state can be replaced.
+    #[must_use]
+    pub const fn is_state_corruption(&self) -> bool {
+        matches!(self, Self::Machine(fault) if fault.is_corruption())
+    }
+}
 
 /// Why a node cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +64,7 @@ pub enum StartFault {
     },
     /// Log and machine do not match, or one of them failed.
     #[error("recovery: {0}")]
-    Recovery(String),
+    Recovery(FatalFault),
 }
 
 /// Why the first members could not be written.
@@ -146,7 +169,7 @@ fn describe(leader: &Option<Leader>) -> String {
 
 /// Keeps the first reason why the node cannot continue, and notifies all watchers.
 #[derive(Debug, Clone)]
-pub(crate) struct FatalSwitch(Arc<watch::Sender<Option<String>>>);
+pub(crate) struct FatalSwitch(Arc<watch::Sender<Option<FatalFault>>>);
 
 impl FatalSwitch {
     pub(crate) fn new() -> Self {
@@ -154,23 +177,26 @@ impl FatalSwitch {
     }
 
     /// Later reasons are ignored, because they follow from the first.
-    pub(crate) fn raise(&self, reason: impl FnOnce() -> String) {
+    pub(crate) fn raise(&self, reason: FatalFault) {
         self.0.send_if_modified(|first| {
             if first.is_some() {
                 return false;
             }
-            let reason = reason();
             tracing::error!(%reason, "the node cannot continue and is stopping");
             *first = Some(reason);
             true
         });
     }
 
-    pub(crate) fn watch(&self) -> watch::Receiver<Option<String>> {
+    pub(crate) fn watch(&self) -> watch::Receiver<Option<FatalFault>> {
         self.0.subscribe()
     }
 
+    pub(crate) fn first(&self) -> Option<FatalFault> {
+        self.0.borrow().clone()
+    }
+
     pub(crate) fn reason(&self) -> String {
-        self.0.borrow().clone().unwrap_or_else(|| "shut down".to_owned())
+        self.first().map_or_else(|| "shut down".to_owned(), |fault| fault.to_string())
     }
 }

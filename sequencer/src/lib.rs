@@ -44,7 +44,7 @@ mod durability;
 
 pub use alignment::align_log;
 pub use encoding::{any_bytes, sender};
-pub use fault::{InitializeFault, MemberFault, ProposeFault, ReadFault, StartFault};
+pub use fault::{FatalFault, InitializeFault, MemberFault, ProposeFault, ReadFault, StartFault};
 pub use log_store::LogExtent;
 pub use machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
 pub use offer::StateOffer;

@@ -124,6 +124,7 @@ pub trait Machine: Send + Sync + Debug + 'static {
 #[error("{what}")]
 pub struct MachineFault {
     what: String,
+    is_corruption: bool,
     #[source]
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
@@ -131,17 +132,23 @@ pub struct MachineFault {
 impl MachineFault {
     /// A fault whose message tells the operator what to do.
     pub fn new(what: impl Into<String>) -> Self {
-        MachineFault { what: what.into(), source: None }
+        MachineFault { what: what.into(), is_corruption: false, source: None }
     }
 
-    /// A fault with its cause.
-    pub fn caused_by(what: impl Into<String>, source: impl Error + Send + Sync + 'static) -> Self {
-        MachineFault { what: what.into(), source: Some(Arc::new(source)) }
+    /// A fault with the message of its cause. `is_corruption` says whether the machine's stored state is corrupt.
+    pub fn caused_by(is_corruption: bool, source: impl Error + Send + Sync + 'static) -> Self {
+        MachineFault { what: source.to_string(), is_corruption, source: Some(Arc::new(source)) }
+    }
+
+    /// Whether the machine's stored state is corrupt.
+    #[must_use]
+    pub const fn is_corruption(&self) -> bool {
+        self.is_corruption
     }
 }
 
 impl From<StorageFault> for MachineFault {
     fn from(fault: StorageFault) -> Self {
-        MachineFault { what: fault.to_string(), source: Some(Arc::new(fault)) }
+        Self::caused_by(fault.is_corruption(), fault)
     }
 }

@@ -23,7 +23,7 @@ use crate::NodeId;
 use crate::compaction::Compaction;
 use crate::config::{Payload, RaftMetrics, RaftNode, Response, SeamsRuntime, TypeConfig, raft_config};
 use crate::encoding;
-use crate::fault::{FatalSwitch, InitializeFault, ProposeFault, StartFault};
+use crate::fault::{FatalFault, FatalSwitch, InitializeFault, ProposeFault, StartFault};
 use crate::log_store;
 use crate::machine::{EntryId, Machine};
 use crate::network::{NOT_SERVED, PeerFactory, STOPPED, UNREADABLE, Waiters, refused, serve};
@@ -119,7 +119,7 @@ impl Sequencer {
         let (store, log) = log_store::open(&options, log, Arc::clone(&compute), Arc::clone(&machine), fatal.clone())?;
         let state_machine =
             StateMachine::new(&options, Arc::clone(&machine), Arc::clone(&compute), Arc::clone(&log), fatal.clone());
-        state_machine.open().await.map_err(|fault| StartFault::Recovery(fault.to_string()))?;
+        state_machine.open().await.map_err(|fault| StartFault::Recovery(FatalFault::Machine(fault)))?;
         let transfers = Transfers::default();
         let waiters = Arc::default();
         let network = PeerFactory {
@@ -130,7 +130,9 @@ impl Sequencer {
             transfers: transfers.clone(),
         };
         let raft = Raft::new(options.id, config, network, store, state_machine.clone());
-        let raft = seeded(next_u64(&*entropy), raft).await.map_err(|fatal| StartFault::Recovery(fatal.to_string()))?;
+        let raft = seeded(next_u64(&*entropy), raft).await.map_err(|error| {
+            StartFault::Recovery(fatal.first().unwrap_or_else(|| FatalFault::Raft(error.to_string())))
+        })?;
 
         let (status, leadership) = watch_status(&raft, fatal.clone());
         drop(seams::tasks::spawn(send_heartbeats(raft.clone(), leadership.clone(), Arc::clone(&options))));
@@ -274,7 +276,7 @@ impl Sequencer {
 
     /// Watches for the first fault of the disk or of the machine, which stops the node. The owner then has to end it.
     #[must_use]
-    pub fn fatal(&self) -> watch::Receiver<Option<String>> {
+    pub fn fatal(&self) -> watch::Receiver<Option<FatalFault>> {
         self.0.fatal.watch()
     }
 
@@ -297,7 +299,7 @@ impl Sequencer {
     /// of the disk stops the node.
     pub async fn remember_applied(&self) {
         if let Err(fault) = self.0.log.write_committed().await {
-            self.0.fatal.raise(|| format!("log: {fault}"));
+            self.0.fatal.raise(FatalFault::Log(fault));
         }
     }
 
@@ -453,10 +455,10 @@ fn watch_status(raft: &Raft, fatal: FatalSwitch) -> (watch::Receiver<Status>, wa
             });
             leaders.send_if_modified(|known| std::mem::replace(known, now) != now);
             match end {
-                Some(StopReason::Shutdown) => return,
-                Some(StopReason::Fault(why)) => return fatal.raise(|| why),
+                Some(RaftExit::Shutdown) => return,
+                Some(RaftExit::Fault(why)) => return fatal.raise(FatalFault::Raft(why)),
                 None if open => {}
-                None => return fatal.raise(|| "openraft ended unexpectedly".to_owned()),
+                None => return fatal.raise(FatalFault::Raft("openraft ended unexpectedly".to_owned())),
             }
         }
     }));
@@ -480,17 +482,17 @@ fn log_for_operators(reported: &mut Status, status: &Status) {
     }
 }
 
-enum StopReason {
+enum RaftExit {
     Shutdown,
     Fault(String),
 }
 
-fn end(metrics: &RaftMetrics) -> Option<StopReason> {
+fn end(metrics: &RaftMetrics) -> Option<RaftExit> {
     match &metrics.running_state {
         Ok(()) => None,
-        Err(Fatal::Stopped) => Some(StopReason::Shutdown),
-        Err(Fatal::StorageError(error)) => Some(StopReason::Fault(error.to_string())),
-        Err(Fatal::Panicked) => Some(StopReason::Fault("openraft panicked".to_owned())),
+        Err(Fatal::Stopped) => Some(RaftExit::Shutdown),
+        Err(Fatal::StorageError(error)) => Some(RaftExit::Fault(error.to_string())),
+        Err(Fatal::Panicked) => Some(RaftExit::Fault("openraft panicked".to_owned())),
     }
 }
 

@@ -330,7 +330,7 @@ impl Receiver {
             return refused(CORRUPT, fault);
         }
         if !fault.retry_is_safe() {
-            drop(self.state_machine.fatal(&fault.to_string()));
+            drop(self.state_machine.stop(fault.clone().into()));
         }
         refused(NOT_STORED, fault)
     }

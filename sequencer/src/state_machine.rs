@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::config::{LogId, Payload, RaftEntry, Response, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::encoding;
-use crate::fault::FatalSwitch;
+use crate::fault::{FatalFault, FatalSwitch};
 use crate::log_store;
 use crate::machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
 use crate::options::SequencerOptions;
@@ -110,7 +110,7 @@ impl StateMachine {
     /// Waits until the log is durable up to the machine's position. A follower applies entries that a majority has synced,
     /// possibly before it has synced them itself. A fault stops the node.
     pub(crate) async fn log_synced(&self) -> Result<(), StorageFault> {
-        self.0.log.synced().await.inspect_err(|fault| self.0.fatal.raise(|| format!("log: {fault}")))
+        self.0.log.synced().await.inspect_err(|fault| self.0.fatal.raise(FatalFault::Log(fault.clone())))
     }
 
     pub(crate) fn compute(&self) -> &dyn Compute {
@@ -122,7 +122,7 @@ impl StateMachine {
         &self,
         call: impl FnOnce(&dyn Machine) -> Result<T, MachineFault> + Send + 'static,
     ) -> io::Result<T> {
-        self.machine(call).await.map_err(|fault| self.fatal(&fault.to_string()))
+        self.machine(call).await.map_err(|fault| self.stop(fault))
     }
 
     /// Runs a call off the runtime while no snapshot is made or installed. Once started it runs to its end, even if
@@ -143,9 +143,13 @@ impl StateMachine {
     }
 
     /// Stops the node.
-    pub(crate) fn fatal(&self, why: &str) -> io::Error {
-        self.0.fatal.raise(|| format!("state machine: {why}"));
-        io::Error::other(why.to_owned())
+    pub(crate) fn stop(&self, fault: MachineFault) -> io::Error {
+        self.0.fatal.raise(FatalFault::Machine(fault.clone()));
+        io::Error::other(fault)
+    }
+
+    fn fatal(&self, why: &str) -> io::Error {
+        self.stop(MachineFault::new(why))
     }
 
     fn newest(&self) -> Option<Arc<dyn SnapshotSource>> {
@@ -158,7 +162,7 @@ impl StateMachine {
         let count = entries.len();
         assert!(count <= self.0.apply_entries_max, "the machine gets a bounded number of entries at once");
         let at_once = if let [entry] = entries.as_slice() { self.0.machine.try_apply(entry) } else { Ok(None) };
-        let answers = match at_once.map_err(|fault| self.fatal(&fault.to_string()))? {
+        let answers = match at_once.map_err(|fault| self.stop(fault))? {
             Some(answer) => vec![answer],
             None => self.call_or_stop(move |machine| machine.apply(entries)).await?,
         };
@@ -180,7 +184,7 @@ impl StateMachine {
         let machine = Arc::clone(&self.0.machine);
         let began = Instant::now();
         let made = seams::offload(&*self.0.compute, move || machine.snapshot()).await;
-        let made = made.map_err(|fault| self.fatal(&fault.to_string()))?;
+        let made = made.map_err(|fault| self.stop(fault))?;
         self.0.snapshots.record(began.elapsed());
         let position = self.position(&*made)?.last.index;
         assert!(self.0.machine.durable_index() >= Some(position), "the machine can restart from its snapshot");

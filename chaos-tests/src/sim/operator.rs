@@ -121,7 +121,7 @@ impl Operator {
     /// Lets a stray run for a while, or until it ends by itself; then returns its reason.
     async fn let_run(&self, stray: &Stray) -> Option<String> {
         let replica = stray.replica.clone();
-        let failed = stray.group.spawn(async move { replica.failed().await });
+        let failed = stray.group.spawn(async move { replica.failed().await.to_string() });
         let reason = timeout(Duration::from_millis(self.dice.between(STRAY_MILLIS)), failed).await;
         self.cluster.strays().end(stray);
         reason.ok()?.ok()

@@ -178,6 +178,17 @@ pub enum StateFault {
     ImportRefused(&'static str),
 }
 
+impl StateFault {
+    /// Whether the store reported corruption.
+    #[must_use]
+    pub fn is_corruption(&self) -> bool {
+        if let Self::View(ViewFault(source)) = self {
+            return source.downcast_ref().is_some_and(Self::is_corruption);
+        }
+        matches!(self, Self::Storage(fault) if fault.is_corruption())
+    }
+}
+
 impl From<BatchFault> for StateFault {
     fn from(BatchFault(part): BatchFault) -> Self {
         Self::Row(part)

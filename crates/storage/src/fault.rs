@@ -158,12 +158,6 @@ impl StorageFault {
         matches!(self, Self::Corruption { .. } | Self::Hole { .. })
     }
 
-    /// Whether a message quotes a [`StorageFault::Corruption`]. Faults that pass through Raft survive only as text.
-    #[must_use]
-    pub fn is_corruption_message(message: &str) -> bool {
-        message.contains(CORRUPTION_ADVICE)
-    }
-
     /// The cause without the general advice, for callers that know the remedy.
     #[must_use]
     pub fn cause(&self) -> String {

@@ -39,7 +39,8 @@ impl Api {
     /// Whether a repair is running, or is about to start because the replica has failed.
     pub(super) fn is_repairing(&self) -> bool {
         let failure = || self.0.replica.get()?.sequencer().fatal().borrow().clone();
-        self.integrity().is_some_and(|it| it.is_repairing() || failure().is_some_and(|why| it.can_repair(&why)))
+        self.integrity()
+            .is_some_and(|it| it.is_repairing() || failure().is_some_and(|why| it.can_repair(&(&why).into())))
     }
 
     /// Findings only warn, because the node can still serve most requests.

@@ -136,7 +136,7 @@ impl Api {
         }
         let Ok(replica) = self.replica() else { return Health::Starting };
         if let Some(why) = replica.sequencer().fatal().borrow().clone() {
-            return Health::Stopped(why);
+            return Health::Stopped(why.to_string());
         }
         if let Some(exclusion) = replica.peers().exclusion() {
             return Health::Stopped(exclusion.advice(replica.id()));

@@ -14,8 +14,6 @@ use super::{Integrity, RepairMode};
 use crate::replica::{LEADER_TRANSFER_TIMEOUT, Replica};
 use crate::vouching::{FetchProgress, VOUCHERS_MIN};
 
-/// What [`Replica::failed`] returns for a planned repair.
-pub(super) const STOP_REASON: &str = "the replica restarts to repair its tables";
 const NO_SPARE_VOTER: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
      finds no healthy copy, restore a backup (docs/runbooks/backup-and-restore.md)";
 /// The pause between two rounds is between once and twice this, so that nodes that compete for the lease fall out of step.
@@ -25,10 +23,9 @@ const BACKOFF: Duration = Duration::from_secs(5);
 const BACKOFF_DOUBLINGS_MAX: u32 = 9;
 
 impl Integrity {
-    /// Waits until the replica has to stop for a planned repair, and returns that as a reason.
-    pub(crate) async fn repair_planned(&self) -> String {
+    /// Waits until the replica has to stop for a planned repair.
+    pub(crate) async fn repair_planned(&self) {
         drop(self.0.due.subscribe().wait_for(Option::is_some).await);
-        STOP_REASON.to_owned()
     }
 }
 

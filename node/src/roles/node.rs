@@ -32,7 +32,7 @@ use crate::gateway::{Delays, GatewayOptions};
 use crate::integrity::Integrity;
 use crate::network::{Channels, GrpcTransport, MESSAGE_BYTES_MAX};
 use crate::peers::PeerOptions;
-use crate::replica::{LEADER_TRANSFER_TIMEOUT, Replica, ReplicaDependencies, ReplicaOptions};
+use crate::replica::{LEADER_TRANSFER_TIMEOUT, Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions, StopReason};
 use crate::{grpc, http};
 
 /// How long a stopping node waits for its admitted submissions to be answered.
@@ -135,7 +135,7 @@ impl RunningNode {
     }
 
     /// Waits until the node cannot continue, and returns the reason.
-    pub async fn failed(&self) -> String {
+    pub async fn failed(&self) -> StopReason {
         self.replica.failed().await
     }
 
@@ -213,9 +213,10 @@ impl NodeHost {
             }
             let started = Box::pin(tasks.scope(self.join_cluster(&mut run))).await;
             self.info.fresh = false;
+            let is_repairable = |fault: &ReplicaFault| self.integrity.restarts_for_repair(&fault.into());
             match started {
                 Ok(replica) => return Ok(RunningNode { host: self, run, replica }),
-                Err(fault) if self.integrity.restarts_for_repair(&format!("{fault:#}")) => previous = Some(run),
+                Err(fault) if fault.downcast_ref().is_some_and(is_repairable) => previous = Some(run),
                 Err(fault) => {
                     tasks.abort_all();
                     return Err(fault);

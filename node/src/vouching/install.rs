@@ -43,7 +43,7 @@ impl Vouching {
         let (position, import) = fetcher.download(&located, state).await.map_err(|fault| match fault {
             FetchFault::Unavailable(obstacle) => obstacle,
             FetchFault::Disk(fault) => {
-                self.fatal.send_replace(Some(fault.to_string()));
+                self.fatal.send_replace(Some((&fault).into()));
                 fault.to_string()
             }
         })?;

@@ -168,7 +168,7 @@ impl Vouching {
     fn cannot_give(&self, fault: &StateFault) {
         tracing::warn!(%fault, "this node cannot send its state to a peer");
         if matches!(fault, StateFault::Storage(StorageFault::Stopped)) {
-            self.fatal.send_replace(Some(fault.to_string()));
+            self.fatal.send_replace(Some(fault.into()));
         }
     }
 

@@ -108,7 +108,7 @@ async fn replicas_stop_at_members_that_a_leader_has_changed_without_the_governor
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let liar = cluster.node(leader).replica().sequencer().clone();
     let lie = tokio::spawn(async move { liar.add_learner(9, seams::Address::new("127.0.0.1:1")).await });
-    let reason = in_time(cluster.node(follower).replica().failed()).await;
+    let reason = in_time(cluster.node(follower).replica().failed()).await.to_string();
     assert!(reason.contains("admits node 9, which the governors have not signed"), "{reason}");
     lie.abort();
 }

@@ -54,6 +54,6 @@ async fn two_replicas_that_differ_serve_nobody_until_a_third_decides() {
         assert!(refused.message.contains("Keep every node's data directory"), "{refused}");
     }
     cluster.spawn_node(absent).await;
-    assert!(cluster.node(diverged).failed().await.contains("The majority prevails"));
+    assert!(cluster.node(diverged).failed().await.to_string().contains("The majority prevails"));
     eventually(|| async { (cluster.node(leader).api().health() == Health::Ready).then_some(()) }).await;
 }

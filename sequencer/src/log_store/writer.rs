@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{LogStore, LogStoreInner, LogStoreReader, after, stopped};
 use crate::config::{LogId, Payload, RaftEntry, TypeConfig, Vote};
 use crate::encoding::{self, Record};
-use crate::fault::FatalSwitch;
+use crate::fault::{FatalFault, FatalSwitch};
 
 /// A write that is not known to be durable yet.
 pub(super) struct PendingWrite {
@@ -37,7 +37,7 @@ pub(super) async fn report(shared: Arc<LogStoreInner>, mut queue: mpsc::Receiver
         if let Err(fault) = pending.durable.await
             && !is_planted(Flaw::SyncErrorSwallowed)
         {
-            fatal.raise(|| format!("log: {fault}"));
+            fatal.raise(FatalFault::Log(fault.clone()));
             if let WriteCallback::Raft(flushed) = pending.done {
                 flushed.io_completed(Err(io::Error::other(fault)));
             }

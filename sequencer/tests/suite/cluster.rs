@@ -191,7 +191,7 @@ fn a_node_whose_log_cannot_sync_stops_and_says_so() {
         let unknown = propose(cluster.node(leader), "b").await;
         assert!(unknown.is_err_and(|fault| fault.may_be_applied()));
         let reason = fatal.wait_for(Option::is_some).await.unwrap().clone().unwrap();
-        assert!(reason.contains("log: input/output error while syncing"), "{reason}");
+        assert!(reason.to_string().contains("log: input/output error while syncing"), "{reason}");
         eventually("the node to stop", || cluster.status(leader).role == RaftRole::Stopped).await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         cluster.leader_among(&others).await;
@@ -208,7 +208,7 @@ fn a_shut_down_node_ends_without_an_alarm() {
         node.shutdown().await;
         eventually("the node to stop", || node.status().role == RaftRole::Stopped).await;
         sleep(Duration::from_secs(1)).await;
-        assert_eq!(*node.fatal().borrow(), None);
+        assert!(node.fatal().borrow().is_none());
         assert!(propose(node, "a").await.is_err());
         cluster.write("b").await;
     });

@@ -297,7 +297,7 @@ fn a_disk_that_fails_while_a_snapshot_arrives_stops_the_node() {
             let mut fatal = cluster.node(lagging).fatal();
             let stopped = fatal.wait_for(Option::is_some);
             let reason = tokio::time::timeout(Duration::from_secs(10), stopped).await.unwrap().unwrap().clone();
-            assert!(reason.unwrap().contains("the storage engine has stopped"));
+            assert!(reason.unwrap().to_string().contains("the storage engine has stopped"));
         });
     }
 }

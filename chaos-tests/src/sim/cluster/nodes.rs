@@ -12,7 +12,7 @@ use node::gateway::GatewayOptions;
 use node::integrity::{Integrity, ScrubOptions};
 use node::network::Channels;
 use node::peers::PeerOptions;
-use node::replica::{Replica, ReplicaDependencies, ReplicaOptions};
+use node::replica::{Replica, ReplicaDependencies, ReplicaOptions, StopReason};
 use proto::wire::NodeStatus;
 use proto::{Problem, ProblemKind};
 use seams::{Address, TaskGroup};
@@ -93,8 +93,8 @@ impl SimCluster {
         }
         match started {
             Ok(Ok((replica, api))) => self.listen(id, life, &group, replica, api),
-            Ok(Err(fault)) => self.ended(id, life, &format!("it does not start: {fault}")),
-            Err(ended) if ended.is_panic() => self.ended(id, life, "it panicked"),
+            Ok(Err(fault)) => self.ended(id, life, &(&fault).into()),
+            Err(ended) if ended.is_panic() => self.ended(id, life, &StopReason::Failed("it panicked".to_owned())),
             Err(_crashed) => {}
         }
     }
@@ -292,20 +292,22 @@ impl SimCluster {
 
     /// Handles a node that stopped on its own. After a disk failure it restarts; with corrupt tables it repairs them; with a
     /// corrupt log it is replaced; anything else is a violation.
-    fn ended(&self, id: NodeId, life: u64, reason: &str) {
+    fn ended(&self, id: NodeId, life: u64, stop: &StopReason) {
         let machine = self.machine(id);
         if machine.process().life != life {
             return;
         }
+        let has_started = machine.process().replica.is_some();
+        let reason = if has_started { stop.to_string() } else { format!("it does not start: {stop}") };
         let disk_failed = machine.disk.conditions().has_failed();
         let is_damaged = machine.disk.has_hit_corrupt_log();
         // a repair of a disk that was never corrupted would hide a bug
         let repair =
-            self.integrity(id).filter(|it| machine.disk.table_corruptions() > 0 && it.restarts_for_repair(reason));
+            self.integrity(id).filter(|it| machine.disk.table_corruptions() > 0 && it.restarts_for_repair(stop));
         self.crash(id);
         if reason.contains("was removed from the cluster") && *lock(&self.0.leaving) == Some(id) {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} ends: {reason}")));
-        } else if machine.process().is_diverged && reason.contains("The majority prevails") {
+        } else if machine.process().is_diverged && matches!(stop, StopReason::Diverged(_)) {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} is found out: {reason}")));
         } else if self.0.has_unsigned_members.load(Ordering::Relaxed) && reason.contains("governors have not signed") {
             self.0.world.tally("a replica stops at unsigned members");
@@ -325,7 +327,7 @@ impl SimCluster {
             drop(tokio::spawn(async move { cluster.start_replica(id, repair).await }));
         } else {
             self.0.world.violation(Property::Soundness, format!("node {id} stopped: {reason}"));
-            lock(&self.0.stopped).insert(id, reason.to_owned());
+            lock(&self.0.stopped).insert(id, reason);
         }
     }
 }

@@ -91,7 +91,7 @@ impl NodeArgs {
             tracing::warn!("{why}");
             return Ok(stop(node).await);
         }
-        exit_fatally(&why)
+        exit_fatally(&why.to_string())
     }
 }
 

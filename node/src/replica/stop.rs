@@ -1,0 +1,104 @@
+//! Why a replica stops. Its owner decides by the [`StopReason`] alone whether to repair the tables or to exit.
+
+use sequencer::{FatalFault, StartFault};
+use state::StateFault;
+use tokio::sync::watch;
+
+use super::{Replica, ReplicaFault};
+
+/// Why a replica has stopped or failed to start. The text is only for operators.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StopReason {
+    /// The replica could keep running, but the cluster can now spare it for a repair.
+    #[error("the replica restarts to repair its tables")]
+    PlannedRepair,
+    /// The replica cannot continue on its tables.
+    #[error("{0}")]
+    CorruptTables(String),
+    /// The replica's ledger differs from that of the majority.
+    #[error("{0}")]
+    Diverged(String),
+    /// The node was removed, or runs on a rolled-back or cloned disk.
+    #[error("{0}")]
+    Excluded(String),
+    /// Any other fault, such as a full disk or a corrupt log.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl StopReason {
+    fn of_fault(are_tables_corrupt: bool, fault: &impl ToString) -> Self {
+        if are_tables_corrupt { Self::CorruptTables(fault.to_string()) } else { Self::Failed(fault.to_string()) }
+    }
+}
+
+impl From<&FatalFault> for StopReason {
+    fn from(fault: &FatalFault) -> Self {
+        Self::of_fault(fault.is_state_corruption(), fault)
+    }
+}
+
+impl From<&StateFault> for StopReason {
+    fn from(fault: &StateFault) -> Self {
+        Self::of_fault(fault.is_corruption(), fault)
+    }
+}
+
+impl From<&ReplicaFault> for StopReason {
+    fn from(fault: &ReplicaFault) -> Self {
+        match fault {
+            ReplicaFault::State(fault) => fault.into(),
+            ReplicaFault::Machine(fault) => Self::of_fault(fault.is_corruption(), fault),
+            ReplicaFault::Start(StartFault::Recovery(fault)) => fault.into(),
+            ReplicaFault::Excluded(advice) => Self::Excluded(advice.clone()),
+            ReplicaFault::Start(_) | ReplicaFault::Unrepaired(_) => Self::Failed(fault.to_string()),
+        }
+    }
+}
+
+impl Replica {
+    /// Waits until the replica cannot continue. Pass the reason to [`crate::integrity::Integrity::restarts_for_repair`].
+    pub async fn failed(&self) -> StopReason {
+        // cancelling a branch loses nothing
+        tokio::select! {
+            Some(why) = first(self.peers().ended()) => match self.peers().exclusion() {
+                Some(_) => StopReason::Excluded(why),
+                None => StopReason::Failed(why),
+            },
+            Some(fault) = first(self.sequencer().fatal()) => (&fault).into(),
+            Some(reason) = first(self.0.vouching.fatal()) => reason,
+            Some(why) = first(self.0.heads.diverged()) => StopReason::Diverged(why),
+            () = self.integrity().repair_planned() => StopReason::PlannedRepair,
+        }
+    }
+}
+
+async fn first<T: Clone>(mut source: watch::Receiver<Option<T>>) -> Option<T> {
+    source.wait_for(Option::is_some).await.ok()?.clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use sequencer::MachineFault;
+    use storage::StorageFault;
+
+    use super::*;
+
+    #[test]
+    fn the_type_of_a_fault_decides_about_a_repair_and_not_its_text() {
+        let corrupt = || StorageFault::corruption("ledger".as_ref(), "a file", "wrong checksum");
+        let recovery = |fault| ReplicaFault::Start(StartFault::Recovery(fault));
+        let lookup = |fault| StateFault::View(ledger::apply::ViewFault(Box::new(StateFault::Storage(fault))));
+        for (fault, needs_repair) in [
+            (ReplicaFault::State(corrupt().into()), true),
+            (ReplicaFault::State(lookup(corrupt())), true),
+            (ReplicaFault::State(lookup(StorageFault::Stopped)), false),
+            (recovery(FatalFault::Machine(corrupt().into())), true),
+            (recovery(FatalFault::Machine(MachineFault::new(corrupt().to_string()))), false),
+            (recovery(FatalFault::Log(corrupt())), false),
+            (ReplicaFault::Unrepaired(corrupt().to_string()), false),
+        ] {
+            assert_eq!(matches!((&fault).into(), StopReason::CorruptTables(_)), needs_repair, "{fault:?}");
+        }
+    }
+}
