@@ -14,6 +14,9 @@ use crate::{EntryId, LogExtent, StartFault, encoding, log_store};
 ///
 /// # Errors
 /// If the log cannot be read or written.
+///
+/// # Panics
+/// If `last` contradicts a committed entry. The log is not changed then.
 pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFault> {
     let (extent, id) = (LogExtent::read(log)?, LogId::from(last));
     let agrees = last.index < extent.begin
@@ -21,6 +24,10 @@ pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFa
     if (agrees && !is_planted(Flaw::RepairDropsLogTail)) || is_planted(Flaw::RepairKeepsConflictingLog) {
         return Ok(());
     }
+    assert!(
+        extent.committed_end <= last.index || is_planted(Flaw::RepairDropsLogTail),
+        "a repair never drops a committed log entry"
+    );
     let mut batch = LogBatch::new()
         .truncate_from(last.index.saturating_add(1))
         .purge_through(last.index)
@@ -29,5 +36,9 @@ pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFa
     if extent.vote < (last.term, last.node) || is_planted(Flaw::RepairLowersVote) {
         batch = batch.put_meta(MetaKey::Vote, encoding::encode(&Vote { leader_id: id.leader_id, committed: true }));
     }
-    log.append(batch).await.map_err(StartFault::Log)
+    log.append(batch).await?;
+    let aligned = LogExtent::read(log)?;
+    assert!(aligned.vote >= extent.vote || is_planted(Flaw::RepairLowersVote), "a repair never lowers the vote");
+    assert_eq!([aligned.begin, aligned.end], [last.index.saturating_add(1); 2], "the log continues the new state");
+    Ok(())
 }

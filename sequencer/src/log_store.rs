@@ -163,6 +163,8 @@ pub struct LogExtent {
     pub begin: u64,
     /// The index after the last entry, which may be purged.
     pub end: u64,
+    /// The index after the last entry that is stored as committed.
+    pub committed_end: u64,
     /// The term and the node of the last vote. A later vote is greater.
     pub vote: (u64, NodeId),
 }
@@ -175,7 +177,12 @@ impl LogExtent {
     pub fn read(engine: &dyn LogEngine) -> Result<Self, StartFault> {
         let state = load(engine)?;
         let vote = state.vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id));
-        Ok(Self { begin: state.begin(), end: state.end(), vote: vote.unwrap_or_default() })
+        Ok(Self {
+            begin: state.begin(),
+            end: state.end(),
+            committed_end: after(state.committed),
+            vote: vote.unwrap_or_default(),
+        })
     }
 }
 

@@ -85,9 +85,14 @@ fn end_of(snapshot: &dyn SnapshotSource) -> u64 {
 /// Returns whether the tables were replaced.
 async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependencies) -> Result<bool, ReplicaFault> {
     let integrity = &dependencies.integrity;
+    // a scrub may have cleared the finding while the replica was stopping
+    if !integrity.has_corrupt_tables() {
+        integrity.0.due.send_replace(None);
+        return Ok(false);
+    }
     // such a cluster can never spare a running voter, but this one is down anyway
     let is_small = integrity.stored_cluster().is_some_and(|cluster| cluster.members.voters.len() < 3);
-    let on_restart = (is_small && integrity.has_corrupt_tables()).then_some(RepairMode::Planned);
+    let on_restart = is_small.then_some(RepairMode::Planned);
     let Some(mode) = integrity.due().or(on_restart) else { return Ok(false) };
     integrity.0.due.send_replace(Some(mode));
     integrity.set_activity("It is looking for a source to repair them from".to_owned());
@@ -111,6 +116,12 @@ async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependenc
         }
         Err(fault) => Err(fault),
     }
+}
+
+/// Proof that the staged store is complete, verified and closed.
+struct StagedTables {
+    /// The index after the last log entry that it reflects.
+    end: u64,
 }
 
 struct Repair<'a> {
@@ -145,7 +156,7 @@ impl<'a> Repair<'a> {
         let (integrity, mut ended) = (&self.dependencies.integrity, self.peers.ended());
         let (has_source, lease_wanted) = watch::channel(self.mode == RepairMode::Planned);
         // cancelling the first branch loses only the staged store
-        tokio::select! {
+        let staged = tokio::select! {
             staged = self.stage(&has_source) => staged?,
             () = self.renew_lease(lease_wanted, needs_quorum) => {
                 return Err(ReplicaFault::Unrepaired("the other voters lost their quorum".to_owned()));
@@ -153,7 +164,12 @@ impl<'a> Repair<'a> {
             reason = ended.wait_for(Option::is_some).map(|reason| reason.ok().and_then(|it| it.clone())) => {
                 return Err(ReplicaFault::Excluded(reason.unwrap_or_default()));
             }
-        }
+        };
+        assert!(staged.end >= self.log_begin, "the old tables stay until the log can continue their replacement");
+        assert!(
+            integrity.has_corrupt_tables(),
+            "the finding outlasts the promotion, so that a restart aligns the log"
+        );
         self.peers.close().await.map_err(ReplicaFault::Excluded)?;
         let promoted = integrity.offload(&*self.dependencies.compute, |it| it.0.volume.promote_staged()).await;
         Ok(promoted.map_err(StateFault::Storage)?)
@@ -175,8 +191,7 @@ impl<'a> Repair<'a> {
         }
     }
 
-    /// Returns once the staged store is complete, verified and closed.
-    async fn stage(&self, has_source: &watch::Sender<bool>) -> Result<(), ReplicaFault> {
+    async fn stage(&self, has_source: &watch::Sender<bool>) -> Result<StagedTables, ReplicaFault> {
         let (integrity, has_peers) = (&self.dependencies.integrity, !self.peers.known_addresses().is_empty());
         let (mut progress, mut waiting_since, mut has_tried_own) = (FetchProgress::default(), Instant::now(), false);
         loop {
@@ -184,7 +199,7 @@ impl<'a> Repair<'a> {
             let survey = Survey::take(&self.peers, SurveyRequest::Report).await;
             has_source.send_replace(self.mode == RepairMode::Planned || survey.sources(self.log_begin).count() > 0);
             let obstacle = match self.stage_from_peers(&survey, &mut progress).await {
-                Ok(()) => return Ok(()),
+                Ok(staged) => return Ok(staged),
                 Err(FetchFault::Disk(fault)) => return Err(fault.into()),
                 Err(FetchFault::Unavailable(obstacle)) => obstacle,
             };
@@ -192,8 +207,11 @@ impl<'a> Repair<'a> {
                 waiting_since = Instant::now();
             }
             let waited = if has_peers { waiting_since.elapsed() } else { Duration::MAX };
-            if waited >= PEERS_FIRST_FOR && !std::mem::replace(&mut has_tried_own, true) && self.stage_own().await? {
-                return Ok(());
+            if waited >= PEERS_FIRST_FOR
+                && !std::mem::replace(&mut has_tried_own, true)
+                && let Some(staged) = self.stage_own().await?
+            {
+                return Ok(staged);
             }
             if !has_peers || (self.mode == RepairMode::Planned && waited >= PLANNED_WAIT_MAX) {
                 return Err(ReplicaFault::Unrepaired(obstacle));
@@ -206,28 +224,31 @@ impl<'a> Repair<'a> {
         }
     }
 
-    async fn stage_from_peers(&self, survey: &Survey, progress: &mut FetchProgress) -> Result<(), FetchFault> {
+    async fn stage_from_peers(
+        &self,
+        survey: &Survey,
+        progress: &mut FetchProgress,
+    ) -> Result<StagedTables, FetchFault> {
         let located = locate(&self.fetcher, survey, self.log_begin, progress).await.map_err(FetchFault::Unavailable)?;
         let state = Arc::new(self.empty_state().await.map_err(FetchFault::Disk)?);
         let (position, import) = self.fetcher.download(&located, &state).await?;
-        assert!(position.last.index + 1 >= self.log_begin, "the log continues the new state");
         // this verifies the unspent outputs against the head
         offload(&*self.dependencies.compute, move || state.finish_restore(Box::new(import))).await?;
         tracing::info!(index = position.last.index, sources = ?located.sources(), "fetched new tables");
-        Ok(())
+        Ok(StagedTables { end: position.last.index + 1 })
     }
 
-    /// Returns false if neither the log nor a snapshot on this disk is a source.
-    async fn stage_own(&self) -> Result<bool, StateFault> {
+    /// Returns `None` if neither the log nor a snapshot on this disk is a source.
+    async fn stage_own(&self) -> Result<Option<StagedTables>, StateFault> {
         let ReplicaDependencies { integrity, compute, .. } = self.dependencies;
         if self.log_begin == 0 {
             tracing::info!("rebuilding the tables from this node's complete log");
-            return self.empty_state().await.map(|_| true);
+            return self.empty_state().await.map(|_| Some(StagedTables { end: 0 }));
         }
         let mut snapshots = integrity.offload(&**compute, |it| it.0.volume.checkpoints()).await;
         snapshots.retain(|snapshot| end_of(&**snapshot) >= self.log_begin);
         for snapshot in snapshots {
-            let state = self.empty_state().await?;
+            let (state, end) = (self.empty_state().await?, end_of(&*snapshot));
             let restored = offload(&**compute, move || {
                 let mut sink = state.begin_restore(snapshot.manifest().clone())?;
                 snapshot.copy_to(&mut *sink, PIECE_BYTES)?;
@@ -236,13 +257,13 @@ impl<'a> Repair<'a> {
             match restored.await {
                 Ok(true) => {
                     tracing::info!("rebuilding the tables from one of this node's snapshots");
-                    return Ok(true);
+                    return Ok(Some(StagedTables { end }));
                 }
                 Err(full @ StateFault::Storage(StorageFault::DiskFull { .. })) => return Err(full),
                 Ok(false) | Err(_) => tracing::warn!("one of this node's snapshots is corrupt too"),
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     async fn empty_state(&self) -> Result<LedgerState, StateFault> {

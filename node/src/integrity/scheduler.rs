@@ -34,7 +34,7 @@ pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>
     let integrity = replica.integrity();
     let doublings = integrity.state().abandoned.checked_sub(1).map(|count| count.min(BACKOFF_DOUBLINGS_MAX));
     let not_before = Instant::now() + doublings.map_or(Duration::ZERO, |doublings| BACKOFF * (1 << doublings));
-    loop {
+    let quorum = loop {
         while !integrity.has_findings() {
             integrity.state().activity = None;
             integrity.0.found.notified().await;
@@ -49,12 +49,24 @@ pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>
             continue;
         }
         match round.prepare(&survey).await {
-            Ok(()) if integrity.has_corrupt_tables() => break,
-            Ok(()) => {}
+            Ok(quorum) if integrity.has_corrupt_tables() => break quorum,
+            Ok(_) => {}
             Err(obstacle) => integrity.set_activity(obstacle),
         }
-    }
+    };
+    let others = quorum.able.iter().filter(|node| **node != replica.id()).count();
+    assert!(
+        others * 2 > quorum.voters || is_planted(Flaw::RepairIgnoresQuorum),
+        "a node that can still apply entries stops voting only while the others have a quorum"
+    );
     integrity.0.due.send_modify(|due| *due = due.or(Some(RepairMode::Planned)));
+}
+
+/// The voters that keep the cluster available during a repair.
+struct RemainingQuorum {
+    able: Vec<NodeId>,
+    /// The number of all voters.
+    voters: usize,
 }
 
 struct SchedulingRound<'a> {
@@ -64,7 +76,7 @@ struct SchedulingRound<'a> {
 
 impl SchedulingRound<'_> {
     /// Succeeds if the node may stop now. The error says what it waits for.
-    async fn prepare(&self, survey: &Survey) -> Result<(), String> {
+    async fn prepare(&self, survey: &Survey) -> Result<RemainingQuorum, String> {
         let (integrity, peers, own) = (self.replica.integrity(), self.replica.peers(), self.replica.id());
         integrity.require_repairable()?;
         let voters = &self.replica.sequencer().status().members.voters;
@@ -104,13 +116,18 @@ impl SchedulingRound<'_> {
     }
 
     /// Requires a majority of the voters, without this node, to keep up with the leader and to meet a condition.
-    fn require_quorum(&self, survey: &Survey, condition: impl Fn(&PeerReport) -> bool) -> Result<(), String> {
+    fn require_quorum(
+        &self,
+        survey: &Survey,
+        condition: impl Fn(&PeerReport) -> bool,
+    ) -> Result<RemainingQuorum, String> {
         let members = self.replica.sequencer().status().members;
         let keeps_up = |report: &PeerReport| report.is_led && Some(report.applied_end) > self.committed;
         let voters = survey.reports().filter(|(node, _)| members.voters.contains_key(node));
-        let able = voters.filter(|(_, report)| keeps_up(report) && condition(report)).count();
-        if (able * 2 > members.voters.len() && !members.changing) || is_planted(Flaw::RepairIgnoresQuorum) {
-            return Ok(());
+        let able: Vec<_> =
+            voters.filter(|(_, report)| keeps_up(report) && condition(report)).map(|(node, _)| node).collect();
+        if (able.len() * 2 > members.voters.len() && !members.changing) || is_planted(Flaw::RepairIgnoresQuorum) {
+            return Ok(RemainingQuorum { able, voters: members.voters.len() });
         }
         Err(
             "It keeps voting until the other voters have a quorum without it. Start or upgrade the missing voters"
