@@ -36,7 +36,7 @@ pub(crate) use self::repair::open_state;
 pub(crate) use self::scheduler::schedule_repairs;
 pub use self::scrubber::ScrubOptions;
 pub(crate) use self::scrubber::Scrubber;
-pub(crate) use self::survey::{answer_survey, is_survey};
+pub(crate) use self::survey::{MARK as SURVEY, SurveyRequest, answer_survey};
 
 /// Shortest time between two log lines about what a repair is waiting for.
 const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);

@@ -18,6 +18,7 @@ mod vouching;
 pub mod integrity;
 pub mod restore_guard;
 mod preferred_leader;
+mod peer_request;
 pub mod replica;
 mod access;
 pub mod network;

@@ -45,7 +45,7 @@ pub(crate) use self::applied::{StoredCluster, follow_signed_changes};
 pub(crate) use self::candidate::CandidateHistory;
 pub use self::envelope::{senders, unsealed};
 pub use self::refusal::Exclusion;
-pub(crate) use self::removal::is_removal_inquiry;
+pub(crate) use self::removal::MARK as REMOVAL_INQUIRY;
 pub use self::undo::undo_removal;
 
 /// How long an unconfirmed claim against this node is shown. Longer than the time between two probes of a peer.

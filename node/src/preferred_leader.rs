@@ -28,8 +28,8 @@ const CALM_PERIOD: Duration = Duration::from_secs(600);
 type OfferAnswer = Option<u64>;
 
 /// A node with corrupt data would give leadership away again.
-pub(crate) fn answer(replica: &Replica, body: &[u8]) -> Bytes {
-    let has_same_list = OFFER.decode::<Vec<NodeId>>(body).is_some_and(|list| list == replica.preferred_leaders());
+pub(crate) fn answer(replica: &Replica, list: Option<Vec<NodeId>>) -> Bytes {
+    let has_same_list = list.is_some_and(|list| list == replica.preferred_leaders());
     let is_healthy = !replica.integrity().has_findings() && replica.difference().is_none();
     let applied = replica.sequencer().status().applied.map(|id| id.index);
     OFFER.encode(&applied.filter(|_| has_same_list && is_healthy))

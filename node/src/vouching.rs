@@ -28,7 +28,7 @@ use tokio::time::Instant;
 pub(crate) use self::download::FetchFault;
 pub(crate) use self::fetch::{FetchGoal, FetchProgress, Fetcher, LocatedState};
 pub use self::messages::GOVERNED_QUESTION;
-pub(crate) use self::messages::{is_chunk_request, is_vouching};
+pub(crate) use self::messages::{MARK as STATE_TRANSFER, VouchRequest};
 use crate::integrity::Integrity;
 use crate::peers::Peers;
 use crate::replica::StopReason;

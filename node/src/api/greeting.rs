@@ -9,10 +9,8 @@ use seams::{BoxFuture, CallError, Duplex, Method, Service};
 
 use super::Api;
 use crate::greeting::{GREETING_TIMEOUT, Greeting, StartupStage};
-use crate::peers::Peers;
+use crate::peer_request::PeerRequest;
 use crate::replica::{Freshness, Replica};
-use crate::restore_guard::LINEAGE;
-use crate::vouching::GOVERNED_QUESTION;
 
 /// How long a greeting waits for a majority to confirm its content.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,18 +49,15 @@ async fn stage(replica: &Replica) -> StartupStage {
 /// Serves the calls of other roles: answers greetings itself, and passes everything else to the replica once it runs.
 impl Service for Api {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let refused = match (method, self.replica()) {
-            (Method::Status, Ok(replica)) if body == GOVERNED_QUESTION || LINEAGE.begins(&body) => {
-                return replica.handle(method, body);
-            }
-            (Method::Status, replica) if !Peers::is_sealed(&body) => {
+        let refused = match (PeerRequest::decode(method, &body), self.replica()) {
+            (PeerRequest::Greeting, replica) | (PeerRequest::Governed | PeerRequest::Lineage, replica @ Err(_)) => {
                 if let Ok(replica) = replica {
                     replica.peers().handle_introduction(&body);
                 }
                 let greeting = self.clone().greeting();
                 return async move { Ok(canonical_bytes(&greeting.await).into()) }.boxed();
             }
-            (_, Ok(replica)) => return replica.handle(method, body),
+            (request, Ok(replica)) => return replica.serve(method, request, body),
             (_, Err(problem)) => CallError::Refused {
                 code: problem.kind.code(),
                 message: problem.message,

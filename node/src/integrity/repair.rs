@@ -25,6 +25,7 @@ use super::monitor::Monitored;
 use super::record::REPAIRS_PER_DAY_MAX;
 use super::survey::{Survey, SurveyRequest};
 use super::{Integrity, RepairMode};
+use crate::peer_request::PeerRequest;
 use crate::peers::{AppliedCluster, Peers};
 use crate::replica::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
 use crate::vouching::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedState};
@@ -343,6 +344,11 @@ impl Integrity {
     /// Answers a peer's probe during a repair, so that the peer can confirm this start. `None` if no repair is running.
     pub(crate) fn answer_probe(&self, body: Bytes) -> Option<BoxFuture<'static, Result<Bytes, CallError>>> {
         let peers = self.state().repair_peers.clone()?;
-        Some(async move { peers.serve(Method::Status, body, |_| async { Ok(peers.answer_probe()) }).await }.boxed())
+        Some(
+            async move {
+                peers.serve(Method::Status, PeerRequest::Probe, body, |_, _| async { Ok(peers.answer_probe()) }).await
+            }
+            .boxed(),
+        )
     }
 }

@@ -22,7 +22,7 @@ use crate::marked::Mark;
 use crate::peers::Peers;
 use crate::replica::Replica;
 
-const MARK: Mark = Mark(b"\xffrepair\xff\x01");
+pub(crate) const MARK: Mark = Mark(b"\xffrepair\xff\x01");
 /// How long a peer may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Long enough for a replica to stop and begin its repair, which renews the lease every second.
@@ -30,7 +30,7 @@ const LEASE_DURATION: Duration = Duration::from_secs(8);
 
 /// Every request is answered with a [`PeerReport`].
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
-pub(super) enum SurveyRequest {
+pub(crate) enum SurveyRequest {
     Report,
     /// Acquires or renews the lease for this node. The leader also retains its log for it.
     Acquire(NodeId),
@@ -112,13 +112,8 @@ impl Integrity {
     }
 }
 
-pub(crate) fn is_survey(body: &[u8]) -> bool {
-    MARK.begins(body)
-}
-
-pub(crate) async fn answer_survey(replica: &Replica, body: &[u8]) -> Bytes {
+pub(crate) async fn answer_survey(replica: &Replica, request: SurveyRequest) -> Bytes {
     let (integrity, sequencer, peers) = (replica.integrity(), replica.sequencer(), replica.peers());
-    let request = MARK.decode(body).unwrap_or(SurveyRequest::Report);
     let (status, applied) = (sequencer.status(), peers.applied());
     if let (SurveyRequest::Acquire(node), RaftRole::Leader) = (request, status.role) {
         sequencer.retain_log_for(node, 0, replica.disk_usage().await.map_or(0, |usage| usage.ledger));

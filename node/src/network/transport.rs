@@ -16,8 +16,7 @@ use tonic::{Request, Status, Streaming};
 use super::channels::{Channels, NumberedChannel, TrafficClass};
 use super::{MESSAGE_BYTES_MAX, refusal};
 use crate::access::ExpectedRole;
-use crate::peers::unsealed;
-use crate::vouching::is_chunk_request;
+use crate::peer_request::PeerRequest;
 
 /// Messages of one stream that are buffered in each direction; HTTP/2 windows limit the rest.
 pub(super) const STREAM_MESSAGES: usize = 16;
@@ -51,9 +50,7 @@ impl GrpcTransport {
             let (channels, to) = (self.channels.clone(), to.clone());
             drop(seams::tasks::spawn(async move { channels.get(&to, role, TrafficClass::Replication).await }));
         }
-        let is_bulk = method == Method::RaftSnapshotChunk
-            || (method == Method::Status && is_chunk_request(&unsealed(body.clone())));
-        let class = if is_bulk { TrafficClass::Bulk } else { TrafficClass::Control };
+        let class = PeerRequest::decode(method, &body).traffic_class();
         let connection = match timeout_at(deadline, self.channels.get(&to, role, class)).await {
             Ok(connected) => connected?,
             Err(_) => return Err(CallError::Unreachable(format!("{to}: no connection within {time_limit:?}"))),

@@ -19,7 +19,7 @@ use super::{Exclusion, Peers, PeersState, follow_signed_changes};
 use crate::marked::Mark;
 
 /// The request holds the number of the first signed change that the sender lacks.
-const MARK: Mark = Mark(b"\xffremoved?\x01");
+pub(crate) const MARK: Mark = Mark(b"\xffremoved?\x01");
 /// Shortest time between two inquiries.
 const INQUIRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -31,14 +31,10 @@ struct RemovalEvidence {
     changes: Vec<SignedChange>,
 }
 
-pub(crate) fn is_removal_inquiry(body: &[u8]) -> bool {
-    MARK.begins(body)
-}
-
 impl Peers {
     /// Answers an inquiry. It reads the tables, so it blocks.
-    pub(crate) fn removal_evidence(&self, state: &LedgerState, body: &[u8]) -> Bytes {
-        let changes = MARK.decode(body).and_then(|first| state.signed_changes(first, SIGNED_CHANGES_MAX).ok());
+    pub(crate) fn removal_evidence(&self, state: &LedgerState, first_change: Option<u64>) -> Bytes {
+        let changes = first_change.and_then(|first| state.signed_changes(first, SIGNED_CHANGES_MAX).ok());
         let membership_index = self.applied().membership_index;
         MARK.encode(&RemovalEvidence { membership_index, changes: changes.unwrap_or_default() })
     }

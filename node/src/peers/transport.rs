@@ -11,7 +11,8 @@ use validator::message::ValidateRequest;
 
 use super::envelope::Envelope;
 use super::refusal::PeerRefusal;
-use super::{Exclusion, Peers, is_removal_inquiry};
+use super::{Exclusion, Peers};
+use crate::peer_request::PeerRequest;
 
 /// The codes with which a program without envelopes refuses one: its sequencer's, and its other services'.
 const UNREADABLE: [u16; 2] = [2, 400];
@@ -27,21 +28,22 @@ impl Peers {
     pub(crate) async fn serve<F>(
         &self,
         method: Method,
+        kind: PeerRequest,
         mut message: Bytes,
-        serve: impl FnOnce(Bytes) -> F,
+        serve: impl FnOnce(PeerRequest, Bytes) -> F,
     ) -> Result<Bytes, CallError>
     where
         F: Future<Output = Result<Bytes, CallError>>,
     {
         let Some(request) = Envelope::open(&mut message) else {
             self.admit_bare(method, &message)?;
-            return serve(message).await;
+            return serve(kind, message).await;
         };
         let answer = self.admit_request(method, &request);
         let wants_evidence = answer.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
-            && method == Method::Status
-            && is_removal_inquiry(&message);
-        let message = if answer.refusal.is_none() || wants_evidence { serve(message).await? } else { Bytes::new() };
+            && matches!(kind, PeerRequest::RemovalInquiry(_));
+        let message =
+            if answer.refusal.is_none() || wants_evidence { serve(kind, message).await? } else { Bytes::new() };
         Ok(answer.seal(&message))
     }
 

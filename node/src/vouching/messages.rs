@@ -14,7 +14,7 @@ use state::{ChunkList, StateHashes, StatePart};
 use super::Fetcher;
 use crate::marked::Mark;
 
-pub(super) const MARK: Mark = Mark(b"\xffvouch\xff\x01");
+pub(crate) const MARK: Mark = Mark(b"\xffvouch\xff\x01");
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most bytes of a chunk in one answer.
 pub(super) const PIECE_BYTES: usize = 4 << 20;
@@ -22,7 +22,7 @@ pub(super) const PIECE_BYTES: usize = 4 << 20;
 pub const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
-pub(super) enum VouchRequest {
+pub(crate) enum VouchRequest {
     /// The members, and the signed changes from this number on.
     Members {
         first_change: u64,
@@ -95,16 +95,6 @@ impl Voucher {
 
 fn statement(subject: (ClusterId, NodeId, u64), hashes: &StateHashes) -> [u8; 48] {
     message(b"seriatim sign vo", &tagged_hash(b"seriatim voucher", &[&canonical_bytes(&(subject, hashes))]))
-}
-
-/// Whether a probe is one of these requests.
-pub(crate) fn is_vouching(body: &[u8]) -> bool {
-    MARK.begins(body)
-}
-
-/// Whether a probe asks for rows of a state.
-pub(crate) fn is_chunk_request(body: &[u8]) -> bool {
-    matches!(MARK.decode(body), Some(VouchRequest::Chunk { .. }))
 }
 
 impl VouchRequest {

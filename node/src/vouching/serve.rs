@@ -22,7 +22,7 @@ const UNUSED_FOR: Duration = Duration::from_secs(120);
 
 impl Vouching {
     /// Answers a request of another node of this cluster.
-    pub(crate) async fn answer(self: &Arc<Self>, body: &[u8]) -> Bytes {
+    pub(crate) async fn answer(self: &Arc<Self>, request: Option<VouchRequest>) -> Bytes {
         let is_served = |request: &VouchRequest| {
             let needs_governors = matches!(
                 request,
@@ -30,7 +30,7 @@ impl Vouching {
             );
             (self.has_governors() || !needs_governors) && !self.dependencies.integrity.has_corrupt_tables()
         };
-        let Some(request) = MARK.decode(body).filter(is_served) else {
+        let Some(request) = request.filter(is_served) else {
             return MARK.encode(&VouchAnswer::Absent);
         };
         *lock(&self.asked) = Instant::now();

@@ -1,0 +1,131 @@
+//! The kinds of request that other nodes and validators send.
+//!
+//! [`Method`] cannot grow, so several kinds share [`Method::Status`] and begin with a [mark](crate::marked). Only this module tells
+//! them apart. An unknown mark is a plain probe, which is how a newer release detects that a peer lacks a feature.
+
+use bytes::Bytes;
+use seams::Method;
+use sequencer::NodeId;
+
+use crate::integrity::{SURVEY, SurveyRequest};
+use crate::network::TrafficClass;
+use crate::peers::{Peers, REMOVAL_INQUIRY, unsealed};
+use crate::preferred_leader::OFFER;
+use crate::restore_guard::LINEAGE;
+use crate::vouching::{GOVERNED_QUESTION, STATE_TRANSFER, VouchRequest};
+
+/// A decoded request. A content of `None` means that the kind is known but its content is not understood.
+#[derive(Debug, Clone)]
+pub(crate) enum PeerRequest {
+    /// A Raft message, or a request for a read index.
+    Sequencer(Method),
+    Forward,
+    ExchangeHead,
+    Validate,
+    AnnounceValidator,
+    /// Asks which node listens at an address.
+    Greeting,
+    /// Asks whether the ledger has governors.
+    Governed,
+    /// Asks which restores the ledger descends from.
+    Lineage,
+    /// Checks that a member responds.
+    Probe,
+    StateTransfer(Option<VouchRequest>),
+    RepairSurvey(SurveyRequest),
+    /// Asks whether this node can take over. It holds the leader's list of preferred leaders.
+    LeadershipOffer(Option<Vec<NodeId>>),
+    /// Asks for evidence that the sender was removed, starting at this signed change.
+    RemovalInquiry(Option<u64>),
+}
+
+impl PeerRequest {
+    /// Decodes a message as it is on the wire. It does not verify the envelope.
+    pub(crate) fn decode(method: Method, message: &Bytes) -> Self {
+        match method {
+            Method::RaftAppend
+            | Method::RaftVote
+            | Method::RaftSnapshotChunk
+            | Method::RaftTransferLeader
+            | Method::ReadIndex => Self::Sequencer(method),
+            Method::Forward => Self::Forward,
+            Method::ExchangeHead => Self::ExchangeHead,
+            Method::Validate => Self::Validate,
+            Method::AnnounceValidator => Self::AnnounceValidator,
+            Method::Status if Peers::is_sealed(message) => Self::decode_marked(&unsealed(message.clone())),
+            Method::Status if message == GOVERNED_QUESTION => Self::Governed,
+            Method::Status if LINEAGE.begins(message) => Self::Lineage,
+            Method::Status => Self::Greeting,
+        }
+    }
+
+    fn decode_marked(body: &[u8]) -> Self {
+        if STATE_TRANSFER.begins(body) {
+            Self::StateTransfer(STATE_TRANSFER.decode(body))
+        } else if SURVEY.begins(body) {
+            Self::RepairSurvey(SURVEY.decode(body).unwrap_or(SurveyRequest::Report))
+        } else if OFFER.begins(body) {
+            Self::LeadershipOffer(OFFER.decode(body))
+        } else if REMOVAL_INQUIRY.begins(body) {
+            Self::RemovalInquiry(REMOVAL_INQUIRY.decode(body))
+        } else {
+            Self::Probe
+        }
+    }
+
+    /// Whether the sender has to be admitted as a member. Validators have no node id, and the other exceptions are asked by nodes
+    /// that do not know their cluster yet.
+    pub(crate) const fn needs_envelope(&self) -> bool {
+        !matches!(self, Self::Validate | Self::AnnounceValidator | Self::Greeting | Self::Governed | Self::Lineage)
+    }
+
+    /// The connection that carries this request as a single call.
+    pub(crate) const fn traffic_class(&self) -> TrafficClass {
+        if matches!(
+            self,
+            Self::Sequencer(Method::RaftSnapshotChunk) | Self::StateTransfer(Some(VouchRequest::Chunk { .. }))
+        ) {
+            TrafficClass::Bulk
+        } else {
+            TrafficClass::Control
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_marks_are_recognised_only_inside_an_envelope() {
+        for (body, expected) in [
+            (b"".as_slice(), "Probe"),
+            (b"\xffunknown\x01", "Probe"),
+            (b"\xffvouch\xff\x01\x02", "StateTransfer(Some(OwnCopy))"),
+            (b"\xffvouch\xff\x01\x63", "StateTransfer(None)"),
+            (b"\xffrepair\xff\x01\x01\x07\0\0\0\0\0\0\0", "RepairSurvey(Acquire(7))"),
+            (b"\xfflead?\xff\x01\x01\0\0\0\x07\0\0\0\0\0\0\0", "LeadershipOffer(Some([7]))"),
+            (b"\xffremoved?\x01\x07\0\0\0\0\0\0\0", "RemovalInquiry(Some(7))"),
+        ] {
+            let request = PeerRequest::decode_marked(body);
+            assert_eq!(format!("{request:?}"), expected);
+            assert_eq!((request.needs_envelope(), request.traffic_class()), (true, TrafficClass::Control));
+            assert!(matches!(PeerRequest::decode(Method::Status, &Bytes::from_static(body)), PeerRequest::Greeting));
+        }
+    }
+
+    #[test]
+    fn questions_about_the_cluster_need_no_envelope() {
+        for (body, expected) in [(b"\xffgoverned?\x01".as_slice(), "Governed"), (b"\xfflineage?\x01", "Lineage")] {
+            let request = PeerRequest::decode(Method::Status, &Bytes::from_static(body));
+            assert_eq!((format!("{request:?}").as_str(), request.needs_envelope()), (expected, false));
+        }
+    }
+
+    #[test]
+    fn snapshots_and_rows_use_the_bulk_connection() {
+        let rows = PeerRequest::decode_marked(&[STATE_TRANSFER.0, &[5], &[0; 25]].concat());
+        let snapshot = PeerRequest::decode(Method::RaftSnapshotChunk, &Bytes::new());
+        assert_eq!([rows.traffic_class(), snapshot.traffic_class()], [TrafficClass::Bulk; 2]);
+    }
+}

@@ -1,0 +1,75 @@
+//! Passes each request of another node or validator to the part of the replica that serves it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use seams::stages::Stage;
+use seams::{BoxFuture, CallError, Duplex, Method, Service, offload};
+
+use super::Replica;
+use crate::peer_request::PeerRequest;
+use crate::{clocks, gateway, integrity, preferred_leader, restore_guard};
+
+impl Replica {
+    /// Serves a message that was decoded as `request`, after checking its envelope.
+    pub(crate) fn serve(
+        &self,
+        method: Method,
+        request: PeerRequest,
+        message: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        let replica = self.clone();
+        Box::pin(self.0.tasks.scope(async move {
+            if !request.needs_envelope() {
+                return replica.answer(request, message).await;
+            }
+            replica.peers().serve(method, request, message, |request, body| replica.answer(request, body)).await
+        }))
+    }
+
+    async fn answer(&self, request: PeerRequest, body: Bytes) -> Result<Bytes, CallError> {
+        match request {
+            PeerRequest::Sequencer(method) => {
+                self.0.vouching.admit(method, &body).await?;
+                let answer = self.sequencer().handle(method, body).await?;
+                Ok(if clocks::carries_time(method) { self.clocks().add_time(&answer) } else { answer })
+            }
+            PeerRequest::Forward => Stage::Replication.poll(gateway::serve_forward(&self.0.dependencies, &body)).await,
+            PeerRequest::ExchangeHead => self.0.heads.serve(&body).await,
+            PeerRequest::Validate => self.0.service.validate(body).await,
+            PeerRequest::AnnounceValidator => match self.pool().handle_announcement(&body) {
+                Ok(reception) => Ok(reception.encode()),
+                Err(fault) => Err(CallError::Refused { code: 400, message: fault.to_string(), retry_after: None }),
+            },
+            PeerRequest::Greeting => Err(CallError::Unreachable("only the node's API answers greetings".to_owned())),
+            PeerRequest::Governed => Ok(self.0.vouching.answer_governed()),
+            PeerRequest::Lineage => Ok(restore_guard::answer(self.peers())),
+            PeerRequest::Probe => Ok(self.peers().answer_probe()),
+            PeerRequest::StateTransfer(request) => Ok(self.0.vouching.answer(request).await),
+            PeerRequest::RepairSurvey(request) => Ok(integrity::answer_survey(self, request).await),
+            PeerRequest::LeadershipOffer(list) => Ok(preferred_leader::answer(self, list)),
+            PeerRequest::RemovalInquiry(first_change) => {
+                let (peers, state) = (self.peers().clone(), Arc::clone(self.state()));
+                Ok(offload(self.compute(), move || peers.removal_evidence(&state, first_change)).await)
+            }
+        }
+    }
+}
+
+/// Serves the calls of other nodes and validators.
+impl Service for Replica {
+    fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        self.serve(method, PeerRequest::decode(method, &body), body)
+    }
+
+    fn accept(&self, method: Method, duplex: Duplex) {
+        let replica = self.clone();
+        drop(self.0.tasks.spawn(async move {
+            if let Some(admitted) = replica.0.peers.accept(method, duplex).await
+                && let Some(admitted) = replica.0.vouching.admit_stream(admitted).await
+            {
+                Stage::Replication.measure(|| replica.0.dependencies.sequencer.accept(method, admitted));
+            }
+        }));
+    }
+}

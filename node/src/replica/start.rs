@@ -1,0 +1,237 @@
+//! Assembles a replica from its options and dependencies, and starts its background tasks.
+
+use std::sync::Arc;
+
+use ledger::check::LedgerIdentity;
+use ledger::protocol::Protocol;
+use ledger::signature::SigningKey;
+use ledger::{Hash, Limits};
+use seams::stages::Stage;
+use seams::{Clock, Compute, Entropy, TaskGroup, Transport, compiled_once};
+use sequencer::{Machine, NodeId, Sequencer, SequencerDependencies, StartFault};
+use state::{FlushSize, StateFault};
+use storage::LogEngine;
+use tokio::sync::watch;
+use validator::{PoolOptions, ServiceOptions, ValidatorPool, ValidatorService};
+
+use super::{Replica, ReplicaInner};
+use crate::clocks::{ClockedTransport, Clocks};
+use crate::gateway::{Gateway, GatewayDependencies, GatewayOptions, Waiting};
+use crate::heads::Heads;
+use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
+use crate::machine::LedgerMachine;
+use crate::peers::{AppliedCluster, PeerOptions, Peers, PeersDependencies};
+use crate::preferred_leader;
+use crate::restore_guard::RestoreGuard;
+use crate::round_trips::RoundTrips;
+use crate::transaction_metrics::TransactionMetrics;
+use crate::vouching::{Fetcher, Vouching, VouchingDependencies};
+
+/// The options of a replica.
+#[derive(Debug, Clone)]
+pub struct ReplicaOptions {
+    /// The ledger that it belongs to.
+    pub identity: LedgerIdentity,
+    /// The key that signs heads. It also signs certificates when this process validates because no validator is available.
+    pub key: SigningKey,
+    /// The sequencer's options, including the node id.
+    pub sequencer: sequencer::SequencerOptions,
+    /// Where this node and the others are.
+    pub peers: PeerOptions,
+    /// The gateway's limits.
+    pub gateway: GatewayOptions,
+    /// How the gateway uses validators.
+    pub pool: PoolOptions,
+    /// Limits of the validation that this node does for others.
+    pub validation: ServiceOptions,
+    /// How many changes gather in memory before a flush.
+    pub flush_size: FlushSize,
+    /// Larger log entries are prepared on worker threads.
+    pub inline_entry_bytes_max: usize,
+    /// The newest protocol version that the replica supports.
+    pub protocol_newest: Protocol,
+    /// The day, as its first millisecond, to which an operator lets the clock of a lone voter leap.
+    pub accepted_day_ms: Option<u64>,
+    /// The hash of a state that the operator vouches for, where no two members can.
+    pub accepted_state: Option<Hash>,
+    /// Whether the operator says that the ledger has governors, whatever the members report.
+    pub expects_governors: bool,
+    /// The pace of scrubbing.
+    pub scrub: ScrubOptions,
+    /// The nodes that should lead, best first.
+    pub preferred_leaders: Vec<NodeId>,
+}
+
+/// A replica's dependencies.
+#[derive(Debug, Clone)]
+pub struct ReplicaDependencies {
+    /// Carries calls to the cluster's other processes.
+    pub transport: Arc<dyn Transport>,
+    /// The threads for parallel work.
+    pub compute: Arc<dyn Compute>,
+    /// The wall clock.
+    pub clock: Arc<dyn Clock>,
+    /// The source of randomness, which simulations seed.
+    pub entropy: Arc<dyn Entropy>,
+    /// The storage of the Raft log.
+    pub log: Arc<dyn LogEngine>,
+    /// The volume of the ledger's tables, with what is known about corruption on it.
+    pub integrity: Integrity,
+}
+
+impl ReplicaDependencies {
+    /// Records a start on this disk. `applied_end` is the index after the state's last entry.
+    pub(crate) async fn start_peers(
+        &self,
+        options: &ReplicaOptions,
+        applied: watch::Receiver<Arc<AppliedCluster>>,
+        applied_end: u64,
+    ) -> Result<Peers, ReplicaFault> {
+        let (Self { transport, entropy, log, .. }, node) = (self.clone(), options.sequencer.id);
+        let (identity, key) = (options.identity, options.key.party());
+        let dependencies = PeersDependencies { node, identity, key, transport, entropy, log, applied };
+        let peers = Peers::start(options.peers.clone(), dependencies, applied_end).await?;
+        peers.map_err(|exclusion| ReplicaFault::Excluded(exclusion.advice(node)))
+    }
+}
+
+/// Why a replica cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicaFault {
+    /// The ledger's state cannot be opened.
+    #[error(transparent)]
+    State(#[from] StateFault),
+    /// The state machine cannot resume.
+    #[error(transparent)]
+    Machine(#[from] sequencer::MachineFault),
+    /// The sequencer cannot start.
+    #[error(transparent)]
+    Start(#[from] StartFault),
+    /// The disk is not that of a member; says why, and what to do.
+    #[error("{0}")]
+    Excluded(String),
+    /// The tables are corrupt and cannot be repaired; says why, and what to do.
+    #[error("{0}")]
+    Unrepaired(String),
+}
+
+impl Replica {
+    /// Starts a replica from its disks, after repairing its tables if that is due. Its tasks join the caller's task group.
+    ///
+    /// # Errors
+    /// If the stored data does not allow the start; the message says what to do.
+    #[compiled_once]
+    pub async fn start(options: ReplicaOptions, supplied: ReplicaDependencies) -> Result<Self, ReplicaFault> {
+        let (kv, state) = integrity::open_state(&options, &supplied).await?;
+        let state = Arc::new(state.with_flush_size(options.flush_size).with_protocol_newest(options.protocol_newest)?);
+        let ReplicaDependencies { transport: bare_transport, compute, clock, entropy, log, integrity } =
+            supplied.clone();
+        let waiting = Arc::new(Waiting::default());
+        let observer = Arc::clone(&waiting);
+        let metrics = Arc::new(TransactionMetrics::default());
+        let machine = LedgerMachine::new(
+            Arc::clone(&state),
+            Arc::clone(&compute),
+            observer,
+            Arc::clone(&entropy),
+            Arc::clone(&metrics),
+            options.inline_entry_bytes_max,
+        );
+        let machine = Arc::new(machine?);
+        let (heads, attestations, cluster) = (machine.heads(), machine.attestations(), machine.cluster());
+        let applied_end = machine.applied()?.map_or(0, |applied| applied.last.index + 1);
+        let peers = supplied.start_peers(&options, cluster.clone(), applied_end).await?;
+        let (fetcher, listed) = (Fetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.listed);
+        let ReplicaOptions { identity, key, sequencer, gateway, pool, validation, accepted_day_ms, scrub, .. } =
+            options;
+        let transport: Arc<dyn Transport> = Arc::new(peers.clone());
+        let clocks = Arc::new(Clocks::new(clock).accepting(accepted_day_ms));
+        let clocked = ClockedTransport { transport: Arc::clone(&transport), clocks: Arc::clone(&clocks) };
+        let sequencer_dependencies = SequencerDependencies {
+            transport: Arc::new(clocked),
+            compute: Arc::clone(&compute),
+            entropy: Arc::clone(&entropy),
+        };
+        let machine: Arc<dyn Machine> = machine;
+        let sequencer = Stage::Replication
+            .poll(Sequencer::start(sequencer, sequencer_dependencies, Arc::clone(&log), machine))
+            .await?;
+        clocks.follow_members(sequencer.watch());
+        peers.follow(&sequencer, heads.clone());
+        let pool = ValidatorPool::new(
+            pool,
+            Arc::clone(&transport),
+            Arc::clone(&compute),
+            identity,
+            key.clone(),
+            Arc::clone(&entropy),
+        );
+        let dependencies = GatewayDependencies {
+            sequencer: sequencer.clone(),
+            state: Arc::clone(&state),
+            pool,
+            transport: Arc::clone(&transport),
+            clocks,
+            heads: heads.clone(),
+            attestations: attestations.clone(),
+            metrics,
+            settings_lock: Arc::default(),
+            round_trips: RoundTrips::default(),
+            restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
+        };
+        let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
+        let vouching = Vouching::start(VouchingDependencies {
+            fetcher,
+            integrity: integrity.clone(),
+            key: key.clone(),
+            sequencer: sequencer.clone(),
+            state: Arc::clone(&state),
+            peers: peers.clone(),
+            transport: bare_transport,
+            compute: Arc::clone(&compute),
+        });
+        let heads = Heads::start(key.clone(), sequencer, state, peers.clone(), dependencies.round_trips.clone(), heads);
+        let service = ValidatorService::new(validation, identity, Limits::V1, key.clone(), Arc::clone(&compute));
+        let tasks = TaskGroup::current().unwrap_or_default();
+        drop(tasks.spawn(integrity.clone().record_cluster(cluster.clone(), Arc::clone(&compute))));
+        let scrubber =
+            Scrubber { options: scrub, integrity: integrity.clone(), log: supplied.log, kv, compute: supplied.compute };
+        drop(tasks.spawn(scrubber.run()));
+        let replica = Self(Arc::new(ReplicaInner {
+            dependencies,
+            log,
+            integrity,
+            peers,
+            gateway,
+            heads,
+            vouching,
+            attestations,
+            service,
+            compute,
+            key,
+            preferred_leaders: options.preferred_leaders,
+            tasks,
+        }));
+        replica.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+        drop(seams::tasks::spawn(replica.clone().register()));
+        drop(seams::tasks::spawn(replica.clone().publish_validator_set(cluster)));
+        drop(seams::tasks::spawn(integrity::schedule_repairs(replica.clone(), entropy)));
+        drop(seams::tasks::spawn(
+            replica.round_trips().clone().measure(replica.peers().clone(), replica.sequencer().clone()),
+        ));
+        if !replica.preferred_leaders().is_empty() {
+            drop(seams::tasks::spawn(preferred_leader::run(replica.clone())));
+        }
+        Ok(replica)
+    }
+
+    /// Reports every change of the validator set to the pool, even when no bundles arrive.
+    async fn publish_validator_set(self, mut cluster: watch::Receiver<Arc<AppliedCluster>>) {
+        loop {
+            self.0.dependencies.pool.observe(&self.0.dependencies.state.configuration().validators);
+            if cluster.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
