@@ -17,7 +17,7 @@ pub mod heads;
 mod vouching;
 pub mod integrity;
 pub mod restore_guard;
-mod preferred_leader;
+mod leadership;
 mod peer_request;
 pub mod replica;
 mod access;

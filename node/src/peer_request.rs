@@ -8,9 +8,9 @@ use seams::Method;
 use sequencer::NodeId;
 
 use crate::integrity::{SURVEY, SurveyRequest};
+use crate::leadership::OFFER;
 use crate::network::TrafficClass;
 use crate::peers::{Peers, REMOVAL_INQUIRY, unsealed};
-use crate::preferred_leader::OFFER;
 use crate::restore_guard::LINEAGE;
 use crate::vouching::{GOVERNED_QUESTION, STATE_TRANSFER, VouchRequest};
 

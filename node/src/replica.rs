@@ -9,7 +9,6 @@ mod stop;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ledger::change::DecodedChange;
 use ledger::entry::ConfigurationChange;
@@ -20,14 +19,15 @@ use sequencer::{EntryId, MemberFault, NodeId, Sequencer};
 use state::{LedgerState, StateFault};
 use storage::{LogEngine, LogMetrics, SnapshotSource, Table};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use validator::{ValidatorPool, ValidatorService};
 
 use crate::clocks::{ClockLeap, Clocks};
 use crate::gateway::{self, Gateway, GatewayDependencies};
 use crate::heads::{HeadDifference, Heads};
 use crate::integrity::Integrity;
-use crate::peers::{Exclusion, Peers};
+use crate::leadership::TransferHistory;
+use crate::peers::Peers;
 use crate::restore_guard::RestoreObstacle;
 use crate::round_trips::RoundTrips;
 use crate::vouching::{Fetcher, Vouching};
@@ -35,9 +35,6 @@ use crate::vouching::{Fetcher, Vouching};
 pub use self::reads::{Freshness, FreshnessFault};
 pub use self::start::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
 pub use self::stop::StopReason;
-
-/// How long a stopping leader waits for its successor.
-pub(crate) const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Disk usage in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +64,7 @@ struct ReplicaInner {
     compute: Arc<dyn Compute>,
     key: SigningKey,
     preferred_leaders: Vec<NodeId>,
+    transfer_history: TransferHistory,
     tasks: TaskGroup,
 }
 
@@ -115,6 +113,10 @@ impl Replica {
 
     pub(crate) fn preferred_leaders(&self) -> &[NodeId] {
         &self.0.preferred_leaders
+    }
+
+    pub(crate) fn transfer_history(&self) -> &TransferHistory {
+        &self.0.transfer_history
     }
 
     pub(crate) fn fetcher(&self) -> &Fetcher {
@@ -301,30 +303,5 @@ impl Replica {
     #[compiled_once]
     pub async fn attest(&self, attestation: Vec<u8>, deadline: Instant) -> Result<(), gateway::ConfigureFault> {
         gateway::attest(&self.0.dependencies, attestation, deadline).await
-    }
-
-    /// Whether this node has learned that it was removed from the cluster.
-    #[must_use]
-    pub fn is_removed(&self) -> bool {
-        self.0.peers.exclusion() == Some(Exclusion::Removed)
-    }
-
-    /// Transfers leadership if this node is the leader, and stops taking part in consensus.
-    #[compiled_once]
-    pub async fn shutdown(&self) {
-        let status = self.0.dependencies.sequencer.status();
-        if status.leader.as_ref().is_some_and(|leader| leader.id == status.id) {
-            let furthest = status.replicated.iter().filter(|(id, _)| status.members.voters.contains_key(id));
-            if let Some((successor, _)) = furthest.max_by_key(|(_, index)| **index) {
-                // a change of the members that cannot be committed keeps a transfer from beginning
-                let transfer = self.0.dependencies.sequencer.transfer_leader(*successor, LEADER_TRANSFER_TIMEOUT);
-                let transferred = timeout(LEADER_TRANSFER_TIMEOUT * 2, transfer).await;
-                if let Err(fault) = transferred.unwrap_or(Err(MemberFault::InProgress)) {
-                    tracing::warn!(%fault, "stopping without transferring leadership");
-                }
-            }
-        }
-        self.0.dependencies.state.stop_pacing();
-        self.0.dependencies.sequencer.shutdown().await;
     }
 }

@@ -108,13 +108,15 @@ impl LogStoreInner {
 
     /// Writes the committed position now, instead of with the next entries. It is queued after those that it covers.
     pub(crate) async fn write_committed(&self) -> Result<(), StorageFault> {
-        let committed = {
+        let durable = {
             let state = self.state();
             // a position from a snapshot may be ahead of what the log has been given so far
-            state.committed.filter(|id| state.committed_dirty && (state.begin()..state.end()).contains(&id.index))
+            let committed = state.committed.filter(|id| (state.begin()..state.end()).contains(&id.index));
+            let Some(committed) = committed else { return Ok(()) };
+            // queued under the lock, so that it cannot overwrite a newer position
+            self.engine.append(LogBatch::new().put_meta(MetaKey::Committed, encoding::encode(&committed)))
         };
-        let Some(committed) = committed else { return Ok(()) };
-        self.engine.append(LogBatch::new().put_meta(MetaKey::Committed, encoding::encode(&committed))).await
+        durable.await
     }
 
     /// Watches the bytes of entries in the log. Watchers are woken only above the limit.

@@ -149,6 +149,7 @@ impl Sequencer {
         }
         self.require_caught_up(&status, to)?;
         let deadline = Instant::now() + timeout;
+        self.publish_transfer(to);
         self.raft().trigger().transfer_leader(to).await.map_err(unknown)?;
         let mut watch = self.watch();
         let changed = watch.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.id != status.id));

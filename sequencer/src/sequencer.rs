@@ -82,6 +82,7 @@ struct SequencerInner {
     receiver: Receiver,
     status: watch::Receiver<Status>,
     leadership: watch::Receiver<Leadership>,
+    transfer_target: watch::Sender<Option<NodeId>>,
     waiters: Arc<Waiters>,
     transfers: Transfers,
     fatal: FatalSwitch,
@@ -154,6 +155,7 @@ impl Sequencer {
             log,
             status,
             leadership,
+            transfer_target: watch::Sender::new(None),
             waiters,
             transfers,
             fatal,
@@ -260,6 +262,16 @@ impl Sequencer {
     #[must_use]
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
+    }
+
+    /// Watches the target of each leadership transfer that this node starts or is told of. The leader tells every voter.
+    #[must_use]
+    pub fn watch_transfers(&self) -> watch::Receiver<Option<NodeId>> {
+        self.0.transfer_target.subscribe()
+    }
+
+    pub(crate) fn publish_transfer(&self, target: NodeId) {
+        self.0.transfer_target.send_replace(Some(target));
     }
 
     /// Watches the status of the node.
@@ -385,7 +397,7 @@ impl Sequencer {
         match method {
             Method::RaftAppend => serve::append(raft, body).await,
             Method::RaftVote => serve::vote(raft, body).await,
-            Method::RaftTransferLeader => serve::transfer_leader(raft, body).await,
+            Method::RaftTransferLeader => serve::transfer_leader(self, body).await,
             Method::RaftSnapshotChunk => self.0.receiver.step(body).await,
             Method::ReadIndex => {
                 self.follower_waits();

@@ -3,6 +3,7 @@
 //! Each scenario returns what went wrong. In a build with injected bugs, every guard is removed in turn, and its scenario has to fail.
 
 mod exclusion;
+mod leadership;
 mod pruning;
 mod repair;
 mod sites;

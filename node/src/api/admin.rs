@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::status::LAG_MAX;
 use super::{Api, faults};
 use crate::gateway::ConfigureFault;
+use crate::leadership::{HandoverReason, hand_over};
 use crate::peers::CandidateHistory;
 use crate::replica::Replica;
 
@@ -106,7 +107,7 @@ impl Api {
             }
             if *change == MemberChange::Remove(sequencer.id()) {
                 self.refuse_unsigned_members(change).map_err(|fault| faults::member(&fault))?;
-                return step_down(sequencer).await;
+                return step_down(replica).await;
             }
             let made = timeout_at(deadline, apply_change(self, replica, change)).await;
             match made.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
@@ -288,14 +289,9 @@ async fn leader_elsewhere(sequencer: &Sequencer) -> Result<Option<Leader>, Probl
 }
 
 /// Transfers leadership, so that the next leader can remove this node.
-async fn step_down(sequencer: &Sequencer) -> Result<ChangeResult, Problem> {
-    let status = sequencer.status();
-    let voters = status.replicated.iter().filter(|(id, _)| status.members.voters.contains_key(id));
-    let Some((successor, _)) = voters.max_by_key(|(_, index)| **index) else {
-        return Err(Problem::new(ProblemKind::MembershipUnsafe, "this node is the only voter"));
-    };
-    sequencer.transfer_leader(*successor, ELECTION_TIMEOUT).await.map_err(|fault| faults::member(&fault))?;
-    leader_elsewhere(sequencer)
+async fn step_down(replica: &Replica) -> Result<ChangeResult, Problem> {
+    hand_over(replica, HandoverReason::Removal).await.map_err(|fault| faults::member(&fault))?;
+    leader_elsewhere(replica.sequencer())
         .await?
         .map(ChangeResult::Redirect)
         .ok_or_else(|| faults::no_leader("leadership was not transferred"))

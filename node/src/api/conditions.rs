@@ -66,7 +66,7 @@ impl Api {
         report.warning("wrong_key", replica.and_then(wrong_key));
         report.not_ready("no_validator", replica.and_then(no_validator));
         report.warning("high_rtt", replica.and_then(Replica::round_trip_warning));
-        report.warning("unknown_preferred_leader", replica.and_then(crate::preferred_leader::warning));
+        report.warning("unknown_preferred_leader", replica.and_then(crate::leadership::preference_warning));
         let restore = replica.and_then(Replica::restore_obstacle);
         let message = |is_checking| restore.as_ref().filter(|it| (**it == RestoreObstacle::Checking) == is_checking);
         report.not_ready("checking_restore", message(true).map(ToString::to_string));

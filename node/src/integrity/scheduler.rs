@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
 use seams::{Entropy, next_u64};
-use sequencer::{NodeId, RaftRole};
-use tokio::time::{Instant, sleep, timeout};
+use sequencer::NodeId;
+use tokio::time::{Instant, sleep};
 
 use super::repair::{NO_SOURCE, locate};
 use super::survey::{PeerReport, Survey, SurveyRequest};
 use super::{Integrity, RepairMode};
-use crate::replica::{LEADER_TRANSFER_TIMEOUT, Replica};
+use crate::leadership::{HandoverReason, hand_over};
+use crate::replica::Replica;
 use crate::vouching::{FetchProgress, VOUCHERS_MIN};
 
 const NO_SPARE_VOTER: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
@@ -42,12 +43,12 @@ pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>
         // a peer keeps up if it has this entry after the pause
         let committed = replica.sequencer().status().committed.map(|id| id.index);
         sleep(Duration::from_millis(PAUSE_MS + next_u64(&*entropy) % PAUSE_MS)).await;
-        let survey = Survey::take(replica.peers(), SurveyRequest::Report).await;
         let round = SchedulingRound { replica: &replica, committed };
-        round.transfer_leadership(|node| survey.0.get(&node).is_none_or(|(_, report)| !report.has_findings)).await;
+        round.transfer_leadership(HandoverReason::Corruption).await;
         if !integrity.has_corrupt_tables() || Instant::now() < not_before {
             continue;
         }
+        let survey = Survey::take(replica.peers(), SurveyRequest::Report).await;
         match round.prepare(&survey).await {
             Ok(quorum) if integrity.has_corrupt_tables() => break quorum,
             Ok(_) => {}
@@ -93,7 +94,7 @@ impl SchedulingRound<'_> {
         }
         let grants = Survey::take(peers, SurveyRequest::Acquire(own)).await;
         let mut outcome = self.require_quorum(&grants, |it| it.lease_holder == Some(own)).map_err(|_quorum| waits());
-        if outcome.is_ok() && !self.transfer_leadership(|node| grants.0.contains_key(&node)).await {
+        if outcome.is_ok() && !self.transfer_leadership(HandoverReason::Repair).await {
             outcome = Err("It is waiting for another node to take over as leader".to_owned());
         }
         if outcome.is_err() {
@@ -135,19 +136,8 @@ impl SchedulingRound<'_> {
         )
     }
 
-    /// Transfers leadership to an eligible voter that keeps up. Returns false if this node still leads.
-    async fn transfer_leadership(&self, is_eligible: impl Fn(NodeId) -> bool) -> bool {
-        let sequencer = self.replica.sequencer();
-        let status = sequencer.status();
-        if status.role != RaftRole::Leader || is_planted(Flaw::CorruptLeaderStays) {
-            return true;
-        }
-        let can_lead =
-            |node| status.members.voters.contains_key(&node) && !sequencer.is_silent(node) && is_eligible(node);
-        let candidates = status.replicated.iter().filter(|(node, at)| can_lead(**node) && **at >= self.committed);
-        let Some((&successor, _)) = candidates.max_by_key(|(_, matched)| **matched) else { return false };
-        tracing::info!(successor, "transferring leadership, because this node has corrupt data");
-        let transfer = sequencer.transfer_leader(successor, LEADER_TRANSFER_TIMEOUT);
-        matches!(timeout(LEADER_TRANSFER_TIMEOUT * 2, transfer).await, Ok(Ok(leader)) if leader != status.id)
+    /// Returns false if this node still leads.
+    async fn transfer_leadership(&self, reason: HandoverReason) -> bool {
+        is_planted(Flaw::CorruptLeaderStays) || hand_over(self.replica, reason).await.is_ok()
     }
 }

@@ -45,7 +45,8 @@ pub(super) struct PeerReport {
     pub(super) is_leader: bool,
     /// Whether it is a voter that knows of no corruption in its tables, and whose ledger is not disputed.
     pub(super) is_source: bool,
-    pub(super) has_findings: bool,
+    /// Release 0.3.0 chooses its successor by this.
+    has_findings: bool,
     pub(super) has_governors: bool,
     /// The index after the last entry that it has applied.
     pub(super) applied_end: u64,

@@ -8,7 +8,7 @@ use seams::{BoxFuture, CallError, Duplex, Method, Service, offload};
 
 use super::Replica;
 use crate::peer_request::PeerRequest;
-use crate::{clocks, gateway, integrity, preferred_leader, restore_guard};
+use crate::{clocks, gateway, integrity, leadership, restore_guard};
 
 impl Replica {
     /// Serves a message that was decoded as `request`, after checking its envelope.
@@ -47,7 +47,7 @@ impl Replica {
             PeerRequest::Probe => Ok(self.peers().answer_probe()),
             PeerRequest::StateTransfer(request) => Ok(self.0.vouching.answer(request).await),
             PeerRequest::RepairSurvey(request) => Ok(integrity::answer_survey(self, request).await),
-            PeerRequest::LeadershipOffer(list) => Ok(preferred_leader::answer(self, list)),
+            PeerRequest::LeadershipOffer(list) => Ok(leadership::answer_offer(self, list).await),
             PeerRequest::RemovalInquiry(first_change) => {
                 let (peers, state) = (self.peers().clone(), Arc::clone(self.state()));
                 Ok(offload(self.compute(), move || peers.removal_evidence(&state, first_change)).await)

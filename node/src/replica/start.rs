@@ -19,9 +19,9 @@ use crate::clocks::{ClockedTransport, Clocks};
 use crate::gateway::{Gateway, GatewayDependencies, GatewayOptions, Waiting};
 use crate::heads::Heads;
 use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
+use crate::leadership::{self, TransferHistory};
 use crate::machine::LedgerMachine;
 use crate::peers::{AppliedCluster, PeerOptions, Peers, PeersDependencies};
-use crate::preferred_leader;
 use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
@@ -210,6 +210,7 @@ impl Replica {
             compute,
             key,
             preferred_leaders: options.preferred_leaders,
+            transfer_history: TransferHistory::default(),
             tasks,
         }));
         replica.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -219,9 +220,7 @@ impl Replica {
         drop(seams::tasks::spawn(
             replica.round_trips().clone().measure(replica.peers().clone(), replica.sequencer().clone()),
         ));
-        if !replica.preferred_leaders().is_empty() {
-            drop(seams::tasks::spawn(preferred_leader::run(replica.clone())));
-        }
+        drop(seams::tasks::spawn(leadership::run(replica.clone())));
         Ok(replica)
     }
 

@@ -1,10 +1,14 @@
-//! Why a replica stops. Its owner decides by the [`StopReason`] alone whether to repair the tables or to exit.
+//! How and why a replica stops. Its owner decides by the [`StopReason`] alone whether to repair the tables or to exit.
 
-use sequencer::{FatalFault, StartFault};
+use seams::compiled_once;
+use sequencer::{FatalFault, MemberFault, StartFault};
 use state::StateFault;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::{Replica, ReplicaFault};
+use crate::leadership::{HandoverReason, SHUTDOWN_HANDOVER_TIMEOUT, hand_over};
+use crate::peers::Exclusion;
 
 /// Why a replica has stopped or failed to start. The text is only for operators.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +75,25 @@ impl Replica {
             () = self.integrity().repair_planned() => StopReason::PlannedRepair,
         }
     }
+
+    /// Whether this node has learned that it was removed from the cluster.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.peers().exclusion() == Some(Exclusion::Removed)
+    }
+
+    /// Transfers leadership if this node is the leader, and stops taking part in consensus.
+    #[compiled_once]
+    pub async fn shutdown(&self) {
+        if self.sequencer().status().members.voters.len() > 1 {
+            let handover = timeout(SHUTDOWN_HANDOVER_TIMEOUT, hand_over(self, HandoverReason::Shutdown)).await;
+            if let Err(fault) = handover.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
+                tracing::warn!(%fault, "stopping without transferring leadership");
+            }
+        }
+        self.state().stop_pacing();
+        self.sequencer().shutdown().await;
+    }
 }
 
 async fn first<T: Clone>(mut source: watch::Receiver<Option<T>>) -> Option<T> {
@@ -88,7 +111,7 @@ mod tests {
     fn the_type_of_a_fault_decides_about_a_repair_and_not_its_text() {
         let corrupt = || StorageFault::corruption("ledger".as_ref(), "a file", "wrong checksum");
         let recovery = |fault| ReplicaFault::Start(StartFault::Recovery(fault));
-        let lookup = |fault| StateFault::View(ledger::apply::ViewFault(Box::new(StateFault::Storage(fault))));
+        let lookup = |fault| StateFault::View(ledger::view::ViewFault(Box::new(StateFault::Storage(fault))));
         for (fault, needs_repair) in [
             (ReplicaFault::State(corrupt().into()), true),
             (ReplicaFault::State(lookup(corrupt())), true),

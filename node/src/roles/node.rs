@@ -30,9 +30,10 @@ use crate::config::NodeConfig;
 use crate::data_dir::{LEDGER, LOG, data_identity, volume};
 use crate::gateway::{Delays, GatewayOptions};
 use crate::integrity::Integrity;
+use crate::leadership::SHUTDOWN_HANDOVER_TIMEOUT;
 use crate::network::{Channels, GrpcTransport, MESSAGE_BYTES_MAX};
 use crate::peers::PeerOptions;
-use crate::replica::{LEADER_TRANSFER_TIMEOUT, Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions, StopReason};
+use crate::replica::{Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions, StopReason};
 use crate::{grpc, http};
 
 /// How long a stopping node waits for its admitted submissions to be answered.
@@ -40,7 +41,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it waits for its part in the order to end, a transfer of leadership included.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 const _: () = assert!(
-    SHUTDOWN_TIMEOUT.as_millis() > 2 * LEADER_TRANSFER_TIMEOUT.as_millis(),
+    SHUTDOWN_TIMEOUT.as_millis() > SHUTDOWN_HANDOVER_TIMEOUT.as_millis(),
     "a stopping leader has the time to transfer leadership"
 );
 /// How long a stopping node waits for its log and its database to close.

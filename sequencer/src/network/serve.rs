@@ -3,9 +3,12 @@
 use bytes::Bytes;
 use futures::StreamExt;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
 use seams::{CallError, Duplex};
 
+use crate::config::TypeConfig;
 use crate::encoding::{self, AppendResponse, Ballot, EncodedForm, Malformed};
+use crate::sequencer::Sequencer;
 use crate::state_machine::Raft;
 
 /// [`CallError::Refused`] codes of this crate.
@@ -47,8 +50,10 @@ pub(crate) async fn vote(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
     Ok(encoding::encode(&answer.map_err(stopped)?))
 }
 
-pub(crate) async fn transfer_leader(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
-    let answer = raft.handle_transfer_leader(read(&body)?).await.map_err(stopped)?;
+pub(crate) async fn transfer_leader(sequencer: &Sequencer, body: Bytes) -> Result<Bytes, CallError> {
+    let request: TransferLeaderRequest<TypeConfig> = read(&body)?;
+    sequencer.publish_transfer(*request.to_node_id());
+    let answer = sequencer.raft().handle_transfer_leader(request).await.map_err(stopped)?;
     Ok(encoding::encode(&answer))
 }
 

@@ -250,7 +250,9 @@ fn the_promoted_node_can_complete_its_interrupted_promotion() {
             let promoting = cluster.node(old).clone();
             let promoted = tokio::spawn(async move { promoting.promote(4).await });
             let mut status = cluster.node(old).watch();
-            drop(status.wait_for(|status| status.members.changing).await.unwrap());
+            let changing =
+                tokio::time::timeout(Duration::from_secs(10), status.wait_for(|status| status.members.changing));
+            assert!(changing.await.is_ok(), "seed {seed}: {:?}", promoted.await);
             tokio::time::sleep(Duration::from_millis(seed % 3)).await;
             cluster.crash(old);
             promoted.abort();

@@ -48,7 +48,7 @@ impl Scenario {
         scenario
     }
 
-    fn term(&self) -> u64 {
+    pub(super) fn term(&self) -> u64 {
         self.cluster.replicas().iter().map(|(_, it)| it.sequencer().status().term).max().unwrap()
     }
 
@@ -135,6 +135,9 @@ async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -
     for _ in 0..20 {
         join_all((0..100).map(|_| scenario.propose(1, SECOND))).await;
     }
+    // only node 2 gets the last entry, so it has to search for the end of node 3's log
+    scenario.cut(1, 3);
+    scenario.propose(1, Duration::from_millis(60)).await;
     scenario.isolate(1);
     let lost = Instant::now();
     scenario.commit_marker(2).await?;

@@ -1,0 +1,129 @@
+//! A leader hands over to the best healthy voter, and a voter that cannot lead causes no series of elections.
+
+use std::time::Duration;
+
+use chaos_tests::sim::disk::Corruption;
+use node::api::admin::MemberChange;
+use sequencer::NodeId;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{SECOND, Scenario, TICK, Verdict, require, scenarios, within};
+
+scenarios! {
+    a_leaving_leader_skips_dead_slow_and_corrupt_voters, SuccessorUnchecked => "does not lead";
+    a_leader_leaves_even_if_every_voter_is_slow;
+    a_preferred_node_leads_only_while_its_disk_is_fast, SuccessorUnchecked => "election";
+    failed_transfers_back_off_under_every_leader, TransferWithoutBackoff => "attempts";
+    a_leader_with_a_slow_disk_hands_over, SlowLeaderStays => "still leads";
+}
+
+const SLOW_SYNC: Duration = Duration::from_millis(400);
+
+impl Scenario {
+    /// A cluster with production timers, in which the first preferred node leads.
+    async fn preferring(seed: u64, nodes: u64, preferred: &[NodeId]) -> Self {
+        let scenario = Self::begin(seed, |options| {
+            (options.nodes, options.rtt_max, options.preferred_leaders) =
+                (nodes, Some(SECOND / 10), preferred.to_vec());
+        })
+        .await;
+        assert!(within(SECOND * 30, || scenario.cluster.leaders() == preferred[..1]).await);
+        sleep(SECOND).await;
+        scenario
+    }
+
+    fn set_sync_time(&self, node: NodeId, time: Duration) {
+        self.cluster.disk(node).conditions().set_sync(time..=time);
+    }
+
+    async fn transfer(&self, from: NodeId, to: NodeId) {
+        assert_eq!(self.on(from, async move |it| it.sequencer().transfer_leader(to, SECOND).await).await, Ok(to));
+    }
+
+    /// Runs the part of a leader's removal in which it hands over.
+    async fn begin_removal(&self, leader: NodeId) -> Verdict {
+        let (group, api) = self.cluster.api(leader).unwrap();
+        let removal = group.spawn(async move { api.change_members(&MemberChange::Remove(leader)).await });
+        removal.await.unwrap().map(drop).map_err(|problem| problem.to_string())
+    }
+}
+
+async fn a_leaving_leader_skips_dead_slow_and_corrupt_voters(seed: u64) -> Verdict {
+    for is_removed in [false, true] {
+        let scenario = Scenario::preferring(seed, 5, &[1, 5, 3]).await;
+        match seed % 3 {
+            0 => scenario.isolate(5),
+            1 => scenario.set_sync_time(5, SLOW_SYNC),
+            _ => {
+                scenario.corrupt(5, Corruption::Latent);
+                scenario.eventually("no finding", || scenario.replica(5).integrity().has_findings()).await?;
+            }
+        }
+        let term = scenario.term();
+        if is_removed {
+            scenario.begin_removal(1).await?;
+        } else {
+            scenario.on(1, async |it| it.shutdown().await).await;
+        }
+        let outcome = (scenario.cluster.leaders(), scenario.term() - term);
+        require(outcome == (vec![3], 1), &format!("node 3 does not lead after one election: {outcome:?}"))?;
+        scenario.commit_marker(2).await?;
+    }
+    Ok(())
+}
+
+async fn a_leader_leaves_even_if_every_voter_is_slow(seed: u64) -> Verdict {
+    let scenario = Scenario::preferring(seed, 3, &[1, 3]).await;
+    for node in [2, 3] {
+        scenario.set_sync_time(node, SLOW_SYNC);
+    }
+    let mut transfers = scenario.replica(1).sequencer().watch_transfers();
+    let recover = async {
+        drop(timeout(SECOND * 5, transfers.changed()).await);
+        for node in [2, 3] {
+            scenario.set_sync_time(node, TICK);
+        }
+    };
+    tokio::join!(scenario.begin_removal(1), recover).0?;
+    require(scenario.cluster.leaders() == [3], "the preferred voter does not lead")
+}
+
+async fn a_preferred_node_leads_only_while_its_disk_is_fast(seed: u64) -> Verdict {
+    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    scenario.transfer(1, 2).await;
+    scenario.set_sync_time(1, SLOW_SYNC);
+    let term = scenario.term();
+    require(!within(SECOND * 50, || scenario.term() != term).await, "the slow node caused an election")?;
+    scenario.set_sync_time(1, TICK);
+    scenario.eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
+}
+
+async fn failed_transfers_back_off_under_every_leader(seed: u64) -> Verdict {
+    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    scenario.transfer(1, 2).await;
+    let (mut transfers, mut attempts) = (scenario.replica(1).sequencer().watch_transfers(), 0);
+    // node 1 passes every check, but its disk stalls whenever it is about to take over
+    let sabotage = async {
+        while transfers.changed().await.is_ok() {
+            attempts += 1;
+            scenario.set_sync_time(1, SECOND * 3);
+            sleep(SECOND).await;
+            scenario.set_sync_time(1, TICK);
+        }
+    };
+    drop(timeout(SECOND * 60, sabotage).await);
+    require(attempts == 1, &format!("{attempts} attempts in a minute"))?;
+    scenario.eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
+}
+
+async fn a_leader_with_a_slow_disk_hands_over(seed: u64) -> Verdict {
+    let scenario = Scenario::preferring(seed, 3, &[1, 3]).await;
+    scenario.set_sync_time(1, SECOND * 20);
+    let began = Instant::now();
+    while !scenario.cluster.leaders().contains(&3) {
+        require(began.elapsed() < SECOND * 10, "the slow node still leads")?;
+        scenario.propose(1, SECOND).await;
+        sleep(SECOND / 10).await;
+    }
+    scenario.commit_marker(2).await
+}

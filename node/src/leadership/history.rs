@@ -1,0 +1,46 @@
+//! Records which voters have failed to take over, whichever node was the leader.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use sequencer::NodeId;
+use tokio::time::{Instant, timeout};
+
+use super::transfer_timeout;
+use crate::replica::Replica;
+
+/// A back-off doubles with each consecutive failure, this many times at most.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// For each voter, the number of consecutive failures and the time of the last one.
+#[derive(Debug, Default)]
+pub(crate) struct TransferHistory(Mutex<BTreeMap<NodeId, (u32, Instant)>>);
+
+impl TransferHistory {
+    /// Whether a node has failed too recently. `initial` is the back-off after its first failure.
+    pub(super) fn is_backing_off(&self, node: NodeId, initial: Duration) -> bool {
+        let is_recent = |(count, at): &(u32, Instant)| at.elapsed() < initial * (1 << DOUBLINGS_MAX.min(count - 1));
+        self.failures().get(&node).is_some_and(is_recent) && !is_planted(Flaw::TransferWithoutBackoff)
+    }
+
+    /// Follows the transfers that this node starts or is told of. Never returns.
+    pub(super) async fn record(&self, replica: &Replica) {
+        let (mut targets, mut leadership) =
+            (replica.sequencer().watch_transfers(), replica.sequencer().watch_leadership());
+        while targets.changed().await.is_ok() {
+            let Some(node) = *targets.borrow_and_update() else { continue };
+            // the transfer counts as failed until it has succeeded, so that a new leader does not repeat it at once
+            let earlier = self.failures().get(&node).map_or(0, |(count, _)| *count);
+            self.failures().insert(node, (earlier.saturating_add(1), Instant::now()));
+            if timeout(transfer_timeout(replica), leadership.wait_for(|now| now.leader == Some(node))).await.is_ok() {
+                self.failures().remove(&node);
+            }
+        }
+    }
+
+    fn failures(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u32, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,129 @@
+//! Chooses the leader's successor, by offering leadership to the voters.
+//!
+//! A voter syncs its log before it accepts. The response therefore takes about as long as a vote, even in an idle cluster.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
+use seams::{CallError, Method, Transport};
+use sequencer::{NodeId, RaftRole};
+use tokio::time::{Instant, timeout_at};
+
+use super::HandoverReason;
+use crate::marked::Mark;
+use crate::replica::Replica;
+
+/// The request holds the leader's list of preferred leaders, which has to be empty or equal to the voter's. The response holds the
+/// voter's applied index, or `None` if it declines.
+pub(crate) const OFFER: Mark = Mark(b"\xfflead?\xff\x01");
+/// The back-off after a voter's first failed transfer, if the leader has a fault and if it has none.
+const BACKOFF_URGENT: Duration = Duration::from_secs(5);
+const BACKOFF: Duration = Duration::from_secs(60);
+/// Bounds of the time that a slow voter gets to respond. The upper one leaves time for the transfer during a shutdown.
+const SLOW_RESPONSE_MIN: Duration = Duration::from_secs(1);
+const SLOW_RESPONSE_MAX: Duration = Duration::from_secs(2);
+
+/// How well a voter could lead, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fitness {
+    /// It has the leader's log, and has applied the entries up to this index.
+    Healthy { applied: u64 },
+    /// It responds too late to be sure of winning an election, lags behind, or runs a release that cannot be asked.
+    Slow,
+    /// It has corrupt data, reaches no quorum, or has another list of preferred leaders.
+    Declining,
+    /// It does not respond, or has recently failed to take over.
+    Unavailable,
+}
+
+/// The first healthy voter by preference and then by log length. A leader that has to leave falls back on a worse one.
+pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<NodeId> {
+    let (status, preferred) = (replica.sequencer().status(), replica.preferred_leaders());
+    let mut voters: Vec<NodeId> = status.members.voters.keys().copied().filter(|node| *node != status.id).collect();
+    let rank = |node: &NodeId| preferred.iter().position(|listed| listed == node).unwrap_or(usize::MAX);
+    voters.sort_by_key(|node| (rank(node), Reverse(status.replicated.get(node))));
+    let worst = match reason {
+        HandoverReason::Preference(node) => {
+            voters.retain(|voter| *voter == node);
+            None
+        }
+        HandoverReason::SlowDisk => None,
+        HandoverReason::Corruption | HandoverReason::Removal | HandoverReason::Shutdown => Some(Fitness::Slow),
+        // otherwise the leader could not repair itself while every other voter has a finding
+        HandoverReason::Repair => Some(Fitness::Declining),
+    };
+    let mut quick: FuturesOrdered<_> = voters.iter().map(|node| assess(replica, *node, reason)).collect();
+    for node in &voters {
+        if let Some(Fitness::Healthy { .. }) = quick.next().await {
+            return Some(*node);
+        }
+    }
+    let worst = worst?;
+    let is_final = matches!(reason, HandoverReason::Removal | HandoverReason::Shutdown);
+    voters.retain(|node| is_final || !replica.transfer_history().is_backing_off(*node, BACKOFF_URGENT));
+    let time_limit = replica.sequencer().options().election_timeout_max.clamp(SLOW_RESPONSE_MIN, SLOW_RESPONSE_MAX);
+    let offers: FuturesOrdered<_> = voters.iter().map(|node| offer(replica, *node, reason, time_limit)).collect();
+    let responses = offers.collect::<Vec<_>>().await.into_iter().zip(voters);
+    let usable = responses.filter_map(|(fitness, node)| Some((fitness.filter(|it| *it <= worst)?, node)));
+    usable.min_by_key(|(fitness, _)| Fitness::Slow.max(*fitness)).map(|(_, node)| node)
+}
+
+/// Checks whether a voter could take over without delay.
+pub(super) async fn assess(replica: &Replica, node: NodeId, reason: HandoverReason) -> Fitness {
+    if is_planted(Flaw::SuccessorUnchecked) {
+        return Fitness::Healthy { applied: u64::MAX };
+    }
+    let backoff = if matches!(reason, HandoverReason::Preference(_)) { BACKOFF } else { BACKOFF_URGENT };
+    if replica.sequencer().is_silent(node) || replica.transfer_history().is_backing_off(node, backoff) {
+        return Fitness::Unavailable;
+    }
+    // a little less than a candidate has for collecting its votes
+    let time_limit = replica.sequencer().options().rtt_max() * 2;
+    offer(replica, node, reason, time_limit).await.unwrap_or(Fitness::Slow)
+}
+
+/// `None` unless the voter responds, and stores every entry that is committed now, within the time limit.
+async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_limit: Duration) -> Option<Fitness> {
+    let (sequencer, deadline) = (replica.sequencer(), Instant::now() + time_limit);
+    let status = sequencer.status();
+    let Some(at) = status.members.voters.get(&node) else { return Some(Fitness::Unavailable) };
+    let ask = |list: &[NodeId]| {
+        let call = replica.peers().call_node(node, at, Method::Status, OFFER.encode(&list), time_limit);
+        async { call.await.map(|response| OFFER.decode::<Option<u64>>(&response)) }
+    };
+    let mut response = ask(replica.preferred_leaders()).await;
+    // Equal lists only keep nodes from passing leadership back and forth. Release 0.3.0 always requires them.
+    if response == Ok(Some(None)) && !matches!(reason, HandoverReason::Preference(_)) {
+        response = ask(&[]).await;
+    }
+    let committed = status.committed.map_or(0, |id| id.index);
+    let fitness = match response {
+        Ok(Some(Some(applied))) if committed.saturating_sub(applied) <= sequencer.options().promote_lag_entries_max => {
+            Fitness::Healthy { applied }
+        }
+        Ok(Some(Some(_)) | None) => Fitness::Slow,
+        Ok(Some(None)) => Fitness::Declining,
+        Err(CallError::Timeout) => return None,
+        Err(_) => return Some(Fitness::Unavailable),
+    };
+    let mut statuses = sequencer.watch();
+    let stored = statuses.wait_for(|now| now.replicated.get(&node) >= Some(&Some(committed)));
+    drop(timeout_at(deadline, stored).await.ok()?);
+    Some(if sequencer.is_silent(node) { Fitness::Unavailable } else { fitness })
+}
+
+/// A voter's response to an [`OFFER`].
+pub(crate) async fn answer_offer(replica: &Replica, list: Option<Vec<NodeId>>) -> Bytes {
+    let accepts = list.is_some_and(|list| list.is_empty() || list == replica.preferred_leaders())
+        && !replica.integrity().has_findings()
+        && replica.difference().is_none();
+    if accepts {
+        replica.sequencer().remember_applied().await;
+    }
+    let status = replica.sequencer().status();
+    OFFER.encode(&status.applied.map(|id| id.index).filter(|_| accepts && status.role != RaftRole::Stopped))
+}
