@@ -290,3 +290,24 @@ async fn planted_bugs_are_found_here() {
     flaws::plant(None);
     assert!(a_vote_waits().await && a_truncation_waits().await && !replaces_the_state_at_ten(5).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn large_payloads_are_not_prefetched_and_are_restored_for_the_machine() {
+    use futures::TryStreamExt;
+    use openraft::storage::RaftLogReader;
+
+    let (options, machine) = (SequencerOptions::new(1), Arc::new(TenApplied::default()));
+    let (mut store, log) =
+        log_store::open(&options, stalled(None), Arc::new(Inline), machine, FatalSwitch::new()).unwrap();
+    let entry = |index, bytes| crate::config::RaftEntry {
+        log_id: id(index),
+        payload: openraft::EntryPayload::Normal(crate::config::Payload(vec![7; bytes].into())),
+    };
+    let entries = [entry(0, 100), entry(1, 1 << 20), entry(2, 0)];
+    store.append(entries.clone(), openraft::storage::IOFlushed::noop()).await.unwrap();
+    let prefetched: Vec<_> = store.get_log_reader().await.entries_stream(0..3).await.try_collect().await.unwrap();
+    assert_eq!(prefetched, [entry(0, 100), entry(1, 0), entry(2, 0)]);
+    for (prefetched, whole) in prefetched.into_iter().zip(entries) {
+        assert_eq!(log.with_payload(prefetched).await.unwrap(), whole);
+    }
+}

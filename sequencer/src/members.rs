@@ -177,7 +177,9 @@ impl Sequencer {
     /// done.
     async fn committed_members(&self) -> Result<Status, MemberFault> {
         let mut watch = self.watch();
-        let committed_members = watch.wait_for(|now| now.role != RaftRole::Leader || now.members.committed);
+        // openraft also refuses a change until the leader has committed an entry of its own term
+        let is_ready = |now: &Status| now.members.committed && now.committed.is_some_and(|id| id.term == now.term);
+        let committed_members = watch.wait_for(|now| now.role != RaftRole::Leader || is_ready(now));
         // the status decides, whether the wait succeeded or timed out
         drop(timeout(self.options().election_timeout_max, committed_members).await);
         let status = self.leading()?;

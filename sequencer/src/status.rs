@@ -42,7 +42,7 @@ pub struct Members {
     pub voters: BTreeMap<NodeId, Address>,
     /// The members that only receive entries.
     pub learners: BTreeMap<NodeId, Address>,
-    /// Whether a change is in progress.
+    /// Whether this is a joint membership, which only leaders up to release 0.3.0 write.
     pub changing: bool,
     /// Whether these members are committed. Until then, the change may be undone.
     pub committed: bool,

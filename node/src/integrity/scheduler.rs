@@ -127,7 +127,9 @@ impl SchedulingRound<'_> {
         let voters = survey.reports().filter(|(node, _)| members.voters.contains_key(node));
         let able: Vec<_> =
             voters.filter(|(_, report)| keeps_up(report) && condition(report)).map(|(node, _)| node).collect();
-        if (able.len() * 2 > members.voters.len() && !members.changing) || is_planted(Flaw::RepairIgnoresQuorum) {
+        if (able.len() * 2 > members.voters.len() && members.committed && !members.changing)
+            || is_planted(Flaw::RepairIgnoresQuorum)
+        {
             return Ok(RemainingQuorum { able, voters: members.voters.len() });
         }
         Err(

@@ -69,7 +69,7 @@ impl Streaks {
     /// `before` is the status one interval ago.
     async fn check(&mut self, replica: &Replica, before: &Status, doublings: u32) -> Option<HandoverReason> {
         let now = replica.sequencer().status();
-        if now.role != RaftRole::Leader || now.members.changing {
+        if now.role != RaftRole::Leader || !now.members.committed || now.members.changing {
             *self = Self::default();
             return None;
         }

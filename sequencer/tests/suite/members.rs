@@ -1,13 +1,16 @@
 //! Adding and removing nodes, and transferring leadership.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::support::log::MemoryLog;
 use crate::support::machine::FailingOperation;
 use crate::support::threads::Threads;
 use crate::support::{ToyCluster, address, eventually, propose, quick, simulate};
 use seams::Method;
-use sequencer::{MemberFault, RaftRole, SequencerOptions};
+use sequencer::{EntryId, MemberFault, RaftRole, SequencerOptions};
+use storage::{LogBatch, LogEngine};
 
 fn bounded(id: u64) -> SequencerOptions {
     SequencerOptions {
@@ -235,54 +238,40 @@ fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
     }
 }
 
+/// Up to release 0.3.0, a promotion took two log entries. The first one holds both sets of voters.
 #[test]
-fn the_promoted_node_can_complete_its_interrupted_promotion() {
-    let mut half_done = 0;
-    for seed in 0..10 {
-        simulate(seed, async {
-            let mut cluster = ToyCluster::of(seed, 3).await;
-            cluster.write("first").await;
-            let old = cluster.leader().await;
-            cluster.start(4).await;
-            cluster.node(old).add_learner(4, address(4)).await.unwrap();
-            eventually("the leader to see it", || cluster.status(old).replicated[&4] == cluster.status(old).last_log)
-                .await;
-            let promoting = cluster.node(old).clone();
-            let promoted = tokio::spawn(async move { promoting.promote(4).await });
-            let mut status = cluster.node(old).watch();
-            let changing =
-                tokio::time::timeout(Duration::from_secs(10), status.wait_for(|status| status.members.changing));
-            assert!(changing.await.is_ok(), "seed {seed}: {:?}", promoted.await);
-            tokio::time::sleep(Duration::from_millis(seed % 3)).await;
-            cluster.crash(old);
-            promoted.abort();
-            let next = cluster.leader().await;
-            if next != 4 && cluster.status(next).members.voters.contains_key(&4) {
-                cluster.write("so that the next leader has it all").await;
-                eventually("the leader to see it", || {
-                    cluster.status(next).replicated[&4] == cluster.status(next).last_log
-                })
-                .await;
-                cluster.node(next).transfer_leader(4, Duration::from_secs(2)).await.unwrap();
-                cluster.leader().await;
-            }
-            if cluster.status(4).role == RaftRole::Leader {
-                half_done += u32::from(cluster.status(4).members.changing);
-                let mut ended = cluster.node(4).promote(4).await;
-                while matches!(ended, Err(MemberFault::NotLeader { leader: None })) {
-                    // no majority has answered the new leader yet
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                    ended = cluster.node(4).promote(4).await;
-                }
-                ended.unwrap();
-                assert!(!cluster.status(4).members.changing, "the change is over");
-                assert!(cluster.status(4).members.voters.contains_key(&4));
-            }
-            cluster.start(old).await;
+fn a_promotion_that_an_earlier_release_left_half_done_can_be_completed() {
+    for leader in [1, 4] {
+        simulate(leader, async {
+            let mut cluster = ToyCluster::of(leader, 3).await;
+            let last = cluster.write("first").await.id;
             cluster.agreement().await;
+            let id = EntryId { index: last.index + 1, ..last };
+            let voters = vec![BTreeSet::from([1_u64, 2, 3]), BTreeSet::from([1, 2, 3, 4])];
+            let nodes: BTreeMap<u64, String> = (1..=4).map(|node| (node, address(node).to_string())).collect();
+            let (version, written, membership_kind) = (1_u8, 1_000_u64, 1_u8);
+            let record = borsh::to_vec(&(version, written, id, membership_kind, voters, nodes)).unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            (1..=3).for_each(|node| cluster.crash(node));
+            for (disk, _) in cluster.disks.values() {
+                let batch = LogBatch::new().put(id.index, record.clone());
+                MemoryLog::open(disk, Duration::ZERO).append(batch).await.unwrap();
+            }
+            for node in 1..=4 {
+                cluster.start(node).await;
+            }
+            cluster.write("second").await;
+            cluster.agreement().await;
+            cluster.node(cluster.leader().await).transfer_leader(leader, Duration::from_secs(2)).await.unwrap();
+            cluster.write("third").await;
+            cluster.agreement().await;
+            assert!(cluster.status(leader).members.changing);
+            cluster.node(leader).promote(4).await.unwrap();
+            assert_eq!(cluster.agreement().await, ["first", "second", "third"]);
+            let members = cluster.status(leader).members;
+            assert_eq!((members.changing, members.voters.len()), (false, 4));
         });
     }
-    assert!(half_done > 0, "no seed left a change half done");
 }
 
 #[test]
