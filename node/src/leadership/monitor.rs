@@ -74,8 +74,7 @@ impl Streaks {
             return None;
         }
         let committed = before.committed.map(|id| id.index);
-        // a majority has synced these entries without the leader
-        let is_slow = now.synced < committed && !is_planted(Flaw::SlowLeaderStays);
+        let is_slow = now.synced < before.last_log && !is_planted(Flaw::SlowLeaderStays);
         if extend(&mut self.own_disk_slow, is_slow) >= SLOW_DISK_CHECKS << doublings {
             return Some(HandoverReason::SlowDisk);
         }

@@ -119,6 +119,10 @@ async fn failed_transfers_back_off_under_every_leader(seed: u64) -> Verdict {
 async fn a_leader_with_a_slow_disk_hands_over(seed: u64) -> Verdict {
     let scenario = Scenario::preferring(seed, 3, &[1, 3]).await;
     scenario.set_sync_time(1, SECOND * 20);
+    if seed == 2 {
+        // the leader now needs its own disk for a quorum
+        scenario.cut(1, 2);
+    }
     let began = Instant::now();
     while !scenario.cluster.leaders().contains(&3) {
         require(began.elapsed() < SECOND * 10, "the slow node still leads")?;
