@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use axum::Router;
-use axum::http::Request;
+use axum::body::HttpBody;
+use axum::http::{HeaderValue, Request};
+use axum::response::Response;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::GracefulShutdown;
@@ -99,6 +101,7 @@ impl Servers {
         // the HTTP server enforces its own deadline for the first bytes of HTTP/1
         let connections = Connections::new(listener, connections_max(raise_open_files()), 0)
             .secured(identity.cloned(), ApplicationProtocol::Http);
+        let router = router.layer(axum::middleware::map_response(disable_proxy_buffering));
         let (router, stopped) = (router.layer(axum::middleware::from_fn(track_http)), self.stopped());
         self.spawn(connections, |connections| serve(connections, router, stopped));
     }
@@ -126,6 +129,14 @@ impl Servers {
             }
         }
     }
+}
+
+/// By default, nginx holds back a streamed response until a buffer is full, which delays events indefinitely.
+async fn disable_proxy_buffering(mut response: Response) -> Response {
+    if response.body().size_hint().exact().is_none() {
+        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
+    response
 }
 
 /// Serves connections until `stop` resolves, then finishes the running requests.
