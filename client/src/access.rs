@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
-use tls::Identity;
-use tokio::time::timeout;
+use tls::{Identity, timeout_excluding_lookup};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::client::{Client, ClientBuilder};
@@ -47,7 +46,8 @@ impl Access {
         }
     }
 
-    /// Connects to one address within `connect_timeout`. `settings` adjusts the endpoint before it connects.
+    /// Connects to one address within `connect_timeout`, not counting the first lookup of its name. `settings` adjusts the
+    /// HTTP/2 settings of the endpoint.
     ///
     /// # Errors
     /// If nothing answers there, or a certificate is not accepted.
@@ -60,14 +60,8 @@ impl Access {
     ) -> Result<Channel, Problem> {
         let route = Route::to(address, self.tls.as_ref())
             .map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
-        let endpoint = settings(route.endpoint).connect_timeout(connect_timeout);
-        let connecting = async {
-            match route.connector {
-                Some(connector) => endpoint.connect_with_connector(connector).await,
-                None => endpoint.connect().await,
-            }
-        };
-        match timeout(connect_timeout * 2, connecting).await {
+        let (dialler, endpoint) = (route.dialler(connect_timeout), settings(route.endpoint));
+        match timeout_excluding_lookup(address, connect_timeout * 2, dialler.channel(&endpoint)).await {
             Ok(Ok(channel)) => Ok(channel),
             Ok(Err(fault)) => Err(unconnected(address, &fault)),
             Err(_elapsed) => Err(unreachable(address, "the connection attempt timed out")),

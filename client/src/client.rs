@@ -129,7 +129,7 @@ pub struct ClientBuilder {
 /// # Errors
 /// If the text is not a valid address, or starts with `https://` without an identity.
 pub fn node_at(address: &str, tls: Option<&Identity>) -> Result<Arc<dyn LedgerApi>, ConfigurationFault> {
-    Ok(Arc::new(GrpcNode::new(address, tls, KEEP_ALIVE_INTERVAL)?))
+    Ok(Arc::new(GrpcNode::new(address, tls, KEEP_ALIVE_INTERVAL, SILENCE_TIMEOUT)?))
 }
 
 impl ClientBuilder {
@@ -178,7 +178,8 @@ impl ClientBuilder {
     }
 
     /// How long a call keeps trying while no endpoint can be reached and none has ever answered. A person waits for seconds;
-    /// a service that starts together with its cluster waits as long as the cluster takes. Default: until the call's deadline.
+    /// a service that starts together with its cluster waits as long as the cluster takes. The first lookup of a host name does not
+    /// count. Default: until the call's deadline.
     #[must_use]
     pub const fn contact(mut self, timeout: Duration) -> Self {
         self.contact = timeout;
@@ -266,7 +267,12 @@ impl ClientBuilder {
     pub fn connect(self) -> Result<Client, ConfigurationFault> {
         let mut endpoints = self.nodes;
         for address in self.addresses {
-            endpoints.push(Arc::new(GrpcNode::new(&address, self.tls.as_ref(), self.ping_interval)?));
+            endpoints.push(Arc::new(GrpcNode::new(
+                &address,
+                self.tls.as_ref(),
+                self.ping_interval,
+                self.silence_timeout,
+            )?));
         }
         if endpoints.is_empty() {
             return Err(ConfigurationFault::NoEndpoints);
@@ -275,7 +281,7 @@ impl ClientBuilder {
         let start = usize::try_from(next_u64(&*self.entropy) >> 32).unwrap_or_default() % endpoints.len();
         let given = endpoints.len();
         for address in self.fallbacks {
-            if let Ok(node) = GrpcNode::new(&address, self.tls.as_ref(), self.ping_interval) {
+            if let Ok(node) = GrpcNode::new(&address, self.tls.as_ref(), self.ping_interval, self.silence_timeout) {
                 endpoints.push(Arc::new(node));
             }
         }

@@ -19,7 +19,8 @@ use ledger::ClusterId;
 use proto::addressee::{Addressee, LedgerMismatch};
 use proto::problem::{Effect, Retry};
 use proto::{Problem, ProblemKind, wire};
-use tokio::time::{Instant, timeout};
+use tls::{timeout_excluding_lookup, with_lookup_problem};
+use tokio::time::Instant;
 
 use crate::api::LedgerApi;
 
@@ -248,14 +249,14 @@ async fn inquiry(
     round_trip: ShortestRoundTrip,
 ) -> Result<Arc<wire::ClusterInfo>, Problem> {
     let began = Instant::now();
-    match timeout(INQUIRY_TIMEOUT, node.get_cluster(wire::GetClusterRequest {})).await {
+    match timeout_excluding_lookup(&name, INQUIRY_TIMEOUT, node.get_cluster(wire::GetClusterRequest {})).await {
         Ok(answer) => answer.inspect(|_| round_trip.record(began.elapsed())).map(Arc::new).map_err(without_effect),
         Err(_elapsed) => Err(unanswered(&name)),
     }
 }
 
 fn unanswered(name: &str) -> Problem {
-    Problem::new(ProblemKind::Unreachable, format!("{name}: the node does not respond"))
+    Problem::new(ProblemKind::Unreachable, with_lookup_problem(name, &format!("{name}: the node does not respond")))
 }
 
 /// Whatever became of an inquiry, the call that waited for it was not sent.

@@ -1,4 +1,6 @@
-//! A node over gRPC. It is connected on first use, and its host name is resolved for each new connection.
+//! A node over gRPC. It is connected on first use.
+
+mod connection;
 
 use std::error::Error;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use tonic::codegen::http::uri::Authority;
 use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Response, Status};
 
+use self::connection::{MonitoredConnection, OpenCall};
 use crate::api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
 use crate::route::{ConfigurationFault, Route, unconnected};
 
@@ -41,7 +44,7 @@ pub(crate) struct GrpcNode {
     /// In the form `host:port`.
     address: Arc<str>,
     is_secured: bool,
-    channel: Channel,
+    connection: Arc<MonitoredConnection>,
     /// The ledger that calls name.
     addressee: Option<Addressee>,
 }
@@ -52,22 +55,19 @@ impl GrpcNode {
         address: &str,
         tls: Option<&Identity>,
         ping_interval: Duration,
+        silence_timeout: Duration,
     ) -> Result<Self, ConfigurationFault> {
-        let Route { endpoint, connector } = Route::to(address, tls)?;
-        let authority = endpoint.uri().authority().map_or(address, Authority::as_str).into();
-        let endpoint = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
+        let mut route = Route::to(address, tls)?;
+        let authority = route.endpoint.uri().authority().map_or(address, Authority::as_str).into();
+        route.endpoint = route
+            .endpoint
             .http2_keep_alive_interval(ping_interval)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let is_secured = connector.is_some();
-        let channel = match connector {
-            Some(connector) => endpoint.connect_with_connector_lazy(connector),
-            None => endpoint.connect_lazy(),
-        };
-        Ok(Self { address: authority, is_secured, channel, addressee: None })
+        let is_secured = route.connector.is_some();
+        let connection = MonitoredConnection::new(route, silence_timeout);
+        Ok(Self { address: authority, is_secured, connection, addressee: None })
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -77,18 +77,18 @@ impl GrpcNode {
         }
         request
     }
+}
 
-    fn proofs(&self) -> ProofsClient<Channel> {
-        ProofsClient::new(self.channel.clone())
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
+fn proofs(call: &OpenCall) -> ProofsClient<Channel> {
+    ProofsClient::new(call.channel())
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
 
-    fn stub(&self) -> LedgerClient<Channel> {
-        LedgerClient::new(self.channel.clone())
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
+fn stub(call: &OpenCall) -> LedgerClient<Channel> {
+    LedgerClient::new(call.channel())
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Converts a gRPC status. If it is a failed connection, the request was never sent.
@@ -136,12 +136,13 @@ macro_rules! unary {
     };
     ($service:ident: $name:ident, $request:ident, $response:ident, $failed:ident) => {
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<wire::$response, Problem>> {
-            let mut stub = self.$service();
+            let mut call = self.connection.begin_call();
             let mut request = self.request(request);
             Parent::current().name_in(request.metadata_mut().as_mut());
             let (address, is_secured) = (Arc::clone(&self.address), self.is_secured);
             async move {
-                stub.$name(request).await.map(Response::into_inner).map_err(|status| $failed(&address, is_secured, &status))
+                let response = call.response($service(&call).$name(request)).await;
+                response.map(Response::into_inner).map_err(|status| $failed(&address, is_secured, &status))
             }
             .boxed()
         }
@@ -152,10 +153,14 @@ macro_rules! unary {
 macro_rules! streaming {
     ($service:ident: $name:ident, $request:ident, $stream:ident) => {
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$stream, Problem>> {
-            let (mut stub, address, request) = (self.$service(), Arc::clone(&self.address), self.request(request));
+            let mut call = self.connection.begin_call();
+            let (address, request) = (Arc::clone(&self.address), self.request(request));
             async move {
-                let messages = answer(&address, stub.$name(request).await)?;
-                Ok(messages.map(move |message| message.map_err(|status| problem(&address, &status))).boxed())
+                let messages = answer(&address, call.response($service(&call).$name(request)).await)?;
+                Ok(call
+                    .messages(messages)
+                    .map(move |message| message.map_err(|status| problem(&address, &status)))
+                    .boxed())
             }
             .boxed()
         }
@@ -168,6 +173,7 @@ impl LedgerApi for GrpcNode {
     }
 
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
+        self.connection.expect_ledger(ledger);
         Some(Arc::new(Self { addressee: Some(ledger), ..self.clone() }))
     }
 
@@ -178,7 +184,6 @@ impl LedgerApi for GrpcNode {
     unary!(get_consistency, GetConsistencyRequest, GetConsistencyResponse);
     unary!(list_holdings, ListHoldingsRequest, ListHoldingsResponse);
     unary!(list_proposals, ListProposalsRequest, ListProposalsResponse);
-    unary!(get_cluster, GetClusterRequest, ClusterInfo);
     unary!(proofs: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse, failed_write);
     unary!(proofs: get_attestation, GetAttestationRequest, GetAttestationResponse);
     unary!(proofs: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
@@ -195,13 +200,36 @@ impl LedgerApi for GrpcNode {
     streaming!(proofs: watch_evidence, WatchEvidenceRequest, EvidenceStream);
     streaming!(proofs: watch_attestations, WatchAttestationsRequest, AttestationStream);
 
+    fn get_cluster(&self, message: wire::GetClusterRequest) -> BoxFuture<'static, Result<wire::ClusterInfo, Problem>> {
+        let (node, trace) = (self.clone(), Parent::current());
+        async move {
+            loop {
+                let (mut call, mut request) = (node.connection.begin_call(), node.request(message));
+                trace.name_in(request.metadata_mut().as_mut());
+                match call.response(stub(&call).get_cluster(request)).await {
+                    Ok(response) => {
+                        call.record_node(response.get_ref());
+                        return Ok(response.into_inner());
+                    }
+                    // this call decides whether the endpoint is reachable, and the new connection shows that it is
+                    Err(_) if call.is_replaced() => {}
+                    Err(status) => return Err(failed_read(&node.address, node.is_secured, &status)),
+                }
+            }
+        }
+        .boxed()
+    }
+
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
-        let (mut stub, address) = (self.stub(), Arc::clone(&self.address));
+        let (mut call, address) = (self.connection.begin_call(), Arc::clone(&self.address));
         let (outgoing, requests) = mpsc::channel(PIPELINE_MESSAGES);
         let requests = self.request(ReceiverStream::new(requests));
         async move {
-            let responses = answer(&address, stub.submit_batches(requests).await)?;
-            let incoming = responses.map(move |message| message.map_err(|status| problem(&address, &status))).boxed();
+            let responses = answer(&address, call.response(stub(&call).submit_batches(requests)).await)?;
+            let incoming = call
+                .messages(responses)
+                .map(move |message| message.map_err(|status| problem(&address, &status)))
+                .boxed();
             Ok(BatchStream { outgoing, incoming })
         }
         .boxed()

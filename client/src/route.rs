@@ -1,9 +1,10 @@
 //! From an address to an endpoint, and why a connection to it failed.
 
 use std::io;
+use std::time::Duration;
 
 use proto::{Problem, ProblemKind};
-use tls::{Connector, Identity, secured_fault};
+use tls::{ConnectFault, Connector, Dialler, Identity, secured_fault, with_lookup_problem};
 use tonic::transport::Endpoint;
 
 /// Why a client cannot be made.
@@ -31,7 +32,9 @@ pub enum ConfigurationFault {
 }
 
 /// How to reach one address.
+#[derive(Debug)]
 pub(crate) struct Route {
+    address: String,
     pub(crate) endpoint: Endpoint,
     pub(crate) connector: Option<Connector>,
 }
@@ -47,10 +50,14 @@ impl Route {
         let endpoint = Endpoint::from_shared(uri)
             .map_err(|source| ConfigurationFault::Endpoint { address: address.to_owned(), source })?;
         if endpoint.uri().scheme_str() != Some("https") {
-            return Ok(Self { endpoint, connector: None });
+            return Ok(Self { address: address.to_owned(), endpoint, connector: None });
         }
         let identity = tls.ok_or_else(|| ConfigurationFault::NoAuthority { address: address.to_owned() })?;
-        Ok(Self { endpoint, connector: Some(Connector::to_nodes(identity.clone())) })
+        Ok(Self { address: address.to_owned(), endpoint, connector: Some(Connector::to_nodes(identity.clone())) })
+    }
+
+    pub(crate) fn dialler(&self, connect_timeout: Duration) -> Dialler {
+        Dialler::new(&self.address, self.connector.clone(), connect_timeout)
     }
 }
 
@@ -64,10 +71,17 @@ pub(crate) fn unconnected(address: &str, fault: &(dyn std::error::Error + 'stati
         return Problem { message: format!("{address}: {}", problem.message), ..problem };
     }
     let mut causes = std::iter::successors(Some(fault), |fault| fault.source());
-    let failed = causes.find_map(|fault| fault.downcast_ref::<io::Error>());
+    let failed = match secured_fault(fault) {
+        Some(ConnectFault::Network(error)) => Some(error),
+        Some(_) | None => causes.find_map(|fault| fault.downcast_ref::<io::Error>()),
+    };
     match failed.map(io::Error::kind) {
-        Some(io::ErrorKind::ConnectionRefused) => unreachable(address, "connection refused"),
-        Some(io::ErrorKind::TimedOut) => unreachable(address, "no response from that address"),
+        Some(io::ErrorKind::ConnectionRefused) => {
+            unreachable(address, &with_lookup_problem(address, "connection refused"))
+        }
+        Some(io::ErrorKind::TimedOut) => {
+            unreachable(address, &with_lookup_problem(address, "no response from that address"))
+        }
         // for example a name that cannot be resolved
         Some(_) => unreachable(address, &failed.map(ToString::to_string).unwrap_or_default()),
         None => unreachable(address, "no connection"),

@@ -18,6 +18,7 @@ mod admission;
 mod first_election;
 mod transport;
 mod search;
+mod advertised;
 mod registrar;
 mod removal;
 mod candidate;
@@ -43,6 +44,7 @@ use self::refusal::RefusalLog;
 pub use self::applied::AppliedCluster;
 pub(crate) use self::applied::{StoredCluster, follow_signed_changes};
 pub(crate) use self::candidate::CandidateHistory;
+pub(crate) use self::envelope::is_from_other_node;
 pub use self::envelope::{senders, unsealed};
 pub use self::refusal::Exclusion;
 pub(crate) use self::removal::MARK as REMOVAL_INQUIRY;
@@ -56,6 +58,8 @@ const CLAIM_SHOWN_FOR: Duration = Duration::from_secs(40);
 pub struct PeerOptions {
     /// The address at which other nodes reach this one.
     pub address: Address,
+    /// Whether the operator has chosen that address. Otherwise it is the listening address.
+    pub is_address_configured: bool,
     /// The address of its HTTP server for others.
     pub http_address: Option<String>,
     /// The members that it was started with.
@@ -126,6 +130,10 @@ struct PeerState {
     claim: Option<(Exclusion, Instant)>,
     /// Where the process that counts has answered.
     answered_at: Option<Address>,
+    /// The address that the process in `seen` advertises.
+    advertised: Option<Address>,
+    /// The start of a process that wants its advertised address in the membership, even if the old address works.
+    requests_move: Option<Start>,
     /// The address in the membership, and the one at which the node was found instead.
     moved: Option<(Address, Address)>,
     /// The nonce of a process that cannot be reached, and whose messages count because no other answers as this node.
@@ -194,6 +202,7 @@ impl Peers {
         drop(self.0.tasks.spawn(self.clone().follow_registry(sequencer.clone())));
         drop(self.0.tasks.spawn(self.clone().register_members(sequencer.clone(), heads)));
         drop(self.0.tasks.spawn(self.clone().probe_members(sequencer.clone())));
+        drop(self.0.tasks.spawn(self.clone().follow_advertised_addresses()));
     }
 
     /// The cluster's incarnation, once this node has heard of one.
@@ -240,7 +249,8 @@ impl Peers {
         self.state().peers.get(&node)?.hints.get(&node).cloned()
     }
 
-    /// A sentence for each member in whose name a process was refused, and for each unconfirmed claim against this node.
+    /// A sentence for each member in whose name a process was refused, for each unconfirmed claim against this node, and for a
+    /// pending change of its address.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let state = self.state();
@@ -251,7 +261,7 @@ impl Peers {
             let (claim, _) = peer.claim.filter(|(_, at)| at.elapsed() < CLAIM_SHOWN_FOR)?;
             Some(claim.unconfirmed(*node, self.id()))
         });
-        refused.chain(claims).collect()
+        refused.chain(claims).chain(self.address_warning()).collect()
     }
 
     /// The number of refused messages, by reason.

@@ -223,9 +223,12 @@ impl Client {
     /// Whether a call that has reached no node of the ledger should end before its deadline.
     fn should_fail_early(&self, failed: &Attempts, all_unreachable: &Problem) -> bool {
         let (waited, mismatch) = (failed.started.elapsed(), LedgerMismatch::of(all_unreachable));
+        let nodes = &self.shared.endpoint_table.nodes()[self.shared.endpoints.clone()];
+        let lookup = nodes.iter().filter_map(|node| Some(tls::lookup_delay(node.address()?, waited))).max();
+        let contact = self.shared.contact.saturating_add(lookup.unwrap_or_default());
         failed.unreached.values().all(|problem| LedgerMismatch::of(problem).is_some())
             || (mismatch == Some(LedgerMismatch::OtherIncarnation) && waited >= MISMATCH_TIMEOUT)
-            || (!self.shared.was_answered.load(Ordering::Relaxed) && waited >= self.shared.contact)
+            || (!self.shared.was_answered.load(Ordering::Relaxed) && waited >= contact)
     }
 
     /// Records a failure, and moves from a silent node to one that answers.

@@ -52,7 +52,8 @@ impl Client {
     }
 
     /// For each endpoint, in their order: this client's ledger if the node serves it, or why the endpoint cannot be used. For
-    /// programs that make calls of their own. Waits a second for the other nodes once one has answered, and ten at most for that.
+    /// programs that make calls of their own. Waits a second for the other nodes once one has answered, and ten at most for that,
+    /// not counting the first lookup of a host name.
     ///
     /// # Errors
     /// If the client would have to choose between ledgers, or no endpoint leads to its ledger and one leads to another.

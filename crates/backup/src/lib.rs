@@ -26,6 +26,7 @@ mod schedule;
 mod seal;
 mod snapshots;
 mod source;
+mod resolver;
 mod store;
 mod writer;
 

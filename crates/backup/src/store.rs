@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::RepositoryFault;
 use crate::guards::Guard;
+use crate::resolver::SharedLookups;
 
 /// How long a request is retried before the storage has ever answered: its address may be mistyped.
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,13 +110,27 @@ pub(crate) fn at(location: &str) -> Result<Arc<dyn ObjectStore>, RepositoryFault
     // These are the quick retries within one attempt. They end before a request can time out, which is left to `with_retries`.
     let retry = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(20), ..RetryConfig::default() };
     let store: Box<dyn ObjectStore> = match (scheme.to_ascii_lowercase().as_str(), bucket.is_empty()) {
-        ("s3", false) => Box::new(AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build()?),
-        ("gs", false) => {
-            Box::new(GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry).build()?)
-        }
-        ("az", false) => {
-            Box::new(MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry).build()?)
-        }
+        ("s3", false) => Box::new(
+            AmazonS3Builder::from_env()
+                .with_bucket_name(bucket)
+                .with_http_connector(SharedLookups)
+                .with_retry(retry)
+                .build()?,
+        ),
+        ("gs", false) => Box::new(
+            GoogleCloudStorageBuilder::from_env()
+                .with_bucket_name(bucket)
+                .with_http_connector(SharedLookups)
+                .with_retry(retry)
+                .build()?,
+        ),
+        ("az", false) => Box::new(
+            MicrosoftAzureBuilder::from_env()
+                .with_container_name(bucket)
+                .with_http_connector(SharedLookups)
+                .with_retry(retry)
+                .build()?,
+        ),
         _ => return Err(RepositoryFault::Location(format!("{location} is not a supported location"))),
     };
     Ok(Arc::new(PrefixStore::new(store, path)))

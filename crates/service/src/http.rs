@@ -46,7 +46,9 @@ async fn ready(State(health): State<HealthMonitor>) -> (StatusCode, String) {
     if report.is_ready() {
         return (StatusCode::OK, "ready".to_owned());
     }
-    let reasons: Vec<&str> = report.blocking().map(|condition| condition.message).collect();
+    // a slow lookup does not fail readiness, but may explain the condition that does
+    let blocking = report.blocking().map(|condition| condition.message.to_owned());
+    let reasons: Vec<String> = blocking.chain(tls::lookup_problems()).collect();
     (StatusCode::SERVICE_UNAVAILABLE, reasons.join("; "))
 }
 

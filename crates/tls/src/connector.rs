@@ -1,4 +1,4 @@
-//! Outgoing connections.
+//! The TLS handshake of outgoing connections.
 //!
 //! In TLS 1.3, the handshake ends for the client before the server has checked the client's certificate. So a connector
 //! that presents a certificate also waits for the server's first bytes, with which HTTP/2 opens. That way, a refused
@@ -8,10 +8,8 @@ use std::error::Error;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use tokio::io::AsyncBufReadExt;
@@ -20,11 +18,12 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::Uri;
-use tower::Service;
 
+use crate::dialler::{DEFAULT_TIMEOUT, DialledAddress, dial};
 use crate::fault::{describe_role, format_time};
 use crate::identity::Identity;
 use crate::material::grpc_only;
+use crate::resolver::unbracketed;
 use crate::role::Role;
 
 /// A server that stays silent for this long is assumed to have accepted the certificate.
@@ -33,7 +32,7 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// An outgoing TLS connection.
 pub type SecuredStream = TlsStream<TcpStream>;
 
-/// Why a secured connection cannot be made. No request was sent over it. The message says what to do.
+/// Why a connection cannot be made. No request was sent over it. The message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectFault {
     /// The address has no host.
@@ -170,22 +169,34 @@ impl Connector {
         *self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn connect(self, uri: Uri) -> Result<SecuredStream, ConnectFault> {
-        let host = uri.host().ok_or_else(|| ConnectFault::NoHost(uri.clone()))?;
-        let port = uri.port_u16().unwrap_or(443);
-        self.identity.refresh_off_runtime().await;
-        let config = grpc_only(&self.identity.client_config(self.by_name));
+    /// Opens a single connection. A gRPC channel needs a [`crate::Dialler`].
+    ///
+    /// # Errors
+    /// If the connection cannot be made.
+    pub async fn connect(&self, host: &str, port: u16) -> Result<SecuredStream, ConnectFault> {
+        Ok(self.dial(host, port, DEFAULT_TIMEOUT).await?.0)
+    }
+
+    pub(crate) async fn dial(
+        &self,
+        host: &str,
+        port: u16,
+        limit: Duration,
+    ) -> Result<(SecuredStream, DialledAddress), ConnectFault> {
+        // if the disk hangs, the certificates in memory are used
+        drop(timeout(limit / 2, self.identity.refresh_off_runtime()).await);
+        let (config, name) = (&grpc_only(&self.identity.client_config(self.by_name)), &server_name(host)?);
         let has_certificate = self.identity.role().is_some();
-        let (mut stream, found) = handshake(config, host, port).await?;
-        let expected = (self.expecting)();
-        if !expected.is_met(found) {
-            return Err(ConnectFault::Role { found, expected: expected.to_string() });
-        }
-        if has_certificate && let Ok(Err(fault)) = timeout(FIRST_BYTE_TIMEOUT, stream.fill_buf()).await {
-            return Err(explain_failure(fault, host));
-        }
+        let secure = |stream| async move {
+            let (mut stream, found) = handshake(config, name, (self.expecting)(), stream).await?;
+            if has_certificate && let Ok(Err(fault)) = timeout(FIRST_BYTE_TIMEOUT, stream.fill_buf()).await {
+                return Err(explain_failure(fault, host));
+            }
+            Ok((stream, found))
+        };
+        let ((stream, found), address) = dial(host, port, limit, secure).await?;
         *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found;
-        Ok(stream)
+        Ok((stream, address))
     }
 }
 
@@ -196,31 +207,32 @@ impl Identity {
     /// # Errors
     /// If the connection cannot be made.
     pub async fn connect_http(&self, host: &str, port: u16, by_name: bool) -> Result<SecuredStream, ConnectFault> {
-        let (stream, found) = handshake(self.client_config(by_name), host, port).await?;
-        let expected = Expectation::ServerOrDesk;
-        if expected.is_met(found) {
-            return Ok(stream);
-        }
-        Err(ConnectFault::Role { found, expected: expected.to_string() })
+        let (config, name) = (self.client_config(by_name), server_name(host)?);
+        let secure = |stream| handshake(&config, &name, Expectation::ServerOrDesk, stream);
+        let ((stream, _), _) = dial(host, port, DEFAULT_TIMEOUT, secure).await?;
+        Ok(stream)
     }
 }
 
-/// Connects, and returns the connection and the server's role.
+fn server_name(host: &str) -> Result<ServerName<'static>, ConnectFault> {
+    ServerName::try_from(unbracketed(host).to_owned())
+        .map_err(|source| ConnectFault::Name { host: host.to_owned(), source })
+}
+
+/// Secures a connection, and returns it with the server's role.
 async fn handshake(
-    config: Arc<rustls::ClientConfig>,
-    host: &str,
-    port: u16,
+    config: &Arc<rustls::ClientConfig>,
+    name: &ServerName<'static>,
+    expected: Expectation,
+    stream: TcpStream,
 ) -> Result<(SecuredStream, Option<Role>), ConnectFault> {
-    // URIs put IPv6 addresses in brackets
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let name =
-        ServerName::try_from(bare.to_owned()).map_err(|source| ConnectFault::Name { host: host.to_owned(), source })?;
-    let stream = TcpStream::connect((bare, port)).await.map_err(ConnectFault::Network)?;
-    stream.set_nodelay(true).map_err(ConnectFault::Network)?;
-    let connected = TlsConnector::from(config).connect(name, stream).await;
-    let stream = connected.map_err(|fault| explain_failure(fault, host))?;
+    let connected = TlsConnector::from(Arc::clone(config)).connect(name.clone(), stream).await;
+    let stream = connected.map_err(|fault| explain_failure(fault, &name.to_str()))?;
     let certificates = stream.get_ref().1.peer_certificates();
     let found = certificates.and_then(<[_]>::first).and_then(Role::of_certificate);
+    if !expected.is_met(found) {
+        return Err(ConnectFault::Role { found, expected: expected.to_string() });
+    }
     Ok((stream, found))
 }
 
@@ -285,20 +297,5 @@ fn explain_alert(why: AlertDescription) -> String {
             "the server speaks another protocol at this address: HTTP and gRPC have separate addresses".to_owned()
         }
         other => format!("the server refuses the client certificate ({other:?})"),
-    }
-}
-
-impl Service<Uri> for Connector {
-    type Response = TokioIo<SecuredStream>;
-    type Error = ConnectFault;
-    type Future = std::pin::Pin<Box<dyn Future<Output = Result<Self::Response, ConnectFault>> + Send>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), ConnectFault>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let connector = self.clone();
-        Box::pin(async move { connector.connect(uri).await.map(TokioIo::new) })
     }
 }

@@ -5,6 +5,8 @@
 //!                                                    └► Connector: outgoing connections to an expected role
 //! ```
 //!
+//! All outgoing connections, including those without TLS, share the name lookups and the address selection of [`Dialler`].
+//!
 //! Invariants:
 //! 1. Only TLS 1.3. Sessions are never resumed, so every connection presents its certificates.
 //! 2. A certificate's [`Role`], a URI in it, decides what its owner may do. Its host names do not.
@@ -21,6 +23,8 @@ mod material;
 mod expiry;
 mod peer;
 mod accepted;
+mod resolver;
+mod dialler;
 mod connector;
 mod authority;
 mod key_file;
@@ -28,11 +32,13 @@ mod key_file;
 pub use accepted::AcceptedStream;
 pub use authority::{Authority, AuthorityFault, Issued, LOCAL_NAMES, own_name};
 pub use connector::{ConnectFault, Connector, Expectation, SecuredStream, secured_fault};
+pub use dialler::{Dialler, connect_plain};
 pub use fault::TlsFault;
 pub use files::{Files, OwnFiles};
 pub use identity::{ApplicationProtocol, Identity};
 pub use key_file::{KeyFault, read_seed, write_seed};
 pub use peer::{Peer, PeerSlot};
+pub use resolver::{lookup_delay, lookup_problems, prefetch, resolve, timeout_excluding_lookup, with_lookup_problem};
 pub use role::{Role, RoleSyntax};
 
 /// The name of [`AcceptedStream`] in release 0.1.0.

@@ -1,21 +1,23 @@
 //! One connection per address, expected node and traffic class, made when first needed and dropped when it fails.
 //!
-//! Names are resolved again for each connection. There is no back-off: a caller without a connection tries at once, and all
+//! [`Dialler`] resolves names and chooses the address. There is no back-off: a caller without a connection tries at once, and all
 //! callers share one attempt. So a peer that returns is found within one attempt.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use proto::ProblemKind;
 use seams::{Address, CallError};
-use tls::{Connector, Expectation, Identity, Role};
+use tls::{Connector, Dialler, Expectation, Identity, Role, with_lookup_problem};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::access::ExpectedRole;
+use crate::peers::is_from_other_node;
 
 /// A node of the same region accepts within milliseconds. One that is cut off is retried this soon.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,8 +38,7 @@ pub(crate) enum TrafficClass {
     Bulk,
 }
 
-/// A channel and, if connections are secured, its TLS connector.
-type Connected = (Channel, Option<Connector>);
+type Connected = (Channel, Dialler);
 /// An address, the node whose certificate is expected there, and the class.
 type Target = (Address, Option<u64>, TrafficClass);
 type Attempt = Shared<BoxFuture<'static, Result<Connected, String>>>;
@@ -59,7 +60,7 @@ struct Attempts {
 #[derive(Debug, Clone)]
 pub(crate) struct NumberedChannel {
     pub(crate) channel: Channel,
-    connector: Option<Connector>,
+    dialler: Dialler,
     target: Target,
     number: u64,
 }
@@ -88,15 +89,15 @@ impl Channels {
     ) -> Result<NumberedChannel, CallError> {
         let target = (address.clone(), expected.number(), class);
         let (number, attempt) = self.attempt(&target);
-        let (channel, connector) = match attempt.await {
+        let (channel, dialler) = match attempt.await {
             Ok(connected) => connected,
             Err(why) => {
                 self.forget(&target, number);
                 return Err(CallError::Unreachable(why));
             }
         };
-        let connection = NumberedChannel { channel, connector, target, number };
-        match connection.connector.as_ref().map(Connector::found) {
+        let connection = NumberedChannel { channel, dialler, target, number };
+        match connection.dialler.tls().map(Connector::found) {
             Some(found) if !expected.accepts(found) => {
                 self.discard(&connection);
                 Err(wrong_role(address, expected, found))
@@ -107,12 +108,23 @@ impl Channels {
 
     /// Drops a failed connection. The next call makes a new one, even if other calls still use this one.
     pub(crate) fn discard(&self, connection: &NumberedChannel) {
+        connection.dialler.demote_address();
         self.forget(&connection.target, connection.number);
+    }
+
+    /// Drops a connection whose response comes from another node than the expected one. Without TLS, nothing else shows that the
+    /// member's name has led to an IP address that now belongs to another process.
+    pub(crate) fn check_responder(&self, connection: &NumberedChannel, response: &Bytes) {
+        let (_, expected, _) = connection.target;
+        if expected.is_some_and(|node| is_from_other_node(node, response)) {
+            self.discard(connection);
+        }
     }
 
     fn attempt(&self, target: &Target) -> (u64, Attempt) {
         let mut attempts = self.attempts();
-        if let Some(attempt) = attempts.by_target.get(target) {
+        let is_outdated = |attempt: &Attempt| matches!(attempt.peek(), Some(Ok((_, dialler))) if dialler.is_outdated());
+        if let Some(attempt) = attempts.by_target.get(target).filter(|(_, attempt)| !is_outdated(attempt)) {
             return attempt.clone();
         }
         attempts.started += 1;
@@ -146,26 +158,23 @@ async fn connect(identity: Option<Identity>, (address, node, class): Target) -> 
     let expectation = move || node.map_or(Expectation::Server, Expectation::Node);
     let connector = identity.map(|identity| Connector::between_roles(identity, expectation));
     let endpoint = endpoint(&address, connector.is_some(), class)?;
-    let connecting = async {
-        match connector.clone() {
-            Some(connector) => endpoint.connect_with_connector(connector).await,
-            None => endpoint.connect().await,
-        }
-    };
-    // the endpoint's own timeout does not cover name resolution
-    match tokio::time::timeout(CONNECT_TIMEOUT * 2, connecting).await {
-        Ok(Ok(channel)) => Ok((channel, connector)),
+    let dialler = Dialler::new(address.as_str(), connector, CONNECT_TIMEOUT);
+    // the dialler would wait for the first lookup of a name, which continues after this timeout
+    match tokio::time::timeout(CONNECT_TIMEOUT * 2, dialler.channel(&endpoint)).await {
+        Ok(Ok(channel)) => Ok((channel, dialler)),
         Ok(Err(fault)) => Err(format!("{address}: {}", innermost(&fault))),
-        Err(_) => Err(format!("{address}: no connection within {CONNECT_TIMEOUT:?}")),
+        Err(_) => Err(no_connection(&address, CONNECT_TIMEOUT * 2)),
     }
+}
+
+pub(super) fn no_connection(address: &Address, waited: Duration) -> String {
+    with_lookup_problem(address.as_str(), &format!("{address}: no connection within {waited:?}"))
 }
 
 fn endpoint(address: &Address, secured: bool, class: TrafficClass) -> Result<Endpoint, String> {
     let scheme = if secured { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
         .map_err(|fault| format!("{address} is not an address (host:port): {fault}"))?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(if class == TrafficClass::Bulk { BULK_KEEP_ALIVE_TIMEOUT } else { KEEP_ALIVE_TIMEOUT })
         .keep_alive_while_idle(true)

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-use super::channels::{Channels, NumberedChannel, TrafficClass};
+use super::channels::{Channels, NumberedChannel, TrafficClass, no_connection};
 use super::{MESSAGE_BYTES_MAX, refusal};
 use crate::access::ExpectedRole;
 use crate::peer_request::PeerRequest;
@@ -53,13 +53,16 @@ impl GrpcTransport {
         let class = PeerRequest::decode(method, &body).traffic_class();
         let connection = match timeout_at(deadline, self.channels.get(&to, role, class)).await {
             Ok(connected) => connected?,
-            Err(_) => return Err(CallError::Unreachable(format!("{to}: no connection within {time_limit:?}"))),
+            Err(_) => return Err(CallError::Unreachable(no_connection(&to, time_limit))),
         };
         let mut client = client(&connection);
         let mut request = Request::new(message(method, body));
         trace.name_in(request.metadata_mut().as_mut());
         match timeout_at(deadline, client.call(request)).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner().body),
+            Ok(Ok(answer)) => {
+                self.channels.check_responder(&connection, &answer.get_ref().body);
+                Ok(answer.into_inner().body)
+            }
             Ok(Err(status)) => Err(self.failed(&connection, &status)),
             Err(_) => Err(CallError::Timeout),
         }
@@ -89,6 +92,7 @@ impl GrpcTransport {
                     };
                     match answer {
                         Ok(Some(answer)) => {
+                            self.channels.check_responder(&connection, &answer.body);
                             if incoming.send(Ok(answer.body)).await.is_err() {
                                 return;
                             }

@@ -268,6 +268,7 @@ impl Peers {
         if counts && !is_seen {
             let log_end = peer.seen.as_ref().map_or(0, |(_, log_end)| envelope.disk.log_end.min(*log_end));
             (peer.seen, peer.answered_at, peer.excluded) = (Some((envelope.disk.clone(), log_end)), None, None);
+            peer.advertised = Some(Address::new(&envelope.address));
             self.0.started.notify_one();
         }
         match answered_at {

@@ -6,7 +6,8 @@ use borsh::BorshDeserialize;
 use bytes::Bytes;
 use seams::Address;
 use sequencer::NodeId;
-use tokio::time::{sleep, timeout};
+use tls::timeout_excluding_lookup;
+use tokio::time::sleep;
 
 use super::envelope::{Envelope, Fingerprint};
 use super::refusal::PeerRefusal;
@@ -44,7 +45,7 @@ impl Peers {
                 sleep(RETRY_PAUSE).await;
             }
         };
-        drop(timeout(ANSWER_WAIT, asking).await);
+        drop(timeout_excluding_lookup(at.as_str(), ANSWER_WAIT, asking).await);
         found
     }
 

@@ -77,6 +77,17 @@ pub fn unsealed(mut message: Bytes) -> Bytes {
     if refuses { Bytes::new() } else { message }
 }
 
+/// Whether the envelope of a response shows that it does not come from this member of the caller's cluster.
+pub(crate) fn is_from_other_node(node: NodeId, response: &Bytes) -> bool {
+    Envelope::open(&mut response.clone()).is_some_and(|envelope| {
+        envelope.from != node
+            || matches!(
+                envelope.refusal,
+                Some(PeerRefusal::OtherLedger | PeerRefusal::OtherIncarnation | PeerRefusal::OtherKey)
+            )
+    })
+}
+
 /// The node numbers that a message gives as its sender's, on its envelope and inside.
 pub fn senders(method: Method, message: &[u8]) -> impl Iterator<Item = NodeId> + use<> {
     let opened = message.strip_prefix(&MARK).and_then(|mut rest| Some((Envelope::deserialize(&mut rest).ok()?, rest)));

@@ -2,7 +2,7 @@
 //!
 //! Every envelope says where its sender listens, other members say where they find it, and so may `--members`. A new address counts
 //! once the member answers there and no longer at the old one. It is used at once, so that a leader can be elected, and the leader
-//! writes it into the membership.
+//! writes it into the membership. [`super::advertised`] handles a member that answers at both addresses.
 
 use std::time::Duration;
 
@@ -48,7 +48,8 @@ struct ProbeAnswer {
     http_address: Option<String>,
     /// The index after the last entry of the answering node's log.
     log_end: u64,
-    /// Where the answering node finds the members. Two nodes that have both moved meet through a third.
+    /// Where the answering node finds the members. Two nodes that have both moved meet through a third. The node lists
+    /// itself at the address that it wants in the membership.
     members: Vec<(NodeId, String)>,
 }
 
@@ -56,7 +57,11 @@ impl Peers {
     /// The answer to a probe: a request of [`Method::Status`] in an envelope.
     pub(crate) fn answer_probe(&self) -> Bytes {
         let members = self.status().members;
-        let found = members.all().filter_map(|(node, _)| Some((node, self.address_of(node)?.to_string())));
+        let address_of = |node| match node == self.id() && self.0.options.is_address_configured {
+            true => Some(self.0.options.address.clone()),
+            false => self.address_of(node),
+        };
+        let found = members.all().filter_map(|(node, _)| Some((node, address_of(node)?.to_string())));
         canonical_bytes(&ProbeAnswer {
             http_address: self.0.options.http_address.clone(),
             log_end: self.log_end(),
@@ -130,9 +135,7 @@ impl Peers {
             [claimed, answered_at, Some(known.clone()), listed].into_iter().flatten().chain(hints.into_values())
         {
             if !tried.contains(&address) && self.probe(node, &address).await {
-                tracing::info!(node, %address, was = %known, "a member has a new address");
-                self.state().peers.entry(node).or_default().moved = (address != known).then_some((known, address));
-                self.0.moved.notify_one();
+                self.record_move(node, known, address);
                 return true;
             }
             tried.push(address);
@@ -140,16 +143,25 @@ impl Peers {
         false
     }
 
+    /// Uses `address` instead of the member's address in the membership, until the leader has written it there.
+    pub(super) fn record_move(&self, node: NodeId, known: Address, address: Address) {
+        tracing::info!(node, %address, was = %known, "a member has a new address");
+        self.state().peers.entry(node).or_default().moved = (address != known).then_some((known, address));
+        self.0.moved.notify_one();
+    }
+
     /// Whether this node answers at this address.
-    async fn probe(&self, node: NodeId, at: &Address) -> bool {
+    pub(super) async fn probe(&self, node: NodeId, at: &Address) -> bool {
         let Some(mut message) = self.ask(node, at, self.seal(node, &[])).await else { return false };
         let http_address = match Envelope::open(&mut message) {
             Some(answer) if self.admit_answer(node, at, &answer).is_err() => return false,
             // it is there, and does not know yet that this node is
             Some(answer) if answer.refusal.is_some() => return true,
-            Some(_) => ProbeAnswer::try_from_slice(&message).ok().and_then(|answer| {
+            Some(envelope) => ProbeAnswer::try_from_slice(&message).ok().and_then(|answer| {
                 let mut state = self.state();
                 state.first_election.record_answer(node, Some(answer.log_end));
+                let requests_move = answer.members.contains(&(node, envelope.address));
+                state.peers.entry(node).or_default().requests_move = requests_move.then_some(envelope.disk.start);
                 for (member, address) in answer.members {
                     state.peers.entry(member).or_default().hints.insert(node, Address::new(address));
                 }
@@ -168,11 +180,21 @@ impl Peers {
     }
 
     pub(super) async fn ask(&self, node: NodeId, at: &Address, message: Bytes) -> Option<Bytes> {
-        let answer = self.0.dependencies.transport.call_node(node, at, Method::Status, message, PROBE_TIMEOUT).await;
-        if matches!(answer, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code()) {
-            self.state().first_election.record_opening();
+        let transport = &self.0.dependencies.transport;
+        loop {
+            let started = Instant::now();
+            let answer = transport.call_node(node, at, Method::Status, message.clone(), PROBE_TIMEOUT).await;
+            // a member must not count as absent because the first lookup of its name is slow
+            let was_resolving = answer.is_err() && !tls::lookup_delay(at.as_str(), started.elapsed()).is_zero();
+            if was_resolving
+                || matches!(answer, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code())
+            {
+                self.state().first_election.record_opening();
+            }
+            if !was_resolving {
+                return answer.ok();
+            }
         }
-        answer.ok()
     }
 
     /// An older program answers a probe with its greeting, and needs an introduction to learn this node's address.
@@ -187,10 +209,16 @@ impl Peers {
     }
 
     /// Whether this very process answers at an address.
-    async fn answers_at(&self, at: &Address) -> bool {
+    pub(super) async fn answers_at(&self, at: &Address) -> bool {
         // for a number that nobody has, so that the answer comes without a check of the sender
         let answer = self.ask(self.id(), at, self.seal(0, &[])).await;
         answer.and_then(|mut answer| Envelope::open(&mut answer)).is_some_and(|it| it.disk.start == self.0.disk.start)
+    }
+
+    /// The start of the process that responds as this member at an address. Unlike a probe, this never makes it count as the member.
+    pub(super) async fn process_at(&self, node: NodeId, at: &Address) -> Option<Start> {
+        let answer = Envelope::open(&mut self.ask(node, at, self.seal(node, &[])).await?)?;
+        (answer.from == node).then_some(answer.disk.start)
     }
 
     /// Probes the members, often while one is missing or there is no leader. So a node that is no member any more soon hears of

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use futures::future::join_all;
 use ledger::ClusterId;
 use ledger::check::LedgerIdentity;
 use ledger::signature::SigningKey;
@@ -46,6 +47,8 @@ const _: () = assert!(
 );
 /// How long a stopping node waits for its log and its database to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a starting node waits for the names of its members to resolve: enough for two silent name servers.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// Heartbeats per election timeout, so that a few lost ones do not start an election.
 const HEARTBEATS: u32 = 10;
 const UNOPENED: &str = "the node's data cannot be opened";
@@ -238,6 +241,9 @@ impl NodeHost {
         let (config, api) = (&self.config, &run.api);
         let (transport, cluster) = (GrpcTransport::new(api.channels().clone()), self.info.identity.cluster);
         let configured = ConfiguredCluster { node: config.id, cluster, members: config.members.clone() };
+        // the checks for rolled-back disks and parallel restores wait only briefly for the members
+        let lookups = config.members.as_map().values().map(|address| tls::prefetch(address.as_str()));
+        drop(timeout(LOOKUP_TIMEOUT, join_all(lookups.collect::<Vec<_>>())).await);
         if self.info.fresh {
             if config.members.is_empty() && !config.initialize {
                 tracing::warn!("without --members, this node cannot check with its peers whether it has lost its disk");
@@ -336,6 +342,7 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
         sequencer,
         peers: PeerOptions {
             address: info.address.clone(),
+            is_address_configured: config.advertise.is_some(),
             http_address: info.http_address.clone(),
             listed: config.members.as_map().clone(),
             first_election_grace,

@@ -188,6 +188,7 @@ impl SimCluster {
         let (flush_size, protocol_newest) = (options.flush_size, Protocol::NEWEST);
         let peers = PeerOptions {
             address: self.address(id),
+            is_address_configured: true,
             http_address: None,
             listed: self.listed(id),
             first_election_grace: options.first_election_grace,

@@ -8,7 +8,6 @@ use hyper::client::conn::http1;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// The largest response, in bytes. Expected are some tens of KiB.
 const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -38,17 +37,17 @@ pub(super) async fn send(
     address: &str,
     request: Request<Full<Bytes>>,
 ) -> anyhow::Result<(StatusCode, Bytes)> {
+    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = parts.with_context(|| format!("{address} is not an address (host:port)"))?;
     let (identity, by_name) = match trust {
         ServerTrust::Anybody => {
-            let connected = TcpStream::connect(address).await;
+            let connected = tls::connect_plain(host, port).await;
             return ask(connected.with_context(|| format!("no HTTP server responds at {address}"))?, address, request)
                 .await;
         }
         ServerTrust::OfCluster(identity) => (identity, false),
         ServerTrust::ByName(identity) => (identity, true),
     };
-    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    let (host, port) = parts.with_context(|| format!("{address} is not an address (host:port)"))?;
     let connected = identity.connect_http(host, port, by_name).await;
     ask(
         connected.with_context(|| format!("cannot establish a trusted TLS connection to {address}"))?,

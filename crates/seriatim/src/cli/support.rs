@@ -18,7 +18,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::future::join_all;
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tls::timeout_excluding_lookup;
 
 use super::admin;
 use super::endpoints::Endpoints;
@@ -187,7 +187,7 @@ fn http_addresses(status: &Value) -> Vec<String> {
 }
 
 async fn metrics(trust: ServerTrust<'_>, address: &str) -> anyhow::Result<String> {
-    let asked = timeout(ANSWER_TIMEOUT, get(trust, address, "/metrics"));
+    let asked = timeout_excluding_lookup(address, ANSWER_TIMEOUT, get(trust, address, "/metrics"));
     let (status, body) = asked.await.with_context(|| format!("{address} did not respond"))??;
     anyhow::ensure!(status.is_success(), "{address} returned {status}");
     Ok(String::from_utf8_lossy(&body).into_owned())

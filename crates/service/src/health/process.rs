@@ -12,7 +12,7 @@ use super::{DiskSpace, HealthReport, certificate};
 use crate::connections::{REFUSED_CONNECTIONS, REFUSED_SUBSCRIPTIONS};
 use crate::telemetry::dropped_lines;
 
-/// Checks a process's certificate chain, disk, log output and connection limits. Clones share their state.
+/// Checks a process's certificate chain, disk, log output, connection limits and name lookups. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct ProcessHealth {
     identity: Option<Identity>,
@@ -54,6 +54,10 @@ impl ProcessHealth {
                 .to_owned()
         });
         report.warning("connection_limit", refused);
+        let lookups = tls::lookup_problems().join("; ");
+        let advice =
+            "The last known addresses stay in use. Check the name servers in /etc/resolv.conf and the DNS records";
+        report.warning("slow_name_lookup", (!lookups.is_empty()).then(|| format!("{lookups}. {advice}")));
         report
     }
 

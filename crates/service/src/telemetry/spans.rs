@@ -24,8 +24,8 @@ use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider, Span, SpanData, SpanExporter, SpanProcessor,
 };
 use seams::meters::Counter;
-use tls::{Connector, Files, Identity, OwnFiles, TlsFault};
-use tonic::transport::{Channel, Endpoint};
+use tls::{Connector, Dialler, Files, Identity, OwnFiles, TlsFault};
+use tonic::transport::Endpoint;
 
 /// How long a stopping process may take to send the remaining spans.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -139,18 +139,17 @@ fn with_scheme(endpoint: String) -> String {
     format!("{}://{endpoint}", if is_insecure { "http" } else { "https" })
 }
 
-fn exporter(endpoint: &str) -> Result<opentelemetry_otlp::SpanExporter, ExporterFault> {
+fn exporter(address: &str) -> Result<opentelemetry_otlp::SpanExporter, ExporterFault> {
     let timeout = traces_variable(OTEL_EXPORTER_OTLP_TRACES_TIMEOUT, OTEL_EXPORTER_OTLP_TIMEOUT);
     let timeout = timeout.and_then(|millis| millis.parse().ok()).map(Duration::from_millis);
-    let endpoint = Endpoint::from_shared(endpoint.to_owned())?;
-    let endpoint = endpoint.timeout(timeout.unwrap_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT));
+    let timeout = timeout.unwrap_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT);
+    let endpoint = Endpoint::from_shared(address.to_owned())?.timeout(timeout);
     let is_secured = endpoint.uri().scheme_str() == Some("https");
-    let channel = if is_secured { secured(&endpoint)? } else { endpoint.connect_lazy() };
+    let channel = Dialler::new(address, is_secured.then(tls_connector).transpose()?, timeout).lazy_channel(&endpoint);
     Ok(opentelemetry_otlp::SpanExporter::builder().with_tonic().with_channel(channel).build()?)
 }
 
-/// A TLS connection, which is made when there is something to send.
-fn secured(endpoint: &Endpoint) -> Result<Channel, ExporterFault> {
+fn tls_connector() -> Result<Connector, ExporterFault> {
     let file = |what: &str| {
         let of = |signal: &str| format!("OTEL_EXPORTER_OTLP_{signal}{what}");
         traces_variable(&of("TRACES_"), &of("")).map(PathBuf::from)
@@ -158,7 +157,7 @@ fn secured(endpoint: &Endpoint) -> Result<Channel, ExporterFault> {
     let own =
         file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")).map(|(certificate, key)| OwnFiles { certificate, key });
     let files = Files { authority: file("CERTIFICATE").ok_or(ExporterFault::NoAuthority)?, own };
-    Ok(endpoint.connect_with_connector_lazy(Connector::to_others(Identity::calling(files)?)))
+    Ok(Connector::to_others(Identity::calling(files)?))
 }
 
 /// The attributes of all spans of this process. The environment may add some, or replace the service name.

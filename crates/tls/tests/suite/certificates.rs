@@ -13,8 +13,6 @@ use tls::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
-use tonic::codegen::http::Uri;
-use tower::Service;
 
 const VALID: Duration = Duration::from_secs(86_400);
 
@@ -72,8 +70,7 @@ async fn serve_at(listen: &str, identity: Identity) -> SocketAddr {
 }
 
 async fn connect(connector: &Connector, host: &str, port: u16) -> Result<tls::SecuredStream, ConnectFault> {
-    let uri: Uri = format!("https://{host}:{port}").parse().unwrap();
-    connector.clone().call(uri).await.map(hyper_util::rt::TokioIo::into_inner)
+    connector.connect(host, port).await
 }
 
 /// The role that the server found for the client.

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use hyper::{Method, Request};
 use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tls::timeout_excluding_lookup;
 
 use super::status::own_status;
 use crate::cli::endpoints::Endpoints;
@@ -58,7 +58,7 @@ async fn ask(trust: ServerTrust<'_>, address: &str, level: Option<&str>) -> Resu
         let request = Request::builder().method(level.map_or(Method::GET, |_| Method::PUT)).uri("/log-level");
         let request = request.body(level.unwrap_or_default().to_owned().into())?;
         let host = address.split_once("://").map_or(address, |(_, host)| host);
-        let (_, body) = timeout(ANSWER_TIMEOUT, send(trust, host, request)).await??;
+        let (_, body) = timeout_excluding_lookup(host, ANSWER_TIMEOUT, send(trust, host, request)).await??;
         Ok(serde_json::from_slice::<Value>(&body)?)
     };
     let body = exchange.await.map_err(|fault| Problem::new(ProblemKind::Unreachable, format!("{fault:#}")))?;

@@ -7,7 +7,7 @@ use ::backup::{BackupNode, ClusterIdentity, NodeReport, Parts, Records};
 use client::{Access, Client, ConfigurationFault, Consistency, LedgerApi, Numbered};
 use futures::StreamExt;
 use proto::{Problem, ProblemKind, wire};
-use tokio::time::timeout;
+use tls::timeout_excluding_lookup;
 
 use crate::cli::endpoints::{AdminConnection, ask_one};
 
@@ -53,7 +53,7 @@ impl BackupNode for RemoteNode {
         let timed_out = |_elapsed| {
             Problem::new(ProblemKind::Timeout, format!("{} did not respond, or cannot reach a majority", self.address))
         };
-        timeout(REPORT_TIMEOUT, report).await.map_err(timed_out)?
+        timeout_excluding_lookup(&self.address, REPORT_TIMEOUT, report).await.map_err(timed_out)?
     }
 
     async fn records(&self, from_batch: u64) -> Result<Records, Problem> {

@@ -7,7 +7,8 @@ use client::Access;
 use futures::future::join_all;
 use launcher::LocalCluster;
 use proto::wire;
-use tokio::time::{Instant, sleep_until, timeout};
+use tls::timeout_excluding_lookup;
+use tokio::time::{Instant, sleep_until};
 
 use crate::cli::endpoints::{LedgerConnection, ask_one};
 use crate::cli::http::{ServerTrust, get};
@@ -33,7 +34,7 @@ pub(super) fn of_local(cluster: &LocalCluster) -> MetricSources {
 pub(super) async fn of_running(nodes: &Access) -> MetricSources {
     let ask = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
     for address in &nodes.addresses {
-        if let Ok(Ok(cluster)) = timeout(READ_TIMEOUT, ask_one(nodes, address, ask)).await {
+        if let Ok(Ok(cluster)) = timeout_excluding_lookup(address, READ_TIMEOUT, ask_one(nodes, address, ask)).await {
             return cluster.members.into_iter().map(|it| (format!("node {}", it.node), it.http_address)).collect();
         }
     }
@@ -49,7 +50,8 @@ pub(super) async fn sample(
 ) -> Vec<StageSample> {
     let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
     let read = |(name, address): (String, String)| async move {
-        let (_, body) = timeout(READ_TIMEOUT, get(trust, &address, "/metrics")).await.ok()?.ok()?;
+        let (_, body) =
+            timeout_excluding_lookup(&address, READ_TIMEOUT, get(trust, &address, "/metrics")).await.ok()?.ok()?;
         Some((name, parse(std::str::from_utf8(&body).ok()?)?))
     };
     let mut samples = Vec::new();

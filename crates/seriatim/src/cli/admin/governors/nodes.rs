@@ -9,7 +9,8 @@ use ledger::governance::{GovernanceStatus, GovernedChange, Quorum};
 use ledger::{Party, SignedHead};
 use proto::convert::{self, Cluster, Consistency};
 use proto::{Problem, ProblemKind, wire};
-use tokio::time::{Instant, sleep, timeout};
+use tls::timeout_excluding_lookup;
+use tokio::time::{Instant, sleep};
 
 use super::refusal;
 use crate::cli::endpoints::{Endpoints, LedgerConnection, ask_one};
@@ -49,7 +50,7 @@ fn access(endpoints: &Endpoints) -> Result<Access, Problem> {
 
 async fn info_at(access: &Access, address: &str) -> Result<wire::ClusterInfo, Problem> {
     let ask = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
-    let answer = timeout(INFO_TIMEOUT, ask_one(access, address, ask)).await;
+    let answer = timeout_excluding_lookup(address, INFO_TIMEOUT, ask_one(access, address, ask)).await;
     answer.unwrap_or_else(|_elapsed| Err(Problem::new(ProblemKind::Timeout, format!("{address} did not respond"))))
 }
 

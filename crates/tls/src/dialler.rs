@@ -1,0 +1,216 @@
+//! Opens every outgoing connection, with or without TLS.
+//!
+//! A name's addresses are raced as in RFC 8305. An attempt includes the TLS handshake, so an address that now belongs to another
+//! server loses the race. The result of a pending lookup joins a race in progress. hyper's `HttpConnector` does neither.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::future::ready;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use hyper_util::rt::TokioIo;
+use seams::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep_until};
+use tonic::codegen::http::Uri;
+use tonic::transport::{Channel, Endpoint, Error as TransportError};
+use tower::service_fn;
+
+use crate::connector::{ConnectFault, Connector};
+use crate::resolver::{HostName, timeout_excluding_lookup, with_lookup_problem};
+
+/// The head start of each address over the next (the Connection Attempt Delay of RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// When all known addresses have failed, a lookup is awaited until it has this age. Waiting for a slower lookup would delay the
+/// failover from a dead server. The caller's next attempt gets its result.
+const LOOKUP_GRACE: Duration = Duration::from_millis(250);
+/// The connection timeout for callers that have a deadline of their own.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Opens a TCP connection without TLS.
+///
+/// # Errors
+/// If the name cannot be resolved, or none of its addresses accepts the connection.
+pub async fn connect_plain(host: &str, port: u16) -> Result<TcpStream, ConnectFault> {
+    Ok(dial(host, port, DEFAULT_TIMEOUT, |stream| ready(Ok(stream))).await?.0)
+}
+
+/// Opens the connections of one gRPC channel. Clones share the record of the latest connection.
+#[derive(Debug, Clone)]
+pub struct Dialler {
+    tls: Option<Connector>,
+    timeout: Duration,
+    is_unix_socket: bool,
+    latest: Arc<Mutex<Option<DialledAddress>>>,
+}
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+impl Dialler {
+    /// A dialler for the endpoint that was made from `address`. The timeout covers the TLS handshake, but not the first lookup of
+    /// the name. Do not set a connection timeout on the endpoint.
+    #[must_use]
+    pub fn new(address: &str, tls: Option<Connector>, timeout: Duration) -> Self {
+        Self { tls, timeout, is_unix_socket: address.starts_with("unix://"), latest: Arc::default() }
+    }
+
+    /// Connects now, and again whenever the connection is lost.
+    ///
+    /// # Errors
+    /// If there is no connection. [`crate::secured_fault`] finds the reason.
+    pub async fn channel(&self, endpoint: &Endpoint) -> Result<Channel, TransportError> {
+        if self.is_unix_socket {
+            return endpoint.connect().await;
+        }
+        let dialler = self.clone();
+        endpoint.connect_with_connector(service_fn(move |uri| dialler.clone().connect(uri))).await
+    }
+
+    /// Connects on first use, and again whenever the connection is lost. Must be called on a tokio runtime.
+    #[must_use]
+    pub fn lazy_channel(&self, endpoint: &Endpoint) -> Channel {
+        if self.is_unix_socket {
+            return endpoint.connect_lazy();
+        }
+        let dialler = self.clone();
+        endpoint.connect_with_connector_lazy(service_fn(move |uri| dialler.clone().connect(uri)))
+    }
+
+    /// The TLS settings, if connections are secured.
+    #[must_use]
+    pub const fn tls(&self) -> Option<&Connector> {
+        self.tls.as_ref()
+    }
+
+    /// Makes new connections to the same name try the IP address of the latest connection last.
+    pub fn demote_address(&self) {
+        if let Some(latest) = &*self.latest() {
+            latest.name.demote(latest.address);
+        }
+    }
+
+    /// Whether the latest connection used a cached IP address, which the name has turned out not to have any more.
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        self.latest().as_ref().is_some_and(|latest| latest.is_cached && !latest.name.has_address(latest.address))
+    }
+
+    fn connect(self, uri: Uri) -> BoxFuture<'static, Result<TokioIo<Box<dyn Socket>>, ConnectFault>> {
+        fn boxed((stream, address): (impl Socket + 'static, DialledAddress)) -> (Box<dyn Socket>, DialledAddress) {
+            (Box::new(stream), address)
+        }
+        Box::pin(async move {
+            let host = uri.host().ok_or_else(|| ConnectFault::NoHost(uri.clone()))?;
+            let (stream, address) = match &self.tls {
+                Some(tls) => boxed(tls.dial(host, uri.port_u16().unwrap_or(443), self.timeout).await?),
+                None => boxed(dial(host, uri.port_u16().unwrap_or(80), self.timeout, |it| ready(Ok(it))).await?),
+            };
+            *self.latest() = Some(address);
+            Ok(TokioIo::new(stream))
+        })
+    }
+
+    fn latest(&self) -> MutexGuard<'_, Option<DialledAddress>> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The address that has won a race.
+pub(crate) struct DialledAddress {
+    name: Arc<HostName>,
+    address: SocketAddr,
+    /// Whether the lookup was still pending.
+    is_cached: bool,
+}
+
+impl fmt::Debug for DialledAddress {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.address.fmt(formatter)
+    }
+}
+
+/// Connects to the first address of a host that accepts the connection and passes `handshake`.
+pub(crate) async fn dial<T, F: Future<Output = Result<T, ConnectFault>>>(
+    host: &str,
+    port: u16,
+    limit: Duration,
+    handshake: impl Fn(TcpStream) -> F,
+) -> Result<(T, DialledAddress), ConnectFault> {
+    let handshake = &handshake;
+    let attempt = |address: SocketAddr| async move {
+        let stream = TcpStream::connect(address).await.map_err(ConnectFault::Network)?;
+        stream.set_nodelay(true).map_err(ConnectFault::Network)?;
+        handshake(stream).await
+    };
+    let mut failure = None;
+    let raced = timeout_excluding_lookup(host, limit, race(HostName::shared(host), port, attempt, &mut failure)).await;
+    match (raced, failure) {
+        (Ok(Some(won)), _) => Ok(won),
+        (Ok(None), Some(fault)) => Err(fault),
+        (Err(_), Some(fault)) if fault.is_refusal() => Err(fault),
+        (Ok(None) | Err(_), _) => {
+            let reason = format!("no connection within {limit:?}");
+            Err(ConnectFault::Network(io::Error::new(io::ErrorKind::TimedOut, with_lookup_problem(host, &reason))))
+        }
+    }
+}
+
+/// Returns the first attempt that succeeds. `failure` holds the most informative error so far, even if the race is cancelled.
+async fn race<T, F: Future<Output = Result<T, ConnectFault>>>(
+    name: Arc<HostName>,
+    port: u16,
+    attempt: impl Fn(SocketAddr) -> F,
+    failure: &mut Option<ConnectFault>,
+) -> Option<(T, DialledAddress)> {
+    if let Err(error) = name.resolve().await {
+        *failure = Some(ConnectFault::Network(error));
+        return None;
+    }
+    let (mut running, mut tried) = (FuturesUnordered::new(), Vec::new());
+    let (mut is_cached, mut next_due) = (name.is_pending(), Instant::now());
+    loop {
+        let untried = || name.candidates(port).into_iter().find(|address| !tried.contains(address));
+        if running.is_empty() && untried().is_none() {
+            name.wait_for_lookup_up_to(LOOKUP_GRACE).await;
+        }
+        let next = untried();
+        if running.is_empty() || (next.is_some() && next_due <= Instant::now()) {
+            let address = next?;
+            if let Some(previous) = tried.last() {
+                name.demote(*previous);
+            }
+            tried.push(address);
+            let attempt = attempt(address);
+            running.push(async move { (address, attempt.await) });
+            next_due = Instant::now() + ATTEMPT_DELAY;
+            continue;
+        }
+        // the attempts and the lookup live outside, so cancelling a branch loses nothing
+        tokio::select! {
+            biased;
+            () = name.wait_for_lookup(), if is_cached => (is_cached, next_due) = (false, Instant::now()),
+            Some((address, result)) = running.next() => {
+                next_due = Instant::now();
+                match result {
+                    Ok(connection) if name.has_address(address) => {
+                        name.restore(address);
+                        return Some((connection, DialledAddress { name: Arc::clone(&name), address, is_cached }));
+                    }
+                    // the name has moved during the attempt
+                    Ok(_) => {}
+                    Err(fault) => *failure = failure.take().filter(ConnectFault::is_refusal).or(Some(fault)),
+                }
+            }
+            () = sleep_until(next_due), if next.is_some() => {}
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Real sockets, and lookups that finish when the test supplies their results.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::future::pending;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+
+use futures::FutureExt;
+use tokio::net::TcpListener;
+use tokio::time::sleep;
+
+use super::*;
+use crate::lookup_problems;
+
+const OLD: &str = "127.0.0.1";
+const NEW: &str = "127.0.0.2";
+
+struct TestName {
+    name: Arc<HostName>,
+    results: mpsc::Sender<Vec<SocketAddr>>,
+    lookups: Arc<AtomicUsize>,
+    port: u16,
+    _listeners: [TcpListener; 2],
+}
+
+impl TestName {
+    async fn new(host: &str) -> Self {
+        let ((results, receiver), lookups) = (mpsc::channel(), Arc::<AtomicUsize>::default());
+        let (receiver, count) = (Mutex::new(receiver), Arc::clone(&lookups));
+        let lookup = move |_: &str| {
+            count.fetch_add(1, Ordering::Relaxed);
+            receiver.lock().unwrap().recv().map_err(io::Error::other)
+        };
+        let old = TcpListener::bind((OLD, 0)).await.unwrap();
+        let port = old.local_addr().unwrap().port();
+        let new = TcpListener::bind((NEW, port)).await.unwrap();
+        Self { name: HostName::shared_with(host, Box::new(lookup)), results, lookups, port, _listeners: [old, new] }
+    }
+
+    /// A name that has resolved to these addresses, and whose second lookup is pending.
+    async fn cached(host: &str, addresses: &[&str]) -> Self {
+        let test = Self::new(host).await;
+        test.answer(addresses);
+        while !test.name.is_pending() {
+            test.name.resolve().await.unwrap();
+            sleep(Duration::from_millis(10)).await;
+        }
+        test
+    }
+
+    fn answer(&self, addresses: &[&str]) {
+        self.results.send(addresses.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 0)).collect()).unwrap();
+    }
+
+    fn order(&self) -> Vec<String> {
+        self.name.candidates(self.port).iter().map(|address| address.ip().to_string()).collect()
+    }
+}
+
+fn peer(stream: &TcpStream) -> String {
+    stream.peer_addr().unwrap().ip().to_string()
+}
+
+#[tokio::test]
+async fn cancelled_attempts_share_one_lookup_that_outlives_them() {
+    let test = TestName::new("shared.test").await;
+    for _ in 0..100 {
+        assert!(connect_plain("shared.test", test.port).now_or_never().is_none());
+    }
+    test.answer(&[OLD]);
+    test.name.wait_for_lookup().await;
+    assert_eq!(test.lookups.load(Ordering::Relaxed), 1);
+    connect_plain("shared.test", test.port).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_slow_first_lookup_is_reported_and_does_not_count_against_a_timeout() {
+    let test = TestName::new("first.test").await;
+    let waiting = async {
+        assert!(test.name.resolve().now_or_never().is_none());
+        while !lookup_problems().concat().contains("first.test has been pending") {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout_excluding_lookup("https://first.test:7400", Duration::from_millis(500), waiting).await.unwrap();
+    test.answer(&[]);
+    timeout_excluding_lookup("first.test:7400", Duration::from_millis(10), pending::<()>()).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn the_last_good_address_is_used_during_a_lookup_and_after_its_failure() {
+    let test = TestName::cached("cached.test", &[OLD]).await;
+    connect_plain("cached.test", test.port).await.unwrap();
+    test.answer(&[]);
+    test.name.wait_for_lookup().await;
+    connect_plain("cached.test", test.port).await.unwrap();
+    assert!(lookup_problems().concat().contains("cached.test failed"));
+}
+
+#[tokio::test]
+async fn a_refused_connection_does_not_wait_for_a_slow_lookup() {
+    let test = TestName::cached("dead.test", &["127.0.0.3"]).await;
+    let fault = connect_plain("dead.test", test.port).await.unwrap_err();
+    assert!(matches!(fault, ConnectFault::Network(error) if error.kind() == io::ErrorKind::ConnectionRefused));
+}
+
+#[tokio::test]
+async fn a_new_address_joins_the_race_whatever_the_old_address_does() {
+    for host in ["hangs.test", "refuses.test", "accepts.test"] {
+        let test = &TestName::cached(host, &[OLD]).await;
+        let handshake = |stream| async move {
+            if peer(&stream) == NEW {
+                return Ok(stream);
+            }
+            test.answer(&[NEW]);
+            test.name.wait_for_lookup().await;
+            match host {
+                "hangs.test" => pending().await,
+                "refuses.test" => Err(ConnectFault::Certificate("another server".to_owned())),
+                _ => Ok(stream),
+            }
+        };
+        assert_eq!(peer(&dial(host, test.port, DEFAULT_TIMEOUT, handshake).await.unwrap().0), NEW, "{host}");
+    }
+}
+
+#[tokio::test]
+async fn a_silent_address_loses_the_race_and_is_then_tried_last() {
+    let test = TestName::cached("two.test", &[OLD, NEW]).await;
+    let handshake = |stream| async move { if peer(&stream) == NEW { Ok(()) } else { pending().await } };
+    dial("two.test", test.port, DEFAULT_TIMEOUT, handshake).await.unwrap();
+    assert_eq!(test.order(), [NEW, OLD]);
+}
+
+#[tokio::test]
+async fn address_families_alternate() {
+    let test = TestName::cached("families.test", &["::1", "::2", "::3", OLD, NEW]).await;
+    assert_eq!(test.order(), ["::1", OLD, "::2", NEW, "::3"]);
+}
+
+#[tokio::test]
+async fn a_connection_to_a_cached_address_is_outdated_when_the_name_moves() {
+    let test = TestName::cached("moves.test", &[OLD]).await;
+    let address = format!("http://moves.test:{}", test.port);
+    let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
+    assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
+    test.answer(&[NEW]);
+    test.name.wait_for_lookup().await;
+    assert!(dialler.is_outdated());
+}

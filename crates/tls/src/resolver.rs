@@ -1,0 +1,302 @@
+//! Host name lookups, shared by all connections of the process.
+//!
+//! Lookups use the system resolver, so that `/etc/hosts`, NSS modules and search domains apply. That call blocks and cannot be
+//! cancelled. It therefore runs on a detached thread: tokio's blocking pool would delay the exit of the process.
+//!
+//! Invariants:
+//! 1. A name has at most one pending lookup, which continues when its callers give up.
+//! 2. Only a successful lookup replaces a name's addresses.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Semaphore, watch};
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
+use tonic::codegen::http::Uri;
+
+/// The limit on lookup threads: more than the members and validators of a large cluster.
+const THREADS_MAX: usize = 128;
+/// Beyond this many names, the unused name with the oldest lookup is evicted.
+const NAMES_MAX: usize = 1_024;
+/// A result is reused for this long, so that retries do not flood the name server.
+const REUSED_FOR: Duration = Duration::from_millis(100);
+/// How long a lookup may take before the previous addresses are used (the Resolution Delay of RFC 8305).
+const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
+/// A lookup that takes this long is reported. It is the shortest timeout that `resolv.conf` allows.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+/// How long a slow or failed lookup is reported, unless another lookup follows.
+const REPORTED_FOR: Duration = Duration::from_secs(60);
+/// The most that a first lookup extends a timeout. By default, glibc tries three name servers twice, for 5 s each.
+const FIRST_LOOKUP_MAX: Duration = Duration::from_secs(30);
+
+static NAMES: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new());
+static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
+
+/// The addresses of a host, for libraries that open their own connections. If the lookup is slow or fails, these are the last
+/// known addresses.
+///
+/// # Errors
+/// If the lookup fails and none has ever succeeded.
+pub async fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
+    let name = HostName::shared(host);
+    Ok(name.resolve().await?.iter().map(SocketAddr::ip).collect())
+}
+
+/// Looks up the host of an address (`host:port` or a URI), so that later connections need not wait.
+pub async fn prefetch(address: &str) {
+    if let Some(host) = host_of(address) {
+        // a connection attempt reports the failure
+        drop(resolve(&host).await);
+    }
+}
+
+/// How much of the past `period` was spent on the first lookup of an address's host. Starts no lookup.
+#[must_use]
+pub fn lookup_delay(address: &str, period: Duration) -> Duration {
+    known_name(address).map_or(Duration::ZERO, |name| name.state.borrow().first_lookup_within(period))
+}
+
+/// Like [`timeout`], but the first lookup of the address's host does not count. Starts no lookup.
+///
+/// # Errors
+/// If the time runs out.
+pub async fn timeout_excluding_lookup<F: Future>(
+    address: &str,
+    limit: Duration,
+    future: F,
+) -> Result<F::Output, Elapsed> {
+    let (mut future, mut remaining) = (Box::pin(future), limit);
+    loop {
+        let result = timeout(remaining, &mut future).await;
+        remaining = if result.is_ok() { Duration::ZERO } else { lookup_delay(address, remaining) };
+        if remaining.is_zero() {
+            return result;
+        }
+    }
+}
+
+/// Adds the slow or failed lookup of an address's host, if there is one, to the reason why the address is unreachable.
+#[must_use]
+pub fn with_lookup_problem(address: &str, reason: &str) -> String {
+    let problem = known_name(address).and_then(|name| name.problem());
+    problem.map_or_else(|| reason.to_owned(), |problem| format!("{reason} ({problem})"))
+}
+
+/// Describes the recent lookups that were slow, or that failed for a name which had resolved before.
+#[must_use]
+pub fn lookup_problems() -> Vec<String> {
+    names().values().filter_map(|name| name.problem()).collect()
+}
+
+fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
+    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn known_name(address: &str) -> Option<Arc<HostName>> {
+    let host = host_of(address)?;
+    names().get(&host).cloned()
+}
+
+fn host_of(address: &str) -> Option<String> {
+    Some(unbracketed(address.parse::<Uri>().ok()?.host()?).to_owned())
+}
+
+/// URIs put IPv6 addresses in brackets.
+pub(crate) fn unbracketed(host: &str) -> &str {
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+type Lookup = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
+
+/// A host name or an IP address, and what the process knows about it.
+pub(crate) struct HostName {
+    host: String,
+    lookup: Lookup,
+    state: watch::Sender<NameState>,
+}
+
+#[derive(Debug, Default)]
+struct NameState {
+    /// The result of the last successful lookup. The ports are 0.
+    addresses: Vec<SocketAddr>,
+    /// Addresses that have failed, with their ports. The most recent failure is last.
+    demoted: Vec<SocketAddr>,
+    pending_since: Option<Instant>,
+    first: Option<FinishedLookup>,
+    latest: Option<FinishedLookup>,
+}
+
+#[derive(Debug, Clone)]
+struct FinishedLookup {
+    started: Instant,
+    duration: Duration,
+    error: Option<String>,
+}
+
+impl FinishedLookup {
+    fn age(&self) -> Duration {
+        self.started.elapsed().saturating_sub(self.duration)
+    }
+}
+
+impl NameState {
+    fn first_lookup_within(&self, period: Duration) -> Duration {
+        let finished = self.first.as_ref().map(|first| (first.started, first.duration));
+        let first = finished.or(self.pending_since.map(|started| (started, Duration::MAX)));
+        first.map_or(Duration::ZERO, |(started, duration)| {
+            let age = started.elapsed();
+            age.min(period).saturating_sub(age.saturating_sub(duration.min(FIRST_LOOKUP_MAX)))
+        })
+    }
+}
+
+impl HostName {
+    pub(crate) fn shared(host: &str) -> Arc<Self> {
+        Self::shared_with(unbracketed(host), Box::new(|host| Ok((host, 0).to_socket_addrs()?.collect())))
+    }
+
+    /// `lookup` is used only if the name is new.
+    pub(crate) fn shared_with(host: &str, lookup: Lookup) -> Arc<Self> {
+        let mut names = names();
+        if let Some(name) = names.get(host) {
+            return Arc::clone(name);
+        }
+        if names.len() >= NAMES_MAX {
+            let unused = names.values().filter(|name| Arc::strong_count(name) == 1);
+            let oldest = unused.min_by_key(|name| name.state.borrow().latest.as_ref().map(|latest| latest.started));
+            if let Some(oldest) = oldest.cloned() {
+                names.remove(&oldest.host);
+            }
+        }
+        let addresses = host.parse().into_iter().map(|literal| SocketAddr::new(literal, 0)).collect();
+        let state = watch::Sender::new(NameState { addresses, ..NameState::default() });
+        let name = Arc::new(Self { host: host.to_owned(), lookup, state });
+        names.insert(host.to_owned(), Arc::clone(&name));
+        name
+    }
+
+    /// Starts a lookup, and waits for it: briefly if there are earlier addresses, and otherwise until it finishes.
+    pub(crate) async fn resolve(self: &Arc<Self>) -> io::Result<Vec<SocketAddr>> {
+        self.start_lookup();
+        let is_known = !self.state.borrow().addresses.is_empty();
+        if is_known {
+            self.wait_for_lookup_up_to(RESOLUTION_DELAY).await;
+        } else {
+            self.wait_for_lookup().await;
+        }
+        let state = self.state.borrow();
+        if state.addresses.is_empty() {
+            let error = state.latest.as_ref().and_then(|latest| latest.error.as_deref()).unwrap_or_default();
+            return Err(io::Error::other(format!("cannot resolve {}: {error}", self.host)));
+        }
+        Ok(state.addresses.clone())
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        self.state.borrow().pending_since.is_some()
+    }
+
+    pub(crate) async fn wait_for_lookup(&self) {
+        drop(self.state.subscribe().wait_for(|state| state.pending_since.is_none()).await);
+    }
+
+    /// Waits until the pending lookup has finished or has reached this age.
+    pub(crate) async fn wait_for_lookup_up_to(&self, age: Duration) {
+        let remaining = self.state.borrow().pending_since.and_then(|started| age.checked_sub(started.elapsed()));
+        if let Some(remaining) = remaining {
+            drop(timeout(remaining, self.wait_for_lookup()).await);
+        }
+    }
+
+    /// The addresses in the order in which to try them: alternating families (RFC 8305, section 4), and recent failures last.
+    pub(crate) fn candidates(&self, port: u16) -> Vec<SocketAddr> {
+        let (state, mut counts) = (self.state.borrow(), [0_usize; 2]);
+        let rank = |mut address: SocketAddr| {
+            address.set_port(port);
+            let count = &mut counts[usize::from(address.is_ipv6())];
+            *count += 1;
+            ((state.demoted.iter().position(|demoted| *demoted == address), *count), address)
+        };
+        let mut ranked: Vec<_> = state.addresses.iter().copied().map(rank).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, address)| address).collect()
+    }
+
+    pub(crate) fn has_address(&self, address: SocketAddr) -> bool {
+        self.state.borrow().addresses.iter().any(|known| known.ip() == address.ip())
+    }
+
+    /// Makes later connections try this address last.
+    pub(crate) fn demote(&self, address: SocketAddr) {
+        self.state.send_modify(|state| {
+            state.demoted.retain(|demoted| *demoted != address);
+            state.demoted.push(address);
+        });
+    }
+
+    /// Reverses [`Self::demote`].
+    pub(crate) fn restore(&self, address: SocketAddr) {
+        self.state.send_modify(|state| state.demoted.retain(|demoted| *demoted != address));
+    }
+
+    fn start_lookup(self: &Arc<Self>) {
+        let started = Instant::now();
+        let claim = |state: &mut NameState| {
+            let is_due = state.pending_since.is_none() && state.latest.as_ref().is_none_or(|it| it.age() >= REUSED_FOR);
+            if is_due {
+                state.pending_since = Some(started);
+            }
+            is_due
+        };
+        if self.host.parse::<IpAddr>().is_ok() || !self.state.send_if_modified(claim) {
+            return;
+        }
+        let name = Arc::clone(self);
+        let permit = THREADS.try_acquire().map_err(|_exhausted| io::Error::other("too many lookups are pending"));
+        let spawned = permit.and_then(|permit| {
+            std::thread::Builder::new().name("name-lookup".to_owned()).spawn(move || {
+                name.finish_lookup(started, (name.lookup)(&name.host));
+                drop(permit);
+            })
+        });
+        if let Err(error) = spawned {
+            self.finish_lookup(started, Err(error));
+        }
+    }
+
+    fn finish_lookup(&self, started: Instant, result: io::Result<Vec<SocketAddr>>) {
+        self.state.send_modify(|state| {
+            let error = match result {
+                Ok(addresses) if addresses.is_empty() => Some("the name has no address".to_owned()),
+                Ok(addresses) => {
+                    state.demoted.retain(|demoted| addresses.iter().any(|address| address.ip() == demoted.ip()));
+                    state.addresses = addresses;
+                    None
+                }
+                Err(error) => Some(error.to_string()),
+            };
+            let finished = FinishedLookup { started, duration: started.elapsed(), error };
+            state.first.get_or_insert_with(|| finished.clone());
+            (state.latest, state.pending_since) = (Some(finished), None);
+        });
+    }
+
+    fn problem(&self) -> Option<String> {
+        let (state, host) = (self.state.borrow(), &self.host);
+        let finished = state.latest.as_ref().filter(|latest| latest.age() < REPORTED_FOR).and_then(|latest| {
+            let (seconds, is_slow) = (latest.duration.as_secs(), latest.duration >= SLOW_AFTER);
+            match &latest.error {
+                None => is_slow.then(|| format!("took {seconds} s")),
+                Some(error) if is_slow => Some(format!("failed after {seconds} s: {error}")),
+                Some(error) => (!state.addresses.is_empty()).then(|| format!("failed: {error}")),
+            }
+        });
+        let pending = state.pending_since.map(|started| started.elapsed()).filter(|age| *age >= SLOW_AFTER);
+        let outcome = finished.or(pending.map(|age| format!("has been pending for {} s", age.as_secs())))?;
+        Some(format!("the DNS lookup of {host} {outcome}"))
+    }
+}

@@ -1,0 +1,89 @@
+//! Moves a member to its advertised address while its address in the membership still works, or when that stops working later.
+//!
+//! Only the process that already counts as the member can cause such a move, and that same process must respond at the new address.
+//! A cloned disk has another start, so it can do neither.
+//!
+//! A node requests a move by listing itself at the new address in its responses to probes. It does not if its address merely
+//! defaults to `--listen`, because that would replace the host name or the proxy that an operator has put into the membership.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use seams::Address;
+use sequencer::{NodeId, RaftRole};
+use tokio::time::sleep;
+
+use super::Peers;
+
+/// The pause between two checks. They send messages only while an advertised address is not in use.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Peers {
+    /// Never returns.
+    pub(super) async fn follow_advertised_addresses(self) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let status = self.status();
+            let others: Vec<_> = status.members.all().map(|(node, _)| node).filter(|node| *node != self.id()).collect();
+            join_all(others.iter().map(|node| self.move_peer(*node))).await;
+            if status.role == RaftRole::Leader {
+                self.move_self(&others).await;
+            }
+        }
+    }
+
+    /// The warning of a node whose configured address is not in the membership yet.
+    pub(super) fn address_warning(&self) -> Option<String> {
+        let (node, own) = (self.id(), &self.0.options.address);
+        let known = self.membership_address(node).filter(|it| it != own && self.0.options.is_address_configured)?;
+        Some(format!(
+            "node {node} advertises {own}, but the cluster still lists it at {known}. The change takes effect once the \
+             other nodes reach it at {own}. If this warning persists, check --advertise, --members, DNS and firewalls"
+        ))
+    }
+
+    async fn move_peer(&self, node: NodeId) {
+        let advertised = || {
+            let state = self.state();
+            let peer = state.peers.get(&node)?;
+            Some((peer.seen.as_ref()?.0.start, peer.advertised.clone()?))
+        };
+        let Some((old, (start, new))) = self.address_of(node).zip(advertised()) else { return };
+        if old == new {
+            return;
+        }
+        let is_requested = || self.state().peers.get(&node).is_some_and(|peer| peer.requests_move == Some(start));
+        if !is_requested() && self.probe(node, &old).await && !is_requested() {
+            return;
+        }
+        // the second probe tells an address that is gone from a process that was paused
+        if self.process_at(node, &new).await == Some(start)
+            && (is_requested() || !self.probe(node, &old).await)
+            && advertised().is_some_and(|(current, _)| current == start)
+        {
+            self.move_to(node, new);
+        }
+    }
+
+    /// A leader relies on its followers, because it may reach itself at an address that they cannot use.
+    async fn move_self(&self, others: &[NodeId]) {
+        let (node, new) = (self.id(), &self.0.options.address);
+        let Some(old) = self.address_of(node).filter(|old| old != new) else { return };
+        let followers: Vec<_> = others.iter().filter_map(|other| Some((*other, self.address_of(*other)?))).collect();
+        join_all(followers.iter().map(|(other, at)| self.probe(*other, at))).await;
+        let is_confirmed = self.state().peers.get(&node).is_some_and(|own| own.hints.values().any(|at| at == new));
+        let needs_no_follower = others.is_empty() && self.0.options.is_address_configured;
+        if is_confirmed
+            || (needs_no_follower && self.answers_at(new).await)
+            || (!self.answers_at(&old).await && self.answers_at(new).await && !self.answers_at(&old).await)
+        {
+            self.move_to(node, new.clone());
+        }
+    }
+
+    fn move_to(&self, node: NodeId, address: Address) {
+        if let Some(known) = self.membership_address(node) {
+            self.record_move(node, known, address);
+        }
+    }
+}
