@@ -27,6 +27,7 @@ find_what_is_missing() {
     needs "python3-venv or curl" 'python_client|the_python_verifier|the_page_of_the_encoding|answer_as_their_documents_say' has_venv
     needs "Node.js or curl" 'typescript_client' installed node npm npx curl
     needs "script of util-linux" 'asks_at_a_terminal' script --quiet --return --command true /dev/null
+    needs nginx 'pass_through_nginx' installed nginx
     needs Prometheus 'a_prometheus_evaluates' installed prometheus
     needs "rclone 1.65 or newer" 'from_an_s3_server' rclone serve s3 --auth-key a,b --help
     needs "cvc5, cvc4 or yices-smt2" 'other_solvers_answer' has_other_solver

@@ -14,5 +14,6 @@ pub mod addresses;
 pub mod cluster;
 pub mod clients;
 pub mod provers;
+pub mod proxy;
 pub mod liars;
 pub mod fuzz;

@@ -21,6 +21,7 @@ mod proving;
 mod signatures;
 mod joining;
 mod moving;
+mod advertised;
 mod strangers;
 mod proposals;
 mod upgrade;

@@ -13,5 +13,7 @@ mod disks;
 mod health;
 mod hostile;
 mod lost_state;
+mod names;
 mod other_ledgers;
+mod proxies;
 mod resources;

@@ -33,7 +33,7 @@ impl Site {
     }
 
     /// `setup` is a shell command that runs first in the same process.
-    fn command(&self, setup: &str, arguments: &str) -> Command {
+    pub(super) fn command(&self, setup: &str, arguments: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-ec", &format!("{setup}\nexec \"$0\" {arguments}"), env!("CARGO_BIN_EXE_seriatim")]);
         command.current_dir(&self.0);

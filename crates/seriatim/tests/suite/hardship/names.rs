@@ -1,0 +1,112 @@
+//! Clusters whose members have host names, while lookups are slow, hang or return an outdated address.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+
+use client::Client;
+use seams::process::Signal;
+use serde_json::Value;
+use test_cluster::addresses::free_addresses;
+use test_cluster::proxy::TcpProxy;
+
+use super::clients::{commit_something, eventually};
+use super::site::{Server, Site};
+
+const PRELOAD: &str = "export LD_PRELOAD=./names.so";
+
+/// Three nodes named `node-ID.test`, which `names.c` resolves.
+pub(super) struct NamedCluster {
+    pub(super) site: Site,
+    pub(super) addresses: Vec<SocketAddr>,
+}
+
+impl NamedCluster {
+    pub(super) fn new() -> Self {
+        let site = Site::new();
+        fs::write(site.path("names.c"), include_str!("names.c")).unwrap();
+        let arguments = ["-shared", "-fPIC", "-o", "names.so", "names.c", "-ldl"];
+        assert!(Command::new("cc").args(arguments).current_dir(site.path("")).status().unwrap().success());
+        Self { site, addresses: free_addresses(3) }
+    }
+
+    /// `setup` gets each node's id as `$id`.
+    pub(super) fn start(&self, setup: &str) -> [Server; 3] {
+        let members = [1, 2, 3].map(|id| format!("{id}={}", self.name(id))).join(",");
+        let spawn = |id: usize| {
+            let node = format!("node --initialize --id {id} --members {members} --listen {}", self.addresses[id - 1]);
+            self.site.spawn_after(&format!("id={id}\n{PRELOAD}\n{setup}"), &node)
+        };
+        [1, 2, 3].map(spawn).map(Server::ready)
+    }
+
+    /// Points a node's name at a proxy for that node, in each of these views.
+    pub(super) async fn behind_proxy(&self, id: usize, views: &[&str]) -> TcpProxy {
+        for view in views {
+            fs::write(self.site.path(&format!("node-{id}.test{view}")), "127.0.0.2").unwrap();
+        }
+        let node = self.addresses[id - 1];
+        TcpProxy::listen(([127, 0, 0, 2], node.port()).into(), node).await
+    }
+
+    fn name(&self, id: usize) -> String {
+        format!("node-{id}.test:{}", self.addresses[id - 1].port())
+    }
+
+    fn client(&self) -> Client {
+        Client::builder().endpoints(self.addresses.iter().map(ToString::to_string)).connect().unwrap()
+    }
+}
+
+fn status(node: &Server) -> Value {
+    serde_json::from_str(&node.get("/v1/status").unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_replace_their_leader_and_exit_while_lookups_hang() {
+    let cluster = NamedCluster::new();
+    let mut nodes = Vec::from(cluster.start(""));
+    let leader = eventually(|| async { nodes.iter().position(|node| status(node)["role"] == "leader") }).await;
+    fs::write(cluster.site.path("silent"), "").unwrap();
+    nodes.remove(leader).child.signal(Signal::KILL);
+    commit_something(&cluster.client()).await;
+    for node in nodes {
+        let lookup = format!("lookup of node-{}.test", leader + 1);
+        eventually(|| async { node.get("/health/conditions").filter(|body| body.contains(&lookup)) }).await;
+        node.stop().await;
+    }
+}
+
+#[test]
+fn nodes_and_commands_start_while_lookups_take_longer_than_their_timeouts() {
+    let (cluster, slow) = (NamedCluster::new(), format!("{PRELOAD} LOOKUP_SECONDS=5"));
+    let nodes = cluster.start(&slow);
+    assert!(nodes[0].has_condition("slow_name_lookup"));
+    assert!(cluster.site.run("wallet --key alice.key keygen").status.success());
+    std::thread::scope(|scope| {
+        for command in ["wallet --key alice.key issue USD 1", "admin status"] {
+            let mut command = cluster.site.command(&slow, &format!("{command} --endpoint {}", cluster.name(1)));
+            scope.spawn(move || {
+                let output = command.output().unwrap();
+                assert!(output.status.success(), "{output:?}");
+            });
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_is_found_after_its_name_has_led_to_another_member() {
+    let cluster = NamedCluster::new();
+    let old_address = cluster.behind_proxy(3, &[""]).await;
+    let [first, _second, _third] = cluster.start("");
+    let before = old_address.connections();
+    old_address.redirect(cluster.addresses[1]);
+    old_address.disconnect();
+    eventually(|| async { (old_address.connections() > before + 6).then_some(()) }).await;
+    fs::remove_file(cluster.site.path("node-3.test")).unwrap();
+    // node 2 can now lead only if it reaches node 3
+    drop(first);
+    let transfer = format!("admin --endpoint {} transfer-leader 2", cluster.addresses[1]);
+    eventually(|| async { cluster.site.run(&transfer).status.success().then_some(()) }).await;
+    commit_something(&cluster.client()).await;
+}

@@ -1,0 +1,80 @@
+//! A TCP proxy that a test can redirect: a load balancer, or a second address of a node.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+
+/// Dropping it closes its port and its connections.
+pub struct TcpProxy {
+    address: SocketAddr,
+    state: Arc<Mutex<ProxyState>>,
+    accepting: JoinHandle<()>,
+}
+
+struct ProxyState {
+    target: SocketAddr,
+    connections: Vec<AbortHandle>,
+}
+
+impl TcpProxy {
+    /// Listens on a reserved port.
+    pub async fn to(target: SocketAddr) -> Self {
+        Self::listen(crate::addresses::free_addresses(1)[0], target).await
+    }
+
+    pub async fn listen(address: SocketAddr, target: SocketAddr) -> Self {
+        let listener = TcpListener::bind(address).await.unwrap();
+        let state = Arc::new(Mutex::new(ProxyState { target, connections: Vec::new() }));
+        let shared = Arc::clone(&state);
+        let accepting = tokio::spawn(async move {
+            let mut tasks = JoinSet::new();
+            while let Ok((client, _)) = listener.accept().await {
+                let mut state = shared.lock().unwrap();
+                let connection = tasks.spawn(forward(client, state.target));
+                state.connections.push(connection);
+            }
+        });
+        Self { address, state, accepting }
+    }
+
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Changes the target of new connections only.
+    pub fn redirect(&self, target: SocketAddr) {
+        self.state.lock().unwrap().target = target;
+    }
+
+    /// Closes the established connections.
+    pub fn disconnect(&self) {
+        self.state.lock().unwrap().connections.iter().for_each(AbortHandle::abort);
+    }
+
+    /// How many connections were accepted.
+    pub fn connections(&self) -> usize {
+        self.state.lock().unwrap().connections.len()
+    }
+
+    /// The connections that are still open, numbered from 0 in the order of their arrival.
+    pub fn open_connections(&self) -> Vec<usize> {
+        let connections = &self.state.lock().unwrap().connections;
+        (0..connections.len()).filter(|number| !connections[*number].is_finished()).collect()
+    }
+}
+
+impl Drop for TcpProxy {
+    fn drop(&mut self) {
+        self.accepting.abort();
+    }
+}
+
+async fn forward(mut client: TcpStream, target: SocketAddr) -> std::io::Result<(u64, u64)> {
+    let mut server = TcpStream::connect(target).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    copy_bidirectional(&mut client, &mut server).await
+}

@@ -1,0 +1,72 @@
+//! Nodes that advertise a new address while their old address still works.
+
+use std::net::SocketAddr;
+
+use test_cluster::proxy::TcpProxy;
+
+use crate::addresses::free_addresses;
+use crate::support::{TestCluster, commit_something, eventually, wait_until_ready};
+
+fn listening_address(cluster: &TestCluster, node: u64) -> SocketAddr {
+    cluster.address(node).as_str().parse().unwrap()
+}
+
+async fn restart(cluster: &mut TestCluster, node: u64, advertise: Option<SocketAddr>) {
+    cluster.stop_node(node).await;
+    cluster.spawn_node_with(node, |config| config.advertise = advertise.map(|it| it.to_string())).await;
+    wait_until_ready(cluster.node(node)).await;
+}
+
+fn is_listed_at(cluster: &TestCluster, node: u64, address: SocketAddr) -> bool {
+    cluster
+        .running()
+        .all(|(_, it)| it.replica().sequencer().status().members.voters[&node].as_str() == address.to_string())
+}
+
+fn has_warning(cluster: &TestCluster, node: u64) -> bool {
+    cluster.node(node).replica().peers().warnings().concat().contains("--advertise")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_address_is_a_warning_until_the_node_responds_there() {
+    for size in [1, 3] {
+        let (mut cluster, addresses) = (TestCluster::start_secured(size).await, free_addresses(3));
+        // all nodes move, so one of them moves as the leader
+        for (node, address) in (1..=size).zip(&addresses) {
+            restart(&mut cluster, node, Some(*address)).await;
+        }
+        let mut proxies = Vec::new();
+        for (node, address) in (1..=size).zip(addresses) {
+            assert!(has_warning(&cluster, node) && is_listed_at(&cluster, node, listening_address(&cluster, node)));
+            proxies.push(TcpProxy::listen(address, listening_address(&cluster, node)).await);
+            eventually(|| async { is_listed_at(&cluster, node, address).then_some(()) }).await;
+            assert!(!has_warning(&cluster, node));
+        }
+        commit_something(&cluster.client()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_moves_to_its_listening_address_when_its_old_address_is_retired_later() {
+    let mut cluster = TestCluster::start(3).await;
+    let own = listening_address(&cluster, 3);
+    let old = TcpProxy::to(own).await;
+    restart(&mut cluster, 3, Some(old.address())).await;
+    eventually(|| async { is_listed_at(&cluster, 3, old.address()).then_some(()) }).await;
+    restart(&mut cluster, 3, None).await;
+    commit_something(&cluster.client_of(3)).await;
+    assert!(!has_warning(&cluster, 3));
+    drop(old);
+    eventually(|| async { is_listed_at(&cluster, 3, own).then_some(()) }).await;
+    commit_something(&cluster.client_of(3)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_does_not_move_to_another_process_with_its_id() {
+    let (mut cluster, other) = (TestCluster::start(3).await, TestCluster::start(1).await);
+    let wrong = TcpProxy::to(listening_address(&other, 1)).await;
+    restart(&mut cluster, 1, Some(wrong.address())).await;
+    // each check of the address opens a connection
+    eventually(|| async { (wrong.connections() >= 6).then_some(()) }).await;
+    assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
+}
