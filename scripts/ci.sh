@@ -82,7 +82,22 @@ planted_bugs() {
 }
 
 # The test requires a minimum number of faults, and one round of table repairs can take minutes.
-long_faults() { SERIATIM_CHAOS_SECONDS=420 ./test seriatim-lab real_processes; }
+long_faults() { SERIATIM_CHAOS_SECONDS=600 ./test seriatim-lab real_processes; }
+
+# Availability during partial failures: in simulation, on three local nodes, and on five nodes across sites.
+partial_failures() {
+    local program="$target_dir/debug/seriatim-lab" seed
+    local faults=block-connections,silent-name-server,kill-leader-and-dns,slow-disk,stall-disk,one-way,bridge,deaf-leader,partition-followers,freeze-leader
+    prepare --quick
+    build_quickly seriatim
+    build_quickly seriatim-lab
+    seed=$(date +%s)
+    "$program" chaos sim --seed "$seed" --count 500 --steps 4 \
+        --faults BlockConnections,CutOneWay,Bridge,Partition,IsolateLeader,ChangeDiskSpeed,StallNode,CrashLeader
+    rm -rf "$target_dir/partial-failures"
+    "$program" chaos run --duration 5m --faults $faults --out "$target_dir/partial-failures/local"
+    "$program" chaos run --duration 5m --faults $faults --nodes 5 --rtt 70ms --out "$target_dir/partial-failures/sites"
+}
 
 fuzz_targets() { scripts/fuzz.sh; }
 

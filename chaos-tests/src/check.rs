@@ -18,6 +18,8 @@ pub mod registers;
 mod registers_edn;
 pub mod attestations;
 pub mod governance;
+pub mod availability;
+pub mod coverage;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -82,6 +84,10 @@ pub enum Property {
     Recovery,
     /// No task ends on its own, unless an injected fault gave it a reason.
     Soundness,
+    /// While a fault leaves a healthy majority connected, every client commits within a bound.
+    Availability,
+    /// The run did enough for the other checks to be meaningful.
+    Coverage,
 }
 
 impl Property {
@@ -141,6 +147,8 @@ impl Property {
             Self::Privacy => "a party sees only the transactions that involve it",
             Self::Recovery => "after faults end, every outcome is known and every node is available",
             Self::Soundness => "no process or task exits unexpectedly",
+            Self::Availability => "commits resume during faults that leave a healthy majority connected",
+            Self::Coverage => "the run tested enough for a verdict",
         }
     }
 
@@ -174,6 +182,8 @@ impl Property {
             Self::Privacy => "privacy",
             Self::Recovery => "recovery",
             Self::Soundness => "soundness",
+            Self::Availability => "availability",
+            Self::Coverage => "coverage",
         }
     }
 }
@@ -275,7 +285,8 @@ impl CheckResults {
 
     /// Every property that was checked or violated, with the number of checks and the violations.
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
-        Property::ALL.into_iter().chain([Property::Governors]).chain(Property::OF_DESKS).filter_map(|property| {
+        let optional = [Property::Availability, Property::Coverage, Property::Governors];
+        Property::ALL.into_iter().chain(optional).chain(Property::OF_DESKS).filter_map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();
             let checked = self.checked.get(&property).copied();

@@ -14,6 +14,9 @@
 //! processes share loopback, without any privilege, and the kernel reports which process holds a socket
 //! (`network/loopback.rs`).
 //!
+//! With namespaces, processes address each other by host name (`name_servers.rs`). Some clients know only the address of a
+//! load balancer (`balancer.rs`).
+//!
 //! `deployment.rs` runs the same clients and checks against a cluster that somebody else has started.
 //!
 //! Deliberately absent: any look inside the nodes. The checks know only the answers to clients.
@@ -22,6 +25,8 @@ mod process;
 mod network;
 mod links;
 mod disk;
+mod name_servers;
+mod balancer;
 mod cluster;
 mod clients;
 mod strategies;

@@ -11,6 +11,7 @@ use ledger::RecordedOutcome;
 use serde::{Deserialize, Serialize};
 
 use crate::check::CheckResults;
+use crate::check::availability::AvailabilityWindow;
 use crate::history::{ClientCall, Journal, Operation, ReportedOutcome};
 
 pub use availability::{LeaderChange, Outage};
@@ -219,6 +220,9 @@ pub struct LiveReport {
     /// The observed changes of the leader, in order.
     #[serde(default)]
     pub leader_changes: Vec<LeaderChange>,
+    /// The periods in which `chaos run` checked availability, in order.
+    #[serde(default)]
+    pub availability_windows: Vec<AvailabilityWindow>,
     /// The faults that `chaos run` injected, in order.
     pub faults: Vec<FaultSpan>,
     /// The answers to clients over time.
@@ -271,6 +275,7 @@ impl LiveReport {
             recoveries,
             outages: availability::outages(operations, &tracks, loaded),
             leader_changes: availability::leader_changes(&tracks),
+            availability_windows: Vec::new(),
             faults,
             slices: slices(operations),
             tracks,
@@ -298,6 +303,19 @@ impl LiveReport {
             RunResult::Violated => "VIOLATED. The cluster broke at least one guarantee.",
             RunResult::Undecided => "COULD NOT BE CHECKED. No violation was found, but some checks did not complete.",
         }
+    }
+
+    /// A summary of the availability check; `None` if no fault was checked.
+    #[must_use]
+    pub fn availability_summary(&self) -> Option<String> {
+        let windows = &self.availability_windows;
+        let direct = windows.iter().map(|window| window.direct_stall).reduce(f64::max)?;
+        let balanced = windows.iter().map(|window| window.balanced_stall).reduce(f64::max)?;
+        Some(format!(
+            "{} windows checked; longest time without a commit: {direct:.1} s for a direct client, {balanced:.1} s behind \
+             the load balancer",
+            windows.len()
+        ))
     }
 
     /// The outages and leader changes in order of time, each with its start in seconds and a description.

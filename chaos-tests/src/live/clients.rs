@@ -17,6 +17,8 @@ use proto::convert::{Answer, Decision};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::check::availability::MonitoredClient;
+use crate::check::coverage::CommitActivity;
 use crate::check::{CheckResults, Property};
 use crate::dice::{Dice, lock};
 use crate::history::{ClientCall, Journal, Level, ReadResult, ReportedOutcome, Ticket};
@@ -95,6 +97,7 @@ pub(super) struct ClientContext {
     by_strategies: Mutex<BTreeMap<TransactionId, Ticket>>,
     findings: Mutex<CheckResults>,
     newest_committed: Mutex<Duration>,
+    activity: Mutex<CommitActivity>,
     stop: AtomicBool,
 }
 
@@ -144,6 +147,7 @@ impl ClientContext {
             by_strategies: Mutex::default(),
             findings: Mutex::default(),
             newest_committed: Mutex::default(),
+            activity: Mutex::default(),
             stop: AtomicBool::new(false),
         })
     }
@@ -155,6 +159,18 @@ impl ClientContext {
     /// When the newest submission was made that a client knows to be committed.
     pub(super) fn newest_committed(&self) -> Duration {
         *lock(&self.newest_committed)
+    }
+
+    /// Starts to count commits for the coverage check. Returns the current time.
+    pub(super) fn begin_load(&self) -> Duration {
+        let now = self.now();
+        *lock(&self.activity) = CommitActivity::since(now);
+        now
+    }
+
+    /// The commits since [`Self::begin_load`].
+    pub(super) fn activity(&self) -> CommitActivity {
+        *lock(&self.activity)
     }
 
     pub(super) fn stop(&self) {
@@ -257,6 +273,9 @@ impl ClientContext {
         {
             let mut newest = lock(&self.newest_committed);
             *newest = operation.invoked.max(*newest);
+            if operation.answered.is_none() {
+                lock(&self.activity).record_commit(self.now());
+            }
         }
         let learned = journal.learn(ticket, self.now(), reported);
         drop(journal);
@@ -388,19 +407,24 @@ async fn read(context: &ClientContext, number: u64, client: &Client) {
 }
 
 /// Submits continuously without waiting for answers: the first commit after a fault shows when the cluster recovered.
-pub(super) async fn probe(context: Arc<ClientContext>, number: u64, clients: Vec<Client>) {
+pub(super) async fn probe(context: Arc<ClientContext>, number: u64, clients: Vec<(Client, Option<MonitoredClient>)>) {
     let permits = Arc::new(Semaphore::new(PROBES_MAX));
-    for client in clients.iter().cycle() {
+    for (client, monitored) in clients.iter().cycle() {
         if context.is_stopped() {
             break;
         }
         sleep(PROBE_INTERVAL).await;
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
-        let (context, client) = (Arc::clone(&context), client.clone());
+        let (context, client, monitored) = (Arc::clone(&context), client.clone(), monitored.clone());
         drop(tokio::spawn(async move {
             let members = signed(&[context.market.issue()]);
             let ticket = context.begin(number, &members);
-            context.learn(ticket, &client.submit_group(&members).await, false);
+            let submitted = Instant::now();
+            let outcomes = client.submit_group(&members).await;
+            context.learn(ticket, &outcomes, false);
+            if let (Some(monitored), [Outcome::Committed { .. }]) = (monitored, &outcomes[..]) {
+                monitored.record_commit(submitted);
+            }
             drop(permit);
         }));
     }

@@ -16,6 +16,7 @@ use seams::OsEntropy;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
+use super::balancer::Backend;
 use super::disk::LiveDisk;
 use super::links::Links;
 use super::network::{LinkEnd, ProcessAddresses};
@@ -44,6 +45,8 @@ pub(super) struct LiveNode {
     pub(super) grpc: SocketAddr,
     http: SocketAddr,
     proxy: SocketAddr,
+    /// The proxy's address as other processes know it.
+    advertised: String,
     /// Whether it is one of the first members.
     founder: bool,
     /// Whether it is, or is about to become, a member.
@@ -70,7 +73,8 @@ struct Daemon {
 
 impl Daemon {
     fn start(&mut self, links: &Links) -> io::Result<()> {
-        self.process.start(&self.arguments)?;
+        let resolver = links.name_servers().map(|servers| servers.wrapper(None)).unwrap_or_default();
+        self.process.start(&resolver, &self.arguments)?;
         if let Some(pid) = self.process.pid() {
             links.network().register_process(pid, self.place);
         }
@@ -136,7 +140,8 @@ impl LiveCluster {
         let process = SupervisedProcess::new(self.links.network().command(place, plan.program), log);
         let id = self.next_id;
         self.next_id += u64::from(founder);
-        Ok(LiveNode { id, disk, process, grpc, http, proxy, founder, member: founder, clock_offset_ms: 0 })
+        let advertised = self.advertise(place, proxy);
+        Ok(LiveNode { id, disk, process, grpc, http, proxy, advertised, founder, member: founder, clock_offset_ms: 0 })
     }
 
     /// Creates a place on the network. Also returns its proxy's address, at which others reach it.
@@ -147,13 +152,18 @@ impl LiveCluster {
         Ok((site, proxy))
     }
 
+    /// The address that a process advertises, with a host name if there are name servers.
+    fn advertise(&self, place: LinkEnd, proxy: SocketAddr) -> String {
+        self.links.name_servers().map_or_else(|| proxy.to_string(), |servers| servers.register(place, proxy))
+    }
+
     async fn add_validator(&mut self, plan: &ClusterPlan<'_>, position: usize) -> anyhow::Result<Bytes> {
         let key_file = plan.directory.join(format!("validator-{}.key", position + 1));
         let key = Key::generate(&OsEntropy);
         key.save(&key_file)?;
         let place = LinkEnd::Validator(position);
         let (ProcessAddresses { grpc, http, .. }, proxy) = self.site(place).await?;
-        let nodes: Vec<String> = self.nodes.iter().map(|node| node.proxy.to_string()).collect();
+        let nodes: Vec<String> = self.nodes.iter().map(|node| node.advertised.clone()).collect();
         let arguments = command(
             "validator",
             &[
@@ -161,7 +171,7 @@ impl LiveCluster {
                 ("--key-file", key_file.display().to_string()),
                 ("--listen", grpc.to_string()),
                 ("--http-listen", http.to_string()),
-                ("--advertise", proxy.to_string()),
+                ("--advertise", self.advertise(place, proxy)),
                 ("--nodes", nodes.join(",")),
             ],
         );
@@ -176,6 +186,7 @@ impl LiveCluster {
         let (directory, key) = (plan.directory.join("prover"), Key::generate(&OsEntropy));
         let key_file = plan.directory.join("prover.key");
         key.save(&key_file)?;
+        let nodes: Vec<&str> = self.nodes.iter().filter(|node| node.founder).map(|node| &*node.advertised).collect();
         let arguments = command(
             "prover",
             &[
@@ -183,7 +194,7 @@ impl LiveCluster {
                 ("--key-file", key_file.display().to_string()),
                 ("--data-dir", directory.display().to_string()),
                 ("--http-listen", "127.0.0.1:0".to_owned()),
-                ("--nodes", self.endpoints().join(",")),
+                ("--nodes", nodes.join(",")),
             ],
         );
         let (place, log) = (LinkEnd::Prover, plan.directory.join("prover.log"));
@@ -240,8 +251,12 @@ impl LiveCluster {
 
     /// Like [`Self::start_node`], through another command that execs the program, such as `nice`.
     pub(super) fn start_node_wrapped(&mut self, wrapper: &[&str], position: usize) -> io::Result<()> {
-        let founders: Vec<String> =
-            self.nodes.iter().filter(|node| node.founder).map(|node| format!("{}={}", node.id, node.proxy)).collect();
+        let founders: Vec<String> = self
+            .nodes
+            .iter()
+            .filter(|node| node.founder)
+            .map(|node| format!("{}={}", node.id, node.advertised))
+            .collect();
         let Some(node) = self.nodes.get_mut(position) else { return Ok(()) };
         let mut options = vec![
             ("--cluster", CLUSTER.to_owned()),
@@ -249,7 +264,7 @@ impl LiveCluster {
             ("--data-dir", node.disk.data().display().to_string()),
             ("--listen", node.grpc.to_string()),
             ("--http-listen", node.http.to_string()),
-            ("--advertise", node.proxy.to_string()),
+            ("--advertise", node.advertised.clone()),
             ("--scrub-interval", "5s".to_owned()),
         ];
         options.extend(self.links.topology().rtt_max_ms().map(|millis| ("--max-rtt-ms", millis.to_string())));
@@ -270,7 +285,10 @@ impl LiveCluster {
         if node.founder {
             arguments.push("--initialize".to_owned());
         }
-        node.process.start_wrapped(wrapper, &arguments)?;
+        let resolver = self.links.name_servers().map(|servers| servers.wrapper(Some(&node.disk.data())));
+        let wrappers: Vec<String> =
+            resolver.into_iter().flatten().chain(wrapper.iter().map(|&word| word.to_owned())).collect();
+        node.process.start(&wrappers, &arguments)?;
         if let Some(pid) = node.process.pid() {
             self.links.network().register_process(pid, LinkEnd::Node(position));
         }
@@ -315,6 +333,11 @@ impl LiveCluster {
     /// The addresses for clients: the proxies of the first members.
     pub(super) fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().filter(|node| node.founder).map(|node| node.proxy.to_string()).collect()
+    }
+
+    /// All nodes, for a load balancer.
+    pub(super) fn backends(&self) -> Vec<Backend> {
+        self.nodes.iter().map(|node| Backend { traffic: node.proxy, http: node.http }).collect()
     }
 
     /// The nodes' own addresses, without proxies, by position.
@@ -434,7 +457,7 @@ impl LiveCluster {
         let node = self.nodes.get_mut(position).context("no such node slot")?;
         node.disk.wipe()?;
         (node.id, node.founder, node.member) = (id, false, true);
-        let address = node.proxy.to_string();
+        let address = node.advertised.clone();
         self.start_node(position)?;
         let member = Some(wire::Member { node: id, address, ..wire::Member::default() });
         let learner = |mut admin: AdminClient<Channel>| {

@@ -108,7 +108,7 @@ impl<'a> DeploymentCheck<'a> {
         let followers: Vec<_> = options.access.addresses.iter().map(follower).collect();
         let following = followers.iter().cloned().map(LogFollower::run).collect();
         let mut skipped = vec![
-            "identity, soundness, governors and privacy: these checks need control of the cluster's processes"
+            "identity, soundness, availability, governors and privacy: these checks need control of the cluster's processes"
                 .to_owned(),
         ];
         skipped
@@ -127,17 +127,19 @@ impl<'a> DeploymentCheck<'a> {
         let watcher = StatusWatcher::start(&self.context, access.addresses.iter().cloned().zip(access.each()));
         self.check_visibility().await.context("the cluster is unavailable. Check it with `seriatim admin status`")?;
         let (mut loaded, mut finished) = (Duration::ZERO..Duration::ZERO, None);
+        let mut coverage = CheckResults::default();
         if self.context.findings().is_violated() {
             self.skipped.push("the workloads: the endpoints had diverged before the start".to_owned());
         } else {
-            let running = RunningWorkloads::start(&self.context, access, *clients, workloads).await?;
-            loaded.start = self.context.now();
+            let running = RunningWorkloads::start(&self.context, access, *clients, workloads, None).await?;
+            loaded.start = self.context.begin_load();
             tokio::select! {
                 () = self.show_progress() => {}
                 // Cancelling the other branch loses nothing: it only waits and prints.
                 () = stop => {}
             }
             loaded.end = self.context.now();
+            coverage = self.context.activity().check(loaded.end);
             finished = self.finish(running).await?;
         }
         self.context.ignore_answers();
@@ -150,6 +152,7 @@ impl<'a> DeploymentCheck<'a> {
         let log = self.check_logs(&complete, &journal, finished.as_ref()).await?;
         self.findings.extend(registers::check(journal.operations(), &self.context.market.registers()));
         self.findings.mark_undecided(Property::Recovery);
+        self.findings.extend(coverage);
         let batches = logs::after(&log, &self.start.head).len();
         Ok(LiveReport::new(self.settings(), &journal, Vec::new(), tracks, &loaded, &self.findings, batches))
     }

@@ -41,20 +41,25 @@ fn run(program: &str, arguments: &[&OsStr]) -> io::Result<()> {
     Err(io::Error::other(format!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }
 
-/// Unmounts the file systems of runs whose runner is gone without having cleaned up. Thaws them first: a frozen file system
-/// blocks even processes that were killed. Returns where they were mounted.
-pub(super) fn reclaim() -> Vec<PathBuf> {
+/// The mount points of the disks of all runs on this machine, each with the process id of its runner.
+pub(super) fn mounted() -> Vec<(PathBuf, u32)> {
     let mounts = procfs::process::Process::myself().and_then(|process| process.mountinfo());
-    let abandoned = |source: &str| {
+    let runner = |source: &str| {
         let device = Path::new(source).file_name()?.to_str()?;
         let image = fs::read_to_string(format!("/sys/block/{device}/loop/backing_file")).ok()?;
         let (_, pid) = image.trim_end().strip_suffix(IMAGE)?.strip_suffix('.')?.rsplit_once('.')?;
-        Some(pid.parse::<u32>().is_ok() && !Path::new("/proc").join(pid).exists())
+        pid.parse::<u32>().ok()
     };
+    mounts.into_iter().flatten().filter_map(|mount| Some((mount.mount_point, runner(&mount.mount_source?)?))).collect()
+}
+
+/// Unmounts the file systems of runs whose runner is gone without having cleaned up. Thaws them first: a frozen file system
+/// blocks even processes that were killed. Returns where they were mounted.
+pub(super) fn reclaim() -> Vec<PathBuf> {
     let mut unmounted = Vec::new();
-    for mount in mounts.into_iter().flatten() {
-        if mount.mount_source.as_deref().and_then(abandoned) == Some(true) {
-            let disk = LiveDisk { root: mount.mount_point, image: Some(PathBuf::new()) };
+    for (root, runner) in mounted() {
+        if !Path::new("/proc").join(runner.to_string()).exists() {
+            let disk = LiveDisk { root, image: Some(PathBuf::new()) };
             disk.release();
             match disk.detach() {
                 Ok(()) => unmounted.push(disk.root),

@@ -27,6 +27,12 @@ pub enum Fault {
     PartitionLeader,
     /// A link between two nodes fails in one direction.
     OneWay,
+    /// A node cannot use its connections to other processes, while their connections to it keep working.
+    BlockConnections,
+    /// The first name server stops responding, or both do, and all connections are reset.
+    SilentNameServer,
+    /// SIGKILL of the leader while the first name server does not respond, as when their site is lost.
+    KillLeaderAndDns,
     /// The network splits into two halves, and one node reaches both.
     Bridge,
     /// The leader can send, but receives nothing.
@@ -53,7 +59,7 @@ pub enum Fault {
     FullDisk,
     /// A node's disk accepts no writes for a while, so writers wait.
     StallDisk,
-    /// The disk of one node or of all nodes is slow for a while: it stalls briefly and repeatedly.
+    /// The disk of one node or of all nodes is slow for a while: it stalls repeatedly, for up to 600 ms.
     SlowDisk,
     /// A node's disk fails every write and sync while the node runs.
     FailDisk,
@@ -111,6 +117,11 @@ impl Fault {
         matches!(self, Self::PullCable | Self::LoseAddress)
     }
 
+    /// Whether it needs processes with host names.
+    pub(super) const fn needs_name_servers(self) -> bool {
+        matches!(self, Self::SilentNameServer | Self::KillLeaderAndDns)
+    }
+
     /// Whether it lasts until the network is healed.
     pub(super) const fn disturbs_network(self) -> bool {
         matches!(
@@ -118,6 +129,8 @@ impl Fault {
             Self::PartitionFollowers
                 | Self::PartitionLeader
                 | Self::OneWay
+                | Self::BlockConnections
+                | Self::SilentNameServer
                 | Self::Bridge
                 | Self::DeafLeader
                 | Self::IsolateLeader

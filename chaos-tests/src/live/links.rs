@@ -1,6 +1,6 @@
 //! The network between processes: a proxy in front of each, and the state of every link.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::name_servers::NameServers;
 use super::network::{LinkEnd, LiveNetwork, ProcessAddresses};
 use crate::dice::Dice;
 
@@ -37,10 +38,25 @@ pub(super) struct LinkConditions {
     pub(super) loss_per_mille: u32,
 }
 
+/// What a firewall rule does with the connections that it blocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FirewallAction {
+    /// The connections stay open, but carry nothing.
+    Drop,
+    /// The connections are closed at once.
+    Reject,
+}
+
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct LinksState {
-    /// The directions in which nothing passes.
-    cut: BTreeMap<(LinkEnd, LinkEnd), ()>,
+    /// The directions in which the proxies forward nothing.
+    cut: BTreeSet<(LinkEnd, LinkEnd)>,
+    /// The directions in which the kernel drops packets.
+    cut_by_kernel: BTreeSet<(LinkEnd, LinkEnd)>,
+    /// The rules for the connections that the first end opens to the second.
+    blocked: BTreeMap<(LinkEnd, LinkEnd), FirewallAction>,
+    /// The ends without a network cable or an address.
+    detached: BTreeSet<LinkEnd>,
     conditions: LinkConditions,
     /// Number of resets. Each one breaks all connections that were opened before it.
     resets: u64,
@@ -51,14 +67,26 @@ struct LinksState {
 pub(super) struct Links {
     state: Arc<watch::Sender<LinksState>>,
     network: Arc<LiveNetwork>,
+    name_servers: Option<NameServers>,
     sites: Arc<SiteLinks>,
     dice: Dice,
 }
 
 impl Links {
-    pub(super) fn new(network: LiveNetwork, topology: Topology, dice: &Dice) -> Self {
+    pub(super) fn new(
+        network: LiveNetwork,
+        name_servers: Option<NameServers>,
+        topology: Topology,
+        dice: &Dice,
+    ) -> Self {
         let state = Arc::new(watch::Sender::new(LinksState::default()));
-        Self { state, network: Arc::new(network), sites: Arc::new(SiteLinks::new(topology)), dice: dice.branch() }
+        Self {
+            state,
+            network: Arc::new(network),
+            name_servers,
+            sites: Arc::new(SiteLinks::new(topology)),
+            dice: dice.branch(),
+        }
     }
 
     pub(super) fn topology(&self) -> &Topology {
@@ -81,25 +109,54 @@ impl Links {
     /// TCP misses its acknowledgements; it does not notice a cut in the proxies.
     pub(super) fn cut(&self, directions: &[(LinkEnd, LinkEnd)], by_kernel: bool) -> io::Result<()> {
         for (from, to) in directions {
-            if !(by_kernel && self.network.cut(*from, *to)?) {
-                self.state.send_modify(|state| {
-                    state.cut.insert((*from, *to), ());
-                });
-            }
+            let by_kernel = by_kernel && self.network.cut(*from, *to)?;
+            self.state.send_modify(|state| {
+                let cuts = if by_kernel { &mut state.cut_by_kernel } else { &mut state.cut };
+                cuts.insert((*from, *to));
+            });
         }
         Ok(())
+    }
+
+    /// Blocks the connections that `from` opens to `to`, including established ones. Those that `to` opens keep working.
+    pub(super) fn block_connections(&self, from: LinkEnd, to: LinkEnd, action: FirewallAction) {
+        self.state.send_modify(|state| {
+            state.blocked.insert((from, to), action);
+        });
+    }
+
+    /// Takes a process off the network with one of the network's faults.
+    pub(super) fn detach(&self, end: LinkEnd, fault: fn(&LiveNetwork, LinkEnd) -> io::Result<()>) -> io::Result<()> {
+        self.state.send_modify(|state| {
+            state.detached.insert(end);
+        });
+        fault(&self.network, end)
+    }
+
+    /// Whether no fault affects this direction of a link.
+    pub(super) fn is_healthy(&self, from: LinkEnd, to: LinkEnd) -> bool {
+        let (state, link) = (self.state.borrow(), (from, to));
+        let is_cut =
+            state.cut.contains(&link) || state.cut_by_kernel.contains(&link) || state.blocked.contains_key(&link);
+        let is_detached = state.detached.contains(&from) || state.detached.contains(&to);
+        !is_cut && !is_detached && state.conditions == LinkConditions::default()
+    }
+
+    /// The name servers, if the processes have host names.
+    pub(super) const fn name_servers(&self) -> Option<&NameServers> {
+        self.name_servers.as_ref()
     }
 
     pub(super) fn set_conditions(&self, conditions: LinkConditions) {
         self.state.send_modify(|state| state.conditions = conditions);
     }
 
-    /// Restores all links and normal conditions.
+    /// Restores all links, the name servers and normal conditions.
     pub(super) fn heal(&self) -> io::Result<()> {
-        self.state.send_modify(|state| {
-            state.cut.clear();
-            state.conditions = LinkConditions::default();
-        });
+        self.state.send_modify(|state| *state = LinksState { resets: state.resets, ..LinksState::default() });
+        if let Some(servers) = &self.name_servers {
+            servers.set_silent(0);
+        }
         self.network.heal()
     }
 
@@ -135,10 +192,14 @@ impl Links {
         let (far_in, far_out) = far.into_split();
         let mut state = self.state.subscribe();
         let resets = state.borrow_and_update().resets;
+        let connection = (from, place);
+        let is_rejected = |state: &LinksState| state.blocked.get(&connection) == Some(&FirewallAction::Reject);
+        let requests = self.pump(connection, from, place, near_in, far_out);
+        let responses = self.pump(connection, place, from, far_in, near_out);
         tokio::select! {
-            () = async { tokio::join!(self.pump(from, place, near_in, far_out), self.pump(place, from, far_in, near_out)); } => {}
+            () = async { tokio::join!(requests, responses); } => {}
             // the drop of both halves resets both connections
-            _ = state.wait_for(|state| state.resets != resets) => {}
+            _ = state.wait_for(|state| state.resets != resets || is_rejected(state)) => {}
         }
     }
 
@@ -166,20 +227,28 @@ impl Links {
         }
     }
 
-    /// Carries one direction of a connection until its end is forwarded.
-    async fn pump(&self, from: LinkEnd, to: LinkEnd, input: OwnedReadHalf, mut output: OwnedWriteHalf) {
+    /// Carries one direction of a connection until its end is forwarded. `connection` names the end that opened it first.
+    async fn pump(
+        &self,
+        connection: (LinkEnd, LinkEnd),
+        from: LinkEnd,
+        to: LinkEnd,
+        input: OwnedReadHalf,
+        mut output: OwnedWriteHalf,
+    ) {
         let (in_flight, mut arriving) = mpsc::channel(IN_FLIGHT_MAX);
         let reading = self.read_chunks(from, to, input, in_flight);
         let mut state = self.state.subscribe();
+        let is_open = |state: &LinksState| !state.cut.contains(&(from, to)) && !state.blocked.contains_key(&connection);
         let arriving = async {
             while let Some((arrival, chunk)) = arriving.recv().await {
                 sleep_until(arrival).await;
-                let is_intact = state.wait_for(|state| !state.cut.contains_key(&(from, to))).await.is_ok();
+                let is_intact = state.wait_for(is_open).await.is_ok();
                 if !is_intact || output.write_all(&chunk).await.is_err() {
                     return;
                 }
             }
-            if state.wait_for(|state| !state.cut.contains_key(&(from, to))).await.is_ok() {
+            if state.wait_for(is_open).await.is_ok() {
                 // the other side may already have closed
                 drop(output.shutdown().await);
             }

@@ -1,6 +1,7 @@
 //! Faults of real clusters, drawn from a seed, one after another; sometimes the network is disturbed at the same time. Each
 //! fault is undone before the next, and the cluster then has to commit again.
 
+mod availability;
 mod processes;
 mod network;
 mod disks;
@@ -15,11 +16,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::time::{Instant, sleep};
 
+use super::balancer::LoadBalancer;
 use super::clients::ClientContext;
 use super::cluster::LiveCluster;
 use super::fault::Fault;
 use super::links::{LinkConditions, Links};
 use super::name;
+use crate::check::availability::{AvailabilityMonitor, AvailabilityWindow};
 use crate::check::{CheckResults, Property};
 use crate::dice::{Dice, lock};
 use crate::report::FaultSpan;
@@ -46,15 +49,23 @@ pub(super) struct LiveNemesis<'a> {
     pub(super) findings: CheckResults,
     /// The network fault that is active during another fault: its number, kind and description.
     pub(super) overlapping: Option<(usize, Fault, String)>,
+    pub(super) balancer: &'a LoadBalancer,
+    pub(super) monitor: AvailabilityMonitor,
+    /// The windows in which availability was checked, each with its verdict.
+    pub(super) windows: Mutex<Vec<(AvailabilityWindow, CheckResults)>>,
+    /// The members that had not recovered from earlier faults when the current one began.
+    pub(super) lagging: Vec<usize>,
     /// Called with a progress message for each fault.
     pub(super) progress: &'a (dyn Fn(&str) + Sync),
 }
 
 impl LiveNemesis<'_> {
-    /// Causes faults while `keep_going` returns true, in rounds of all kinds, each in a random order.
+    /// Causes one fault, and more while `keep_going` returns true, in rounds of all kinds, each in a random order.
     pub(super) async fn run(&mut self, kinds: &[Fault], keep_going: impl Fn(&ClientContext) -> bool) {
         let mut left: Vec<Fault> = Vec::new();
-        while keep_going(&self.context) && !kinds.is_empty() {
+        while !kinds.is_empty() && (lock(&self.spans).is_empty() || keep_going(&self.context)) {
+            self.await_catch_up().await;
+            self.balancer.rebalance();
             sleep(self.dice.pause(&(Duration::from_millis(400)..=Duration::from_millis(1_200)))).await;
             if left.is_empty() {
                 left = kinds.iter().flat_map(|kind| repeat_n(*kind, kind.times())).collect();
@@ -68,6 +79,7 @@ impl LiveNemesis<'_> {
             self.close(number, caused.and_then(|detail| healed.map(|()| detail)), kind);
             self.check_no_process_ended();
             self.await_progress(kind).await;
+            self.await_activity().await;
         }
     }
 
@@ -173,14 +185,17 @@ impl LiveNemesis<'_> {
         self.dice.pick(&self.cluster.members()).copied().context("there is no Raft member")
     }
 
+    async fn leader_or_some_member(&self) -> anyhow::Result<usize> {
+        if self.dice.chance(500) { self.leader().await } else { self.some_member() }
+    }
+
     /// Causes a fault; a network fault lasts for a while.
     async fn inject(&mut self, kind: Fault) -> anyhow::Result<String> {
         let detail = self.cause(kind).await?;
         if !kind.disturbs_network() {
             return Ok(detail);
         }
-        let fault_duration = self.fault_duration();
-        sleep(fault_duration).await;
+        let fault_duration = self.hold(&[], self.fault_duration()).await;
         Ok(format!("{detail}, for {fault_duration:?}"))
     }
 
@@ -211,6 +226,9 @@ impl LiveNemesis<'_> {
             Fault::PartitionFollowers => self.partition(false).await,
             Fault::PartitionLeader => self.partition(true).await,
             Fault::OneWay => self.one_way().await,
+            Fault::BlockConnections => self.block_connections().await,
+            Fault::SilentNameServer => self.silence_name_servers(),
+            Fault::KillLeaderAndDns => self.kill_leader_and_name_server().await,
             Fault::Bridge => self.bridge().await,
             Fault::DeafLeader => self.isolate_leader(false).await,
             Fault::IsolateLeader => self.isolate_leader(true).await,
@@ -235,6 +253,7 @@ impl LiveNemesis<'_> {
             Fault::WipeAndRejoin => {
                 let target = self.some_member()?;
                 self.cluster.nodes[target].process.kill().await;
+                self.hold(&[target], Duration::ZERO).await;
                 self.replace(target).await
             }
             Fault::ChangeMembers => self.change_members().await,

@@ -15,6 +15,7 @@ use std::path::Path;
 
 use clap::ValueEnum;
 use loopback::Loopback;
+pub(super) use namespaces::NAME_SERVERS;
 use namespaces::Namespaces;
 
 use super::name;

@@ -30,12 +30,8 @@ impl SupervisedProcess {
     }
 
     /// Starts it. It also ends when the runner does, because it watches for the end of its input.
-    pub(super) fn start(&mut self, arguments: &[String]) -> io::Result<()> {
-        self.start_wrapped(&[], arguments)
-    }
-
-    /// Like [`Self::start`], through another command, such as `nice`, that execs the program.
-    pub(super) fn start_wrapped(&mut self, wrapper: &[&str], arguments: &[String]) -> io::Result<()> {
+    /// `wrapper` is empty, or a command such as `nice` that execs the program.
+    pub(super) fn start(&mut self, wrapper: &[String], arguments: &[String]) -> io::Result<()> {
         let (program, before) = self.command.split_last().ok_or(io::ErrorKind::InvalidInput)?;
         let mut words =
             before.iter().map(OsString::as_os_str).chain(wrapper.iter().map(OsStr::new)).chain([&**program]);

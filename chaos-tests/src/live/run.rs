@@ -13,15 +13,18 @@ use tokio::runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
+use super::balancer::LoadBalancer;
 use super::clients::{self, ClientContext, ClientWorkload};
 use super::cluster::{ClusterPlan, LiveCluster};
 use super::fault::Fault;
 use super::links::Links;
+use super::name_servers::NameServers;
 use super::nemesis::{self, LiveNemesis};
 use super::network::{LiveNetwork, NetworkChoice};
 use super::watch::StatusWatcher;
 use super::workloads::{RunningWorkloads, write_histories};
 use super::{disk, name, read_back};
+use crate::check::availability::AvailabilityMonitor;
 use crate::check::{CheckResults, Property, attestations, order, registers};
 use crate::dice::{Dice, lock};
 use crate::history::Journal;
@@ -106,13 +109,17 @@ async fn run_cluster(
     // clients draw in an unpredictable order, so the faults need a sequence of their own
     let fault_dice = dice.branch();
     let network_name = network.name();
-    let links = Links::new(network, options.topology.clone(), &dice);
+    let name_servers = match no_namespaces {
+        Some(why) => Err(why.to_owned()),
+        None => NameServers::start(&options.directory).await.map_err(|error| format!("{error:#}")),
+    };
+    let links = Links::new(network, name_servers.clone().ok(), options.topology.clone(), &dice);
     for root in disk::reclaim() {
         progress(&format!("unmounted a file system left by an aborted run: {}", root.display()));
     }
     let disks_missing = disk::missing();
     let mut skipped = Vec::new();
-    let faults = usable(options, disks_missing.as_deref(), no_namespaces, &mut skipped);
+    let faults = usable(options, disks_missing.as_deref(), no_namespaces, name_servers.err().as_deref(), &mut skipped);
     skipped.iter().for_each(|line| progress(&format!("skipped: {line}")));
     let plan = ClusterPlan {
         program: &options.program,
@@ -169,12 +176,17 @@ fn usable(
     options: &LiveOptions,
     no_disks: Option<&str>,
     no_namespaces: Option<&str>,
+    no_name_servers: Option<&str>,
     skipped: &mut Vec<String>,
 ) -> Vec<Fault> {
     let syncs_fail = nemesis::syncs_can_fail();
     let permitted = |fault: &Fault| {
         if let Some(why) = no_namespaces.filter(|_| fault.needs_namespaces()) {
             skipped.push(format!("{}: it needs network namespaces ({why})", name(fault)));
+            return false;
+        }
+        if let Some(why) = no_name_servers.filter(|_| fault.needs_name_servers()) {
+            skipped.push(format!("{}: it needs name servers in network and mount namespaces ({why})", name(fault)));
             return false;
         }
         if let Some(why) = no_disks.filter(|_| fault.needs_disk()) {
@@ -201,7 +213,7 @@ async fn under_faults(
     (dice, fault_dice): (&Dice, Dice),
     links: &Links,
     cluster: &mut LiveCluster,
-    setting: RunSettings,
+    mut setting: RunSettings,
     progress: ProgressLog<'_>,
 ) -> anyhow::Result<LiveReport> {
     let access = Access::plain(cluster.endpoints());
@@ -209,11 +221,16 @@ async fn under_faults(
     let market = WorkloadMarket::new(dice, Arc::new(SystemClock), identity);
     let began = Instant::now();
     let context = ClientContext::new(began, &market, dice, &options.workloads, None);
-    let mut workloads = RunningWorkloads::start(&context, &access, options.clients, &options.workloads).await?;
+    let rtt = Duration::from_millis(options.topology.rtt_max_ms().unwrap_or_default().try_into()?);
+    let monitor = AvailabilityMonitor::new(began, rtt);
+    let balancer = LoadBalancer::start(cluster.backends()).await.context("starting the load balancer")?;
+    let mut workloads =
+        RunningWorkloads::start(&context, &access, options.clients, &options.workloads, Some(&monitor)).await?;
+    workloads.start_balanced(&Access::plain([balancer.address.to_string()]), cluster.nodes.len(), &monitor)?;
     let nodes = (1..)
         .zip(cluster.addresses())
         .map(|(number, address)| (format!("n{number}"), Access::plain([address.to_string()])));
-    let loaded_from = context.now();
+    let loaded_from = context.begin_load();
     let watcher = StatusWatcher::start(&context, nodes);
     progress(&format!(
         "{} clients running; choosing from {} fault types for {:?}",
@@ -231,6 +248,10 @@ async fn under_faults(
         spans: Arc::clone(&spans),
         findings: CheckResults::default(),
         overlapping: None,
+        balancer: &balancer,
+        monitor,
+        windows: Mutex::default(),
+        lagging: Vec::new(),
         progress,
     };
     let until = began + options.duration;
@@ -241,7 +262,15 @@ async fn under_faults(
         })
         .await;
     tokio::time::sleep_until(until).await;
-    let mut findings = nemesis.findings;
+    let (mut findings, availability_windows) = nemesis.finish();
+    findings.extend(context.activity().check(context.now()));
+    if faults.is_empty() {
+        let why = "every requested fault was skipped. Provide what the faults need, or choose others with --faults";
+        findings.undecided(Property::Coverage, why);
+    }
+    if availability_windows.is_empty() {
+        setting.skipped.push("availability: no lasting fault left a healthy majority connected".to_owned());
+    }
 
     progress("fault injection has ended: waiting until every outcome is known");
     links.heal().context("healing the network")?;
@@ -269,7 +298,8 @@ async fn under_faults(
         }
     }
     let spans = lock(&spans).clone();
-    Ok(LiveReport::new(setting, &journal, spans, tracks, &loaded, &findings, batches))
+    let report = LiveReport::new(setting, &journal, spans, tracks, &loaded, &findings, batches);
+    Ok(LiveReport { availability_windows, ..report })
 }
 
 /// Checks the nodes' logs against each other and the journal. Returns the number of batches.

@@ -10,12 +10,15 @@ use tokio::task::JoinSet;
 
 use super::clients::{self, ClientContext, ClientWorkload};
 use super::strategies::{self, StrategyTraders};
+use crate::check::availability::{AvailabilityMonitor, ClientRoute};
 use crate::check::{CheckResults, Property, to_registers_edn};
 use crate::history::{self, Journal};
 use crate::workload::{SwapTraders, WorkloadMarket};
 
 /// The journal's client number for the submissions that measure outages.
 const PROBING_CLIENT: u64 = 1_000;
+/// The journal's client number for the submissions through the load balancer.
+const BALANCED_CLIENT: u64 = 1_001;
 
 /// The clients of a run. Dropping this value aborts them.
 pub(super) struct RunningWorkloads {
@@ -35,6 +38,7 @@ impl RunningWorkloads {
         access: &Access,
         client_count: usize,
         workloads: &[ClientWorkload],
+        monitor: Option<&AvailabilityMonitor>,
     ) -> anyhow::Result<Self> {
         let client = clients::connect(access)?;
         context.prepare(&client).await?;
@@ -58,7 +62,8 @@ impl RunningWorkloads {
         for number in (1_u64..).take(client_count) {
             tasks.spawn(clients::trade(Arc::clone(context), number, clients::connect(access)?));
         }
-        let probing = access.addresses.iter().map(|_| clients::connect(access)).collect::<Result<_, _>>()?;
+        let connect = |_| Ok((clients::connect(access)?, monitor.map(|it| it.add_client(ClientRoute::Direct))));
+        let probing = access.addresses.iter().map(connect).collect::<anyhow::Result<_>>()?;
         tasks.spawn(clients::probe(Arc::clone(context), PROBING_CLIENT, probing));
         tasks.spawn(clients::track_heads(Arc::clone(context), clients::connect(access)?));
         if let Some(traders) = &traders {
@@ -69,6 +74,19 @@ impl RunningWorkloads {
             tasks.spawn(Arc::clone(swaps).trade(move || !context.is_stopped()));
         }
         Ok(Self { context: Arc::clone(context), client, traders, swaps, tasks, ordered: Sequence::default() })
+    }
+
+    /// Starts this many monitored clients whose only endpoint is the load balancer.
+    pub(super) fn start_balanced(
+        &mut self,
+        balancer: &Access,
+        count: usize,
+        monitor: &AvailabilityMonitor,
+    ) -> anyhow::Result<()> {
+        let connect = |_| Ok((clients::connect(balancer)?, Some(monitor.add_client(ClientRoute::Balanced))));
+        let probing = (0..count).map(connect).collect::<anyhow::Result<_>>()?;
+        self.tasks.spawn(clients::probe(Arc::clone(&self.context), BALANCED_CLIENT, probing));
+        Ok(())
     }
 
     /// Stops the clients, checks that every strategy still settles, and resolves unknown outcomes.

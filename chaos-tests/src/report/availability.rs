@@ -7,10 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{ClientOutcome, NodePoint, NodeTrack, answers};
+use crate::check::coverage::PAUSE_MAX;
 use crate::history::Operation;
-
-/// A longer pause between two commits is an outage. The workloads submit at least every 20 ms.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// A period in which the cluster committed nothing, or a node did not respond.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

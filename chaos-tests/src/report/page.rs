@@ -24,7 +24,20 @@ const FAMILIES: [(&str, &str, &[&str]); 4] = [
     (
         "network",
         "#2463b0",
-        &["partition", "one-way", "bridge", "deaf", "isolate", "pull", "lose", "slow-links", "lossy", "reset"],
+        &[
+            "partition",
+            "one-way",
+            "bridge",
+            "deaf",
+            "isolate",
+            "pull",
+            "lose",
+            "slow-links",
+            "lossy",
+            "reset",
+            "block",
+            "silent",
+        ],
     ),
     ("disks", "#b07400", &["power", "full", "stall", "slow-disk", "fail", "flip", "wipe"]),
     ("clocks, membership, snapshots, leadership", "#6a4c93", &["clock", "change", "snapshot", "transfer"]),
@@ -83,6 +96,7 @@ pub fn page(report: &LiveReport) -> String {
     body.push_str(&verdicts(&report.verdicts));
     body.push_str(&format!("<h2>Command</h2>\n<p><code>{}</code></p>\n", escape(&setting.command)));
     body.push_str(&observations(report));
+    body.push_str(&availability(report));
     if !report.faults.is_empty() {
         body.push_str(&faults(&report.faults));
     }
@@ -110,6 +124,20 @@ fn observations(report: &LiveReport) -> String {
     let rows: String = report.observations().iter().map(row).collect();
     let list = if rows.is_empty() { "<p>None were observed.</p>".to_owned() } else { format!("<table>{rows}</table>") };
     format!("<h2>Outages and leader changes</h2>\n{list}\n")
+}
+
+fn availability(report: &LiveReport) -> String {
+    let Some(summary) = report.availability_summary() else { return String::new() };
+    let mut text = format!(
+        "<h2>Availability during faults</h2>\n<p>{summary}</p>\n<table><tr><th>Fault</th><th>Start</th><th>Duration</th>\
+         <th>Longest stall, direct</th><th>Longest stall, load balancer</th></tr>\n"
+    );
+    for window in &report.availability_windows {
+        let times = [window.begin, window.end - window.begin, window.direct_stall, window.balanced_stall];
+        let cells = times.map(|seconds| format!("<td class=\"number\">{seconds:.1} s</td>")).concat();
+        text.push_str(&format!("<tr><td>{}</td>{cells}</tr>\n", escape(&window.fault)));
+    }
+    text + "</table>\n"
 }
 
 fn figures(report: &LiveReport) -> String {

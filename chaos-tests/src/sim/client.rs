@@ -1,5 +1,7 @@
 //! Clients: they trade, race each other for positions, give up too early, and retry with the same bytes.
 
+mod probes;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -300,11 +302,21 @@ impl SimClient {
     }
 }
 
-fn library(world: &Simulation, network: &SimNetwork, cluster: &SimCluster, here: &Address) -> Library {
+fn sdk_client(
+    world: &Simulation,
+    network: &SimNetwork,
+    cluster: &SimCluster,
+    here: &Address,
+    deadline: Duration,
+) -> client::Client {
     let node = |id: NodeId| -> Arc<dyn LedgerApi> { Arc::new(SimNodeApi::new(network, cluster, here, id)) };
-    let library = client::Client::builder().deadline(LIBRARY_DEADLINE).clock(Arc::new(NodeClock::exact(world)));
+    let library = client::Client::builder().deadline(deadline).clock(Arc::new(NodeClock::exact(world)));
     let library = cluster.machines().into_iter().fold(library, |library, id| library.node(node(id)));
-    let client = library.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes");
+    library.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes")
+}
+
+fn library(world: &Simulation, network: &SimNetwork, cluster: &SimCluster, here: &Address) -> Library {
+    let client = sdk_client(world, network, cluster, here, LIBRARY_DEADLINE);
     if world.chance(STREAMS_PER_MILLE) {
         Library::Stream(Submitter::start(&client, SubmitterOptions::default()))
     } else {

@@ -306,8 +306,11 @@ impl SimCluster {
     /// The addresses of all nodes and validators.
     #[must_use]
     pub fn addresses(&self) -> Vec<Address> {
-        let validators = self.0.validators.iter().map(|validator| validator.address.clone());
-        self.node_addresses().into_iter().chain(validators).collect()
+        [self.node_addresses(), self.validator_addresses()].concat()
+    }
+
+    pub(super) fn validator_addresses(&self) -> Vec<Address> {
+        self.0.validators.iter().map(|validator| validator.address.clone()).collect()
     }
 
     /// A node's disk.

@@ -31,6 +31,8 @@ pub enum SimFault {
     Partition,
     /// A link fails in one direction.
     CutOneWay,
+    /// A node cannot open or use its connections to other processes, while their connections to it keep working.
+    BlockConnections,
     /// The leader is cut off, or can only send, or can only receive.
     IsolateLeader,
     /// All links work again.

@@ -1,6 +1,7 @@
 //! Faults: their kinds and their times. Each seed uses only some of the kinds, so that every kind also occurs without others.
 
 mod corruption;
+mod sustained;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -15,6 +16,7 @@ use sequencer::NodeId;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+pub(super) use self::sustained::WindowPlan;
 use crate::check::Property;
 use crate::dice::{Dice, lock};
 use crate::sim::cluster::SimCluster;
@@ -28,6 +30,8 @@ use crate::sim::world::{Simulation, TraceEvent};
 
 /// Probability that a seed uses a kind of fault, in thousandths.
 const KIND_PER_MILLE: u32 = 700;
+/// Share of seeds in which one-way faults affect connections instead of messages, in thousandths.
+const BLOCKING_PER_MILLE: u32 = 400;
 /// Shortest pause between two faults, in milliseconds.
 const PAUSE_MIN: u64 = 20;
 /// Longest pause between two faults, in milliseconds; each seed draws its own. Short enough that 2,000 seeds have 60,000
@@ -104,7 +108,11 @@ impl SimNemesis {
     ) -> Self {
         let dice = world.branch();
         let of_clusters = SimFault::value_variants().iter().copied().filter(|kind| !kind.affects_desks());
-        let mut drawn: Vec<SimFault> = of_clusters.filter(|_| dice.chance(KIND_PER_MILLE)).collect();
+        // A seed has one of the two one-way faults. A separate random sequence decides which, so that kept seeds keep their schedules.
+        let blocks = Dice::new(options.seed.swap_bytes()).chance(BLOCKING_PER_MILLE);
+        let unused = if blocks { SimFault::CutOneWay } else { SimFault::BlockConnections };
+        let mut drawn: Vec<SimFault> =
+            of_clusters.filter(|kind| *kind != unused && dice.chance(KIND_PER_MILLE)).collect();
         if !options.kinds.is_empty() {
             drawn.clone_from(&options.kinds);
         }
@@ -237,6 +245,7 @@ impl SimNemesis {
                 let (Some(from), Some(to)) = ends else { return false };
                 self.for_a_while(from != to && self.network.cut(from, to))
             }
+            SimFault::BlockConnections => self.for_a_while(self.block_connections().is_some()),
             SimFault::IsolateLeader => self.for_a_while(self.isolate(&self.some_leader())),
             // not a fault, but it belongs between two of them
             SimFault::Heal => self.later(|nemesis| nemesis.network.heal()),
@@ -304,8 +313,7 @@ impl SimNemesis {
 
     fn stall_node(&self) -> bool {
         let pause = self.suspension();
-        let leader = if self.dice.chance(500) { self.some_leader() } else { Vec::new() };
-        let Some(id) = leader.into_iter().chain(self.some_node()).next() else { return false };
+        let Some(id) = self.leader_or_some_node() else { return false };
         let cluster = self.cluster.clone();
         let is_suspended = cluster.suspend_after(id, 0);
         if is_suspended {
@@ -364,6 +372,15 @@ impl SimNemesis {
 
     fn some_leader(&self) -> Vec<NodeId> {
         self.dice.pick(&self.cluster.leaders()).copied().into_iter().collect()
+    }
+
+    fn leader_or_some_node(&self) -> Option<NodeId> {
+        let leader = if self.dice.chance(500) { self.some_leader() } else { Vec::new() };
+        leader.into_iter().chain(self.some_node()).next()
+    }
+
+    fn peers_of(&self, id: NodeId) -> Vec<Address> {
+        self.cluster.nodes().into_iter().filter(|peer| *peer != id).map(|peer| self.cluster.address(peer)).collect()
     }
 
     /// How long a crashed process stays down: long enough for an election, or too short to notice.
@@ -595,6 +612,22 @@ impl SimNemesis {
             any |= self.network.cut(right, left);
         }
         any
+    }
+
+    /// Blocks the connections between a node and one peer, all peers or all validators, in one direction. Returns a description.
+    fn block_connections(&self) -> Option<String> {
+        let id = self.leader_or_some_node()?;
+        let (node, peers) = (vec![self.cluster.address(id)], self.peers_of(id));
+        let others = match self.dice.between(0..=3) {
+            0 => peers,
+            1 if self.cluster.validators() > 0 => self.cluster.validator_addresses(),
+            _ => vec![self.dice.pick(&peers)?.clone()],
+        };
+        let (sources, targets) = if self.dice.chance(500) { (node, others) } else { (others, node) };
+        let pairs = sources.iter().flat_map(|from| targets.iter().map(move |to| (from, to)));
+        let blocked = pairs.filter(|(from, to)| self.network.block_connections(from, to)).count();
+        let list = |addresses: &[Address]| addresses.iter().map(Address::to_string).collect::<Vec<_>>().join(", ");
+        (blocked > 0).then(|| format!("{} cannot connect to {}", list(&sources), list(&targets)))
     }
 
     fn isolate(&self, nodes: &[NodeId]) -> bool {

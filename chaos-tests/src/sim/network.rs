@@ -1,5 +1,5 @@
 //! The network in memory. Messages take time, overtake each other, get lost or arrive twice. Streams keep their order and
-//! can break. Links can be cut in one direction or both.
+//! can break. Links can be cut in one direction or both, and the connections that one side opens can be blocked.
 //!
 //! The [`Service`] at an address handles a call inside the task group of the process that listens there, so a crash of that
 //! process ends the call. Messages in flight are independent of their sender: they arrive even if it has crashed.
@@ -65,6 +65,8 @@ struct SimNetworkInner {
 struct SimNetworkState {
     listeners: BTreeMap<Address, SimListener>,
     cuts: BTreeSet<(Address, Address)>,
+    /// Pairs in which the first address cannot open or use connections to the second.
+    blocked: BTreeSet<(Address, Address)>,
     /// Addresses that are connected only to their witnesses, whatever heals.
     confined: BTreeMap<Address, Witnesses>,
     conditions: NetworkConditions,
@@ -99,6 +101,7 @@ impl SimNetwork {
         let state = SimNetworkState {
             listeners: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             confined: BTreeMap::new(),
             conditions: NetworkConditions::calm(),
             is_repaired: false,
@@ -141,7 +144,7 @@ impl SimNetwork {
     /// Whether every message arrives, and soon.
     pub(super) fn is_calm(&self) -> bool {
         let state = self.state();
-        state.cuts.is_empty() && state.conditions == NetworkConditions::calm()
+        state.cuts.is_empty() && state.blocked.is_empty() && state.conditions == NetworkConditions::calm()
     }
 
     /// Removes a process: its streams break.
@@ -181,27 +184,50 @@ impl SimNetwork {
     /// Cuts the link from one address to the other, and leaves the opposite direction as it is. Returns false if it was cut
     /// already.
     pub fn cut(&self, from: &Address, to: &Address) -> bool {
-        let mut state = self.state();
-        let is_late = state.is_repaired;
-        let is_new = state.cuts.insert((from.clone(), to.clone()));
-        drop(state);
-        if is_late {
+        self.check_faults_allowed(from, to);
+        self.state().cuts.insert((from.clone(), to.clone()))
+    }
+
+    /// Drops all traffic on the connections that `from` opens to `to`, including established ones, as a one-way firewall rule
+    /// does. The connections that `to` opens keep working in both directions. Returns false if they were already blocked.
+    pub fn block_connections(&self, from: &Address, to: &Address) -> bool {
+        self.check_faults_allowed(from, to);
+        self.state().blocked.insert((from.clone(), to.clone()))
+    }
+
+    /// Whether the connections that `from` opens to `to` are blocked.
+    pub(super) fn is_blocked(&self, from: &Address, to: &Address) -> bool {
+        self.state().blocked.contains(&(from.clone(), to.clone()))
+    }
+
+    fn check_faults_allowed(&self, from: &Address, to: &Address) {
+        if self.state().is_repaired {
             let what = format!("the simulation itself cuts {from} -> {to} when faults are over");
             self.0.world.violation(Property::Soundness, what);
         }
-        is_new
     }
 
-    /// Restores every link and normal conditions, for good: faults are over.
+    /// Restores every link and normal conditions. A later cut is an error, unless faults are allowed again.
     pub fn repair(&self) {
         self.heal();
         self.set_conditions(NetworkConditions::calm());
         self.state().is_repaired = true;
     }
 
+    /// Allows faults again after [`Self::repair`].
+    pub(super) fn allow_faults(&self) {
+        self.state().is_repaired = false;
+    }
+
+    /// Whether `from` can call `to` and receive the response.
+    pub(super) fn reaches(&self, from: &Address, to: &Address) -> bool {
+        !self.is_blocked(from, to) && !self.is_cut(from, to) && !self.is_cut(to, from)
+    }
+
     /// Restores every link.
     pub fn heal(&self) {
         self.state().cuts.clear();
+        self.state().blocked.clear();
         self.0.changes.send_modify(|changes| *changes += 1);
     }
 
@@ -238,7 +264,8 @@ impl SimNetwork {
 
     /// Delivers a request and returns the answer; `None` if the request is lost.
     async fn deliver(&self, call: &SimCall) -> Option<Result<Bytes, CallError>> {
-        if !self.hop(&call.from, &call.to, Some(call.method), &call.body).await {
+        if self.is_blocked(&call.from, &call.to) || !self.hop(&call.from, &call.to, Some(call.method), &call.body).await
+        {
             return None;
         }
         let Some(listener) = self.listener(&call.to) else {
@@ -263,7 +290,7 @@ impl SimNetwork {
         }
         let Some(result) = self.deliver(&call).await else { return };
         let body = result.as_ref().map(Bytes::as_ref).unwrap_or_default();
-        if self.hop(&call.to, &call.from, Some(call.method), body).await {
+        if !self.is_blocked(&call.from, &call.to) && self.hop(&call.to, &call.from, Some(call.method), body).await {
             // the caller may have given up
             drop(answer.send(result));
         }
@@ -339,7 +366,9 @@ impl Transport for Endpoint {
     fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
         let (network, from, to) = (self.network.clone(), self.from.clone(), to.clone());
         Box::pin(async move {
-            let reached = network.hop(&from, &to, Some(method), &[]).await && !network.is_cut(&to, &from);
+            let reached = !network.is_blocked(&from, &to)
+                && network.hop(&from, &to, Some(method), &[]).await
+                && !network.is_cut(&to, &from);
             if !reached {
                 sleep(CONNECT_TIMEOUT).await;
                 return Err(CallError::Unreachable("no answer to connecting".to_owned()));

@@ -28,7 +28,7 @@ use crate::sim::edge_cases::EdgeConditions;
 use crate::sim::fault::SimFault;
 use crate::sim::governors;
 use crate::sim::liars::ValidatorLie;
-use crate::sim::nemesis::{FaultSchedule, LOOK_INTERVAL, ScheduledFault, SimNemesis};
+use crate::sim::nemesis::{FaultSchedule, LOOK_INTERVAL, ScheduledFault, SimNemesis, WindowPlan};
 use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::operator::Operator;
@@ -272,10 +272,9 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     if is_private_later {
         tasks.push(tokio::spawn(privacy::make_private(cluster.clone(), STEP * options.steps / 3)));
     }
-    if options.faults {
-        let nemesis = SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule);
-        tasks.push(tokio::spawn(nemesis.run(until)));
-    }
+    let nemesis =
+        options.faults.then(|| SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule));
+    tasks.extend(nemesis.clone().map(|nemesis| tokio::spawn(nemesis.run(until))));
     let governing = cluster.governors().map(|_| Operator::new(&world, world.branch(), &network, &cluster));
     tasks.extend(governing.clone().map(|operator| tokio::spawn(operator.govern_until(until))));
     let thief = Thief::new(&world, &network, &cluster, &market);
@@ -298,6 +297,13 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         None => None,
     };
     recover(&world, &cluster, &clients, &history).await;
+    if let Some((nemesis, client)) = nemesis.zip(clients.first()) {
+        // After a violation, the cluster may not be healthy to begin with.
+        for plan in WindowPlan::draw(&options).into_iter().take_while(|_| world.violated().is_none()) {
+            nemesis.sustain(plan, until, client, &market).await;
+            recover(&world, &cluster, &clients, &history).await;
+        }
+    }
     operator.inspect(tokio::task::JoinHandle::abort);
     provers.check().await;
     provers.end();

@@ -108,6 +108,11 @@ impl WorkloadMarket {
         Self { validity, ..self }
     }
 
+    /// The same market for clients with another clock.
+    pub(crate) fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
+        Self { clock, ..self }
+    }
+
     /// The same market for a ledger that has this protocol version, and perhaps never a later one.
     #[must_use]
     pub fn for_protocol(self, protocol: Protocol) -> Self {

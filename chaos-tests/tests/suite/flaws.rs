@@ -80,6 +80,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::UnknownIsRefused => by(&[Authority, Acknowledgements], 40),
         Flaw::StatePastLog => by(&[EqualReplicas], 100),
         Flaw::VoteBeforeSync => by_kinds(&[SimFault::SplitVote], &[EqualReplicas, Acknowledgements], 400),
+        Flaw::DeafLeaderKeepsLeading => by_kinds(&[SimFault::IsolateLeader], &[Availability], 20),
         Flaw::AddresseeUnchecked => by_kinds(&[SimFault::SwapAddresses], &[Identity], 10),
         Flaw::ClusterUnchecked => by_kinds(&[SimFault::SecondLedger], &[Identity], 10),
         Flaw::IncarnationKept => by_kinds(&[SimFault::RestoreBeside], &[Identity], 10),
@@ -142,7 +143,6 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::PreferenceWithoutDelay
         | Flaw::ReceiptWaitsForAll
         | Flaw::WholeLogBisected
-        | Flaw::DeafLeaderKeepsLeading
         | Flaw::NoRelayToLeader
         | Flaw::NoPeerCertificates
         | Flaw::SuccessorUnchecked

@@ -13,6 +13,7 @@ mod privacy;
 mod governors;
 mod three_nodes;
 mod liveness;
+mod availability;
 mod first_election;
 mod scenarios;
 mod bug_search;

@@ -98,6 +98,8 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
         began.elapsed().as_secs_f64(),
         simulated.as_secs_f64() / 3_600.0
     );
+    let windows = sum(|report| report.findings.checked(Property::Availability));
+    assert!(windows >= count / 5, "availability was checked in {windows} windows of {count} seeds");
     if count >= SEEDS_FOR_MINIMUMS {
         let enough = |done: u64, minimum: u64| done * MINIMUMS.seeds >= minimum * count;
         let operations = u64::try_from(operations).unwrap();

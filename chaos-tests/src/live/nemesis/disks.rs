@@ -1,6 +1,6 @@
 //! Faults of disks. A node whose disk fails, is full or is damaged has to stop or repair itself, and must never give a wrong answer.
 
-use std::ops::RangeInclusive;
+use std::cell::Cell;
 use std::process::Command;
 use std::time::Duration;
 
@@ -39,8 +39,7 @@ impl LiveNemesis<'_> {
         for position in positions {
             self.cluster.nodes[*position].process.kill_if_running().await;
         }
-        let down = self.downtime();
-        sleep(down).await;
+        let down = self.hold(positions, self.downtime()).await;
         for position in positions {
             self.cluster.nodes[*position].disk.restore_power()?;
         }
@@ -59,6 +58,7 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[position].disk.fill()?;
         self.cluster.start_node(position)?;
         let at_start = self.await_disk_full_exit(position).await;
+        self.hold(&[position], Duration::ZERO).await;
         self.cluster.nodes[position].disk.free()?;
         self.restart(&[position]).await?;
         under_load.context("under load")?;
@@ -85,12 +85,12 @@ impl LiveNemesis<'_> {
         Ok(())
     }
 
-    /// Blocks all writes to the disks of these nodes once, for a time in this range.
-    async fn stall(&self, positions: &[usize], lasts: RangeInclusive<Duration>) -> anyhow::Result<()> {
+    /// Blocks all writes to the disks of these nodes for this long.
+    async fn stall(&self, positions: &[usize], duration: Duration) -> anyhow::Result<()> {
         for position in positions {
             self.cluster.nodes[*position].disk.freeze()?;
         }
-        sleep(self.dice.pause(&lasts)).await;
+        sleep(duration).await;
         for position in positions {
             self.cluster.nodes[*position].disk.thaw()?;
         }
@@ -98,24 +98,36 @@ impl LiveNemesis<'_> {
     }
 
     pub(super) async fn stall_disk(&mut self) -> anyhow::Result<String> {
-        let position = self.some_member()?;
-        let times = self.dice.between(1..=4);
-        for _ in 0..times {
-            self.stall(&[position], Duration::from_millis(100)..=Duration::from_millis(1_500)).await?;
-            sleep(Duration::from_millis(200)).await;
-        }
-        Ok(format!("{}, {times} times", names(&[position])))
+        let position = self.leader_or_some_member().await?;
+        self.cluster.nodes[position].disk.freeze()?;
+        let stalled = self.hold(&[position], self.fault_duration()).await;
+        self.cluster.nodes[position].disk.thaw()?;
+        Ok(format!("{} for {stalled:?}", names(&[position])))
     }
 
-    /// In half of the cases it affects all disks: clients hardly notice a single slow one, because the majority is fast.
+    /// Makes all disks somewhat slow, or one disk so slow that a sync takes most of an election timeout.
     pub(super) async fn slow_disk(&mut self) -> anyhow::Result<String> {
-        let target = if self.dice.chance(500) { self.cluster.members() } else { vec![self.some_member()?] };
-        let times = self.dice.between(20..=60);
-        for _ in 0..times {
-            self.stall(&target, Duration::from_millis(20)..=Duration::from_millis(80)).await?;
-            sleep(Duration::from_millis(10)).await;
-        }
-        Ok(format!("{}, stalled {times} times for 20 to 80 ms", names(&target)))
+        let (targets, [shortest, longest]) = if self.dice.chance(300) {
+            (self.cluster.members(), [20, 80])
+        } else {
+            (vec![self.leader_or_some_member().await?], [200, 600])
+        };
+        // The number of stalls depends on timing, so they must not draw from the sequence of faults.
+        let (dice, is_over) = (self.dice.branch(), Cell::new(false));
+        let holding = async {
+            let duration = self.hold(&targets, self.fault_duration()).await;
+            is_over.set(true);
+            duration
+        };
+        let stalling = async {
+            while !is_over.get() {
+                self.stall(&targets, Duration::from_millis(dice.between(shortest..=longest))).await?;
+                sleep(Duration::from_millis(10)).await;
+            }
+            anyhow::Ok(())
+        };
+        let (duration, stalled) = tokio::join!(holding, stalling);
+        stalled.map(|()| format!("{}, stalls of {shortest} to {longest} ms for {duration:?}", names(&targets)))
     }
 
     pub(super) async fn fail_disk(&mut self) -> anyhow::Result<String> {
@@ -123,6 +135,7 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[position].disk.cut_power()?;
         let ended = self.await_exit(position, DETECTION_TIMEOUT).await;
         self.cluster.nodes[position].process.kill_if_running().await;
+        self.hold(&[position], Duration::ZERO).await;
         self.cluster.nodes[position].disk.restore_power()?;
         self.restart(&[position]).await?;
         let ended = ended.context("the node kept running although its disk fails every write")?;

@@ -48,7 +48,7 @@ impl LiveNemesis<'_> {
     pub(super) async fn snapshot(&mut self) -> anyhow::Result<String> {
         let away = self.follower().await?;
         self.cluster.nodes[away].process.kill().await;
-        sleep(self.fault_duration()).await;
+        self.hold(&[away], self.fault_duration()).await;
         for position in self.cluster.members().into_iter().filter(|position| *position != away) {
             self.ask_snapshot(position).await;
         }

@@ -6,8 +6,8 @@ use anyhow::Context as _;
 use tokio::time::sleep;
 
 use super::{LiveNemesis, names};
-use crate::live::links::LinkConditions;
-use crate::live::network::LinkEnd;
+use crate::live::links::{FirewallAction, LinkConditions};
+use crate::live::network::{LinkEnd, LiveNetwork, NAME_SERVERS};
 
 /// How often the kernel cuts links instead of the proxies, in thousandths, if it can.
 const BY_KERNEL_PER_MILLE: u32 = 500;
@@ -57,6 +57,53 @@ impl LiveNemesis<'_> {
         Ok(format!("n{} cannot reach n{}, blocked by {means}", from + 1, to + 1))
     }
 
+    pub(super) async fn block_connections(&self) -> anyhow::Result<String> {
+        let (leader, follower) = (LinkEnd::Node(self.leader().await?), LinkEnd::Node(self.follower().await?));
+        let peers = |node| self.cluster.members().into_iter().map(LinkEnd::Node).filter(|it| *it != node).collect();
+        let validators: Vec<LinkEnd> = (0..self.cluster.validators()).map(LinkEnd::Validator).collect();
+        let (sources, targets) = match self.dice.between(0..=6) {
+            0 => (vec![leader], vec![follower]),
+            1 => (vec![leader], peers(leader)),
+            2 => (peers(leader), vec![leader]),
+            3 => (vec![follower], peers(follower)),
+            4 if !validators.is_empty() => (vec![follower], validators),
+            _ => (vec![follower], vec![leader]),
+        };
+        let (action, effect) = if self.dice.chance(700) {
+            (FirewallAction::Drop, "dropped")
+        } else {
+            (FirewallAction::Reject, "rejected")
+        };
+        for from in &sources {
+            targets.iter().for_each(|to| self.links.block_connections(*from, *to, action));
+        }
+        let list = |ends: &[LinkEnd]| ends.iter().map(LinkEnd::to_string).collect::<Vec<_>>().join(", ");
+        Ok(format!(
+            "connections from {} to {} are {effect} while {leader} leads",
+            list(&sources),
+            list(&targets)
+        ))
+    }
+
+    pub(super) fn silence_name_servers(&self) -> anyhow::Result<String> {
+        let count = if self.dice.chance(500) { 1 } else { NAME_SERVERS.len() };
+        self.links.name_servers().context("there are no name servers")?.set_silent(count);
+        // Established connections need no lookups.
+        self.links.reset();
+        Ok(format!("{count} of {} name servers", NAME_SERVERS.len()))
+    }
+
+    pub(super) async fn kill_leader_and_name_server(&mut self) -> anyhow::Result<String> {
+        let leader = self.leader().await?;
+        self.restart_span();
+        self.links.name_servers().context("there are no name servers")?.set_silent(1);
+        self.cluster.nodes[leader].process.kill().await;
+        let down = self.hold(&[leader], self.downtime()).await;
+        self.heal_network()?;
+        self.restart(&[leader]).await?;
+        Ok(format!("{} and the first name server, down for {down:?}", names(&[leader])))
+    }
+
     pub(super) async fn bridge(&self) -> anyhow::Result<String> {
         let (leader, between) = (self.leader().await?, self.follower().await?);
         let mut right = self.cluster.members();
@@ -89,14 +136,16 @@ impl LiveNemesis<'_> {
     }
 
     pub(super) async fn pull_cable(&self) -> anyhow::Result<String> {
-        let position = if self.dice.chance(500) { self.leader().await? } else { self.some_member()? };
-        self.links.network().unplug(LinkEnd::Node(position)).context("the cable cannot be pulled")?;
+        let position = self.leader_or_some_member().await?;
+        self.links.detach(LinkEnd::Node(position), LiveNetwork::unplug).context("the cable cannot be pulled")?;
         Ok(names(&[position]))
     }
 
     pub(super) fn lose_address(&self) -> anyhow::Result<String> {
         let position = self.some_member()?;
-        self.links.network().take_address(LinkEnd::Node(position)).context("the address cannot be removed")?;
+        self.links
+            .detach(LinkEnd::Node(position), LiveNetwork::take_address)
+            .context("the address cannot be removed")?;
         Ok(names(&[position]))
     }
 

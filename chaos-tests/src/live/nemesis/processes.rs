@@ -34,16 +34,14 @@ impl LiveNemesis<'_> {
         for position in positions {
             self.cluster.nodes[*position].process.kill().await;
         }
-        let down = self.downtime();
-        sleep(down).await;
+        let down = self.hold(positions, self.downtime()).await;
         self.restart(positions).await?;
         Ok(format!("{}, down for {down:?}", names(positions)))
     }
 
     pub(super) async fn kill_validators(&mut self) -> anyhow::Result<String> {
         self.cluster.kill_validators().await;
-        let down = self.downtime();
-        sleep(down).await;
+        let down = self.hold(&[], self.downtime()).await;
         for position in 0..self.cluster.validators() {
             self.cluster.start_validator(position)?;
         }
@@ -52,16 +50,14 @@ impl LiveNemesis<'_> {
 
     pub(super) async fn kill_prover(&mut self) -> anyhow::Result<String> {
         self.cluster.kill_prover().await;
-        let down = self.downtime();
-        sleep(down).await;
+        let down = self.hold(&[], self.downtime()).await;
         self.cluster.start_prover()?;
         Ok(format!("down for {down:?}"))
     }
 
     pub(super) async fn freeze(&mut self, position: usize) -> anyhow::Result<String> {
         self.cluster.nodes[position].process.freeze();
-        let fault_duration = self.fault_duration();
-        sleep(fault_duration).await;
+        let fault_duration = self.hold(&[position], self.fault_duration()).await;
         self.cluster.nodes[position].process.thaw();
         Ok(format!("{} for {fault_duration:?}", names(&[position])))
     }
@@ -70,6 +66,7 @@ impl LiveNemesis<'_> {
         let mut forced = 0;
         for position in self.cluster.members() {
             forced += usize::from(!self.cluster.nodes[position].process.stop().await);
+            self.hold(&[position], Duration::ZERO).await;
             self.restart(&[position]).await?;
         }
         anyhow::ensure!(forced == 0, "{forced} nodes did not stop in time");

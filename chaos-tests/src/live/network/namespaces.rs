@@ -30,6 +30,8 @@ use crate::dice::lock;
 
 /// The address from which the runner calls processes directly, past all proxies.
 const HUB: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
+/// The addresses of the run's name servers, in the hub.
+pub(in crate::live) const NAME_SERVERS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 53), Ipv4Addr::new(10, 88, 0, 54)];
 /// Length of the network's prefix.
 const PREFIX: u8 = 16;
 /// Added to the third byte of a process's own address to get its proxy's.
@@ -150,6 +152,7 @@ impl Namespaces {
                  addr add {clients}/32 dev hub\nlink set hub up\n"
             ),
         )?;
+        ip(&hub, &NAME_SERVERS.map(|address| format!("addr add {address}/32 dev hub\n")).concat())?;
         Ok(Self { hub, inside: Mutex::default(), undo: Mutex::default() })
     }
 

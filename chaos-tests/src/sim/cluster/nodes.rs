@@ -245,6 +245,7 @@ impl SimCluster {
         let ask = move |cluster: Self, node: NodeId| async move {
             cluster.machines().contains(&node).then_some(())?;
             let (here, there) = (cluster.address(asking), cluster.address(node));
+            (!cluster.0.network.is_blocked(&here, &there)).then_some(())?;
             cluster.0.network.hop(&here, &there, None, &[]).await.then_some(())?;
             let delay = *lock(&cluster.0.status_delay);
             sleep(delay).await;

@@ -152,13 +152,18 @@ impl StreamDirection {
         self.out.send(Ok(message)).await.is_ok()
     }
 
+    fn is_link_up(&self) -> bool {
+        let [opener, acceptor] = &self.connection.ends;
+        !self.network.is_cut(&self.from, &self.to) && !self.network.is_blocked(opener, acceptor)
+    }
+
     async fn is_restored_in_time(&self) -> bool {
         let mut changes = self.network.0.changes.subscribe();
-        if !self.network.is_cut(&self.from, &self.to) {
+        if self.is_link_up() {
             return true;
         }
         let time_limit = self.network.0.world.pause(&(Duration::from_millis(500)..=Duration::from_secs(4)));
-        let is_intact = changes.wait_for(|_| !self.network.is_cut(&self.from, &self.to));
+        let is_intact = changes.wait_for(|_| self.is_link_up());
         timeout(time_limit, is_intact).await.is_ok_and(|waited| waited.is_ok())
     }
 }

@@ -32,7 +32,7 @@ const VIOLATED: u8 = 3;
 #[command(after_help = "\
 Exit codes:
   0  passed
-  1  could not be checked
+  1  could not be checked, for example because too little committed
   2  invalid command line
   3  a guarantee was violated
 

@@ -16,11 +16,14 @@ use super::results;
 /// Start a cluster of real processes, inject faults, and check the final state against the client history
 ///
 /// The command starts nodes, validators and a prover on this machine, and injects faults while clients record every
-/// response. It then reads the log from every node and checks it against the recorded history.
+/// response. It then reads the log from every node and checks it against the recorded history. A fault that
+/// leaves a healthy majority connected lasts until every client commits again, which must take at most 10 s, or 20 s
+/// behind the load balancer.
 ///
 /// Each process runs behind a proxy that can cut, delay and reset connections. Some faults need extra privileges.
-/// Kernel-level partitions and unplugged cables need a network namespace per process (root, with the tools ip, unshare,
-/// nsenter and setpriv). Power cuts need a file system per node (root, with loop devices). Faults that cannot be
+/// Kernel-level partitions, unplugged cables and silent name servers need a network namespace per process (root, with
+/// the tools ip, unshare, nsenter and setpriv).
+/// Power cuts need a file system per node (root, with loop devices). Faults that cannot be
 /// injected are skipped and listed in the report.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -60,6 +60,9 @@ fn print(report: &LiveReport) {
             report.recoveries.len()
         );
     }
+    if let Some(summary) = report.availability_summary() {
+        println!("  availability: {summary}");
+    }
     println!("  {:<85} {:>8}  Result", "Property", "Checked");
     for verdict in &report.verdicts {
         println!("  {:<13} {:<71} {:>8}  {}", verdict.label, verdict.sentence, verdict.checked, verdict.summary());

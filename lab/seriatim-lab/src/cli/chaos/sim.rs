@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;
 use chaos_tests::sim::thief::StolenKey;
 use chaos_tests::{SeedReport, SimulationOptions, history, simulate_with_history};
@@ -126,6 +127,7 @@ struct SeedProgress {
     done: u64,
     failed: Vec<u64>,
     undecided: u64,
+    availability_windows: u64,
     keep: Option<File>,
     /// The error that ended the run early: a file that cannot be written.
     fault: Option<anyhow::Error>,
@@ -160,15 +162,27 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
     if let Some(out) = &arguments.out {
         fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
     }
-    let progress = SeedProgress { seeds, begun: 0, done: 0, failed: Vec::new(), undecided: 0, keep, fault: None };
+    let progress = SeedProgress {
+        seeds,
+        begun: 0,
+        done: 0,
+        failed: Vec::new(),
+        undecided: 0,
+        availability_windows: 0,
+        keep,
+        fault: None,
+    };
     let runner = SeedRunner { arguments, begun: Instant::now(), progress: Mutex::new(progress) };
     let one_by_one = arguments.trace || (arguments.count == 1 && arguments.time.is_none());
     let threads = if one_by_one { 1 } else { thread::available_parallelism().map_or(1, usize::from) };
     thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| runner.work()))));
     let SeedRunner { begun, progress, .. } = runner;
-    let SeedProgress { done, mut failed, undecided, fault, .. } =
+    let SeedProgress { done, mut failed, undecided, availability_windows, fault, .. } =
         progress.into_inner().unwrap_or_else(PoisonError::into_inner);
     let not_all = if undecided > 0 { format!(", {undecided} could not be fully checked") } else { String::new() };
+    if availability_windows > 0 {
+        eprintln!("availability was checked in {availability_windows} windows");
+    }
     eprintln!("{} of {done} seeds failed{not_all}, in {:.0} s", failed.len(), begun.elapsed().as_secs_f64());
     if let Some(fault) = fault {
         return Err(fault);
@@ -227,6 +241,7 @@ impl SeedRunner<'_> {
             println!("{report}");
         }
         progress.done += 1;
+        progress.availability_windows += report.findings.checked(Property::Availability);
         progress.undecided += u64::from(report.is_sound() && report.unjudged.is_some());
         if progress.done.is_multiple_of(100) {
             eprintln!("{} seeds after {:.0} s", progress.done, self.begun.elapsed().as_secs_f64());

@@ -128,6 +128,8 @@ fn assert_enough_was_done(report: &Value, seconds: usize) {
     println!("{done}");
     assert!(faults.len() >= share(FAULTS_MIN, seconds) && kinds.len() >= share(KINDS_MIN, seconds), "{done}");
     assert!(operations >= share(OPERATIONS_MIN, seconds), "{done}");
+    let windows = report["availability_windows"].as_array().unwrap().len();
+    assert!(windows >= faults.len() / 5, "availability was checked in {windows} windows: {done}");
     let can_be_cut = !skipped_faults(report).iter().any(|fault| fault.starts_with("power-cut"));
     assert!(power_cuts >= POWER_CUTS_MIN || seconds < LONG_SECONDS || !can_be_cut, "{done}");
 }
@@ -178,6 +180,23 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     // a later run does not overwrite this one
     let refused = seriatim(&["chaos", "run", "--out", out]);
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("holds another run"));
+}
+
+#[test]
+fn real_processes_under_faults_commit_without_their_leader_and_first_name_server() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = "chaos run --seed 1 --duration 1s --faults kill-leader-and-dns --workloads bank --clients 2 --no-prover --json --out";
+    let output = seriatim(&options.split(' ').chain(directory.path().to_str()).collect::<Vec<_>>());
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let report: Value = serde_json::from_slice(&output.stdout).expect(&errors);
+    if let Some(fault) = skipped_faults(&report).iter().find(|line| line.starts_with("kill-leader-and-dns")) {
+        assert_eq!((output.status.code(), report["result"].as_str()), (Some(1), Some("undecided")));
+        return skipped(fault);
+    }
+    assert!(output.status.success(), "{:#}\n{errors}", report["verdicts"]);
+    assert_eq!(report["availability_windows"][0]["fault"], "kill-leader-and-dns");
+    let page = std::fs::read_to_string(directory.path().join("report.html")).unwrap();
+    assert!(page.contains("Availability during faults"));
 }
 
 /// Processes with this text in their command line.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Instant;
 
 use client::{Client, Consistency};
 use proto::wire;
@@ -36,10 +37,14 @@ impl RunningCheck {
 
     async fn start(cluster: &TestCluster, options: &[&str]) -> Self {
         let mut check = Self::spawn(CLUSTER, &provers::addresses(cluster), options);
-        while !check.log.contains("inject faults now") {
-            assert!(check.read_line().await, "{}", check.log);
-        }
+        check.await_message("inject faults now").await;
         check
+    }
+
+    async fn await_message(&mut self, text: &str) {
+        while !self.log.contains(text) {
+            assert!(self.read_line().await, "{}", self.log);
+        }
     }
 
     async fn read_line(&mut self) -> bool {
@@ -48,9 +53,13 @@ impl RunningCheck {
         line.is_some()
     }
 
-    async fn stop(&mut self, code: i32) {
+    async fn interrupt(&self) {
         let pid = self.child.id().unwrap().to_string();
         assert!(Command::new("kill").args(["-INT", &pid]).status().await.unwrap().success());
+    }
+
+    async fn stop(&mut self, code: i32) {
+        self.interrupt().await;
         self.exits_with(code).await;
     }
 
@@ -216,4 +225,20 @@ async fn a_node_or_a_prover_that_stays_down_leaves_the_result_undecided() {
     assert!(check.verdict("invariant 5")["told"][0].as_str().unwrap().contains(&cluster.address(3).to_string()));
     assert_eq!(check.verdict("invariant 11")["undecided"], 1);
     assert_ne!(check.verdict("outcomes")["checked"], 0, "the other nodes are still checked");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_is_down_for_most_of_the_run_leaves_the_result_undecided_in_full() {
+    let mut cluster = TestCluster::start(1).await;
+    let began = Instant::now();
+    let mut check = RunningCheck::start(&cluster, &["--workloads", "bank"]).await;
+    cluster.stop_node(1).await;
+    // However slow this machine is, the node is down for most of the workloads' time.
+    tokio::time::sleep(began.elapsed() * 4).await;
+    check.interrupt().await;
+    check.await_message("the workloads have ended").await;
+    cluster.start_node(1).await;
+    check.exits_with(1).await;
+    assert_eq!(check.report()["result"], "undecided");
+    assert_eq!(check.verdict("coverage")["undecided"], 1);
 }

@@ -1,0 +1,182 @@
+//! Checks that commits resume while a fault is still present.
+//!
+//! A nemesis injects a fault and asks [`has_connected_majority`] whether the cluster must survive it. If so, it leaves the
+//! fault in place until [`AvailabilityMonitor::observe`] returns. The fault therefore lasts until there is a verdict, and
+//! its repair can never be mistaken for a recovery.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{CheckResults, Property};
+use crate::dice::lock;
+
+/// The round-trip time that the default Raft timers allow for. The timers and the bounds grow in proportion beyond it.
+const DEFAULT_RTT: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// If a poll takes longer, the harness itself was not running. The excess does not count against the cluster.
+const POLL_TIME_MAX: Duration = Duration::from_millis(150);
+
+/// How a client reaches the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientRoute {
+    /// The client has the address of every node.
+    Direct,
+    /// The client has only the address of a TCP load balancer.
+    Balanced,
+}
+
+impl ClientRoute {
+    /// The longest time that a client may go without a commit.
+    #[must_use]
+    pub fn bound(self, rtt: Duration) -> Duration {
+        let bound = match self {
+            // Several elections, and an attempt that times out at each node of a minority.
+            Self::Direct => Duration::from_secs(10),
+            // The node must also fail its readiness probe, and the client must reconnect.
+            Self::Balanced => Duration::from_secs(20),
+        };
+        bound.mul_f64(rtt.div_duration_f64(DEFAULT_RTT).max(1.0))
+    }
+}
+
+/// Whether a majority of the voters is among the `healthy` ones, and all nodes of that majority reach each other.
+pub fn has_connected_majority<N: Copy>(voters: usize, healthy: &[N], reaches: &impl Fn(N, N) -> bool) -> bool {
+    has_clique(voters / 2 + 1, healthy, reaches)
+}
+
+fn has_clique<N: Copy>(size: usize, nodes: &[N], reaches: &impl Fn(N, N) -> bool) -> bool {
+    let Some((&first, rest)) = nodes.split_first().filter(|_| size > 0) else { return size == 0 };
+    let peers: Vec<N> = rest.iter().copied().filter(|&peer| reaches(first, peer) && reaches(peer, first)).collect();
+    has_clique(size - 1, &peers, reaches) || has_clique(size, rest, reaches)
+}
+
+/// A period in which a fault was present and the cluster had to commit.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct AvailabilityWindow {
+    /// The faults that were present.
+    pub fault: String,
+    /// When the window began, in seconds since the start of the run.
+    pub begin: f64,
+    /// When the window ended.
+    pub end: f64,
+    /// The longest time without a commit for any client that has every node's address, in seconds.
+    pub direct_stall: f64,
+    /// The longest time without a commit for any client behind the load balancer, in seconds.
+    pub balanced_stall: f64,
+}
+
+/// Tracks the commits of the clients that submit continuously. Clones share the clients.
+#[derive(Debug, Clone)]
+pub struct AvailabilityMonitor {
+    run_began: Instant,
+    rtt: Duration,
+    clients: Arc<Mutex<Vec<MonitoredClient>>>,
+}
+
+/// The handle through which one client reports its commits.
+#[derive(Debug, Clone)]
+pub struct MonitoredClient {
+    route: ClientRoute,
+    /// When the client submitted the newest transaction that it knows to be committed.
+    newest_committed: Arc<Mutex<Option<Instant>>>,
+}
+
+impl MonitoredClient {
+    /// Records the commit of a transaction that was first submitted at this time.
+    pub fn record_commit(&self, submitted: Instant) {
+        let mut newest = lock(&self.newest_committed);
+        *newest = newest.max(Some(submitted));
+    }
+}
+
+impl AvailabilityMonitor {
+    /// A monitor without clients, for a network whose longest round trip is `rtt`.
+    #[must_use]
+    pub fn new(run_began: Instant, rtt: Duration) -> Self {
+        Self { run_began, rtt, clients: Arc::default() }
+    }
+
+    /// Adds a client, which must submit new transactions continuously from now on.
+    #[must_use]
+    pub fn add_client(&self, route: ClientRoute) -> MonitoredClient {
+        let client = MonitoredClient { route, newest_committed: Arc::default() };
+        lock(&self.clients).push(client.clone());
+        client
+    }
+
+    /// Waits until every client has committed a transaction that it submitted at least `duration_min` from now. Records a
+    /// violation and returns early if any client exceeds its [bound](ClientRoute::bound).
+    ///
+    /// # Panics
+    /// If there are no clients, because the check could not fail.
+    pub async fn observe(
+        &self,
+        fault: &str,
+        duration_min: Duration,
+        findings: &mut CheckResults,
+    ) -> AvailabilityWindow {
+        let began = Instant::now();
+        let mut clients: Vec<_> = lock(&self.clients).iter().map(|client| ClientProgress::new(client, began)).collect();
+        assert!(!clients.is_empty(), "the availability check needs clients");
+        findings.count_checks(Property::Availability, 1);
+        let begin = began.duration_since(self.run_began).as_secs_f64();
+        while clients.iter().any(|progress| progress.newest_committed <= began + duration_min) {
+            let polled = Instant::now();
+            sleep(POLL_INTERVAL).await;
+            let elapsed = polled.elapsed().min(POLL_TIME_MAX);
+            clients.iter_mut().for_each(|progress| progress.advance(elapsed));
+            if let Some(stall) = self.describe_stall(&clients) {
+                let what = format!("{stall} although a healthy majority was connected. Fault at {begin:.1} s: {fault}");
+                findings.violation(Property::Availability, what);
+                break;
+            }
+        }
+        let longest = |route| on_route(&clients, route).map(|it| it.stall_max).max().unwrap_or_default().as_secs_f64();
+        AvailabilityWindow {
+            fault: fault.to_owned(),
+            begin,
+            end: self.run_began.elapsed().as_secs_f64(),
+            direct_stall: longest(ClientRoute::Direct),
+            balanced_stall: longest(ClientRoute::Balanced),
+        }
+    }
+
+    fn describe_stall(&self, clients: &[ClientProgress]) -> Option<String> {
+        let routes = [(ClientRoute::Direct, "direct clients"), (ClientRoute::Balanced, "clients of the load balancer")];
+        routes.into_iter().find_map(|(route, name)| {
+            let (bound, all) = (route.bound(self.rtt), on_route(clients, route).count());
+            let stalled = on_route(clients, route).filter(|progress| progress.stall > bound).count();
+            (stalled > 0).then(|| format!("{stalled} of {all} {name} committed nothing for {} s", bound.as_secs()))
+        })
+    }
+}
+
+/// A client's progress within one window.
+struct ClientProgress {
+    client: MonitoredClient,
+    /// Starts at the beginning of the window, because late responses to earlier submissions prove nothing.
+    newest_committed: Instant,
+    stall: Duration,
+    stall_max: Duration,
+}
+
+impl ClientProgress {
+    fn new(client: &MonitoredClient, began: Instant) -> Self {
+        Self { client: client.clone(), newest_committed: began, stall: Duration::ZERO, stall_max: Duration::ZERO }
+    }
+
+    fn advance(&mut self, elapsed: Duration) {
+        self.stall += elapsed;
+        self.stall_max = self.stall_max.max(self.stall);
+        if let Some(newest) = lock(&self.client.newest_committed).filter(|newest| *newest > self.newest_committed) {
+            (self.newest_committed, self.stall) = (newest, Duration::ZERO);
+        }
+    }
+}
+
+fn on_route(clients: &[ClientProgress], route: ClientRoute) -> impl Iterator<Item = &ClientProgress> {
+    clients.iter().filter(move |progress| progress.client.route == route)
+}

@@ -1,0 +1,64 @@
+//! Checks that a run did enough to deserve a verdict. Every safety check passes on a cluster that commits nothing.
+
+use std::time::Duration;
+
+use super::{CheckResults, Property};
+
+/// A longer pause between two commits is an outage. The workloads submit at least every 20 ms.
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The least share of the workloads' time that must be free of outages, in per cent.
+const ACTIVE_PERCENT_MIN: u32 = 25;
+/// The least number of commits. A healthy cluster exceeds it within a second.
+const COMMITS_MIN: usize = 50;
+
+/// The commits that clients have seen since the workloads began. Times count from the start of the run.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CommitActivity {
+    began: Duration,
+    last_commit: Duration,
+    /// The total time outside of outages.
+    active: Duration,
+    commits: usize,
+}
+
+impl CommitActivity {
+    /// The activity of workloads that begin at this time.
+    #[must_use]
+    pub fn since(began: Duration) -> Self {
+        Self { began, last_commit: began, ..Self::default() }
+    }
+
+    /// Records that a client has learned of a commit.
+    pub fn record_commit(&mut self, now: Duration) {
+        let pause = now.saturating_sub(self.last_commit);
+        if pause <= PAUSE_MAX {
+            self.active += pause;
+        }
+        self.last_commit = now;
+        self.commits += 1;
+    }
+
+    /// Whether the activity is enough for workloads that end at this time.
+    #[must_use]
+    pub fn is_sufficient(&self, end: Duration) -> bool {
+        self.commits >= COMMITS_MIN && self.active * 100 >= end.saturating_sub(self.began) * ACTIVE_PERCENT_MIN
+    }
+
+    /// The verdict for workloads that end at this time. Too little activity is undecided, not a violation.
+    #[must_use]
+    pub fn check(&self, end: Duration) -> CheckResults {
+        let mut findings = CheckResults::default();
+        findings.count_checks(Property::Coverage, self.commits);
+        if !self.is_sufficient(end) {
+            let why = format!(
+                "the cluster was committing for {:.1} s of {:.1} s, with {} commits. A verdict needs {ACTIVE_PERCENT_MIN}% \
+                 of the time and {COMMITS_MIN} commits. Leave more time between faults, or raise --duration",
+                self.active.as_secs_f64(),
+                end.saturating_sub(self.began).as_secs_f64(),
+                self.commits
+            );
+            findings.undecided(Property::Coverage, why);
+        }
+        findings
+    }
+}

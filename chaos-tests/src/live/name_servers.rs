@@ -1,0 +1,126 @@
+//! Two DNS servers inside the run's network namespaces, which can stop responding.
+//!
+//! Processes use the system's resolver with its default timeouts. Each process starts in a mount namespace of its own, in
+//! which the resolver's configuration names only these servers. The host's configuration does not change.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context as _, ensure};
+use tokio::net::UdpSocket;
+use tokio::task::spawn_blocking;
+
+use super::disk;
+use super::network::{LinkEnd, NAME_SERVERS};
+use crate::dice::lock;
+
+const DNS_PORT: u16 = 53;
+/// Sizes and codes of RFC 1035, section 4.
+const MESSAGE_BYTES_MAX: usize = 512;
+const HEADER_BYTES: usize = 12;
+const TYPE_A_CLASS_IN: [u8; 4] = [0, 1, 0, 1];
+const NAME_ERROR: u8 = 3;
+
+/// Arguments: the directory with the configuration, the mount points to detach, `--`, and the command to run.
+const ENTER_SCRIPT: &str = r#"for file in resolv.conf nsswitch.conf; do mount -n --bind "$0/$file" "/etc/$file" || exit; done
+while [ "$1" != -- ]; do umount -n -c -l "$1" 2>/dev/null; shift; done
+shift; exec "$@""#;
+
+/// The name servers of a run. They stop with the runtime. Clones share them.
+#[derive(Debug, Clone)]
+pub(super) struct NameServers {
+    configuration: String,
+    state: Arc<Mutex<NameServerState>>,
+}
+
+#[derive(Debug, Default)]
+struct NameServerState {
+    records: BTreeMap<String, Ipv4Addr>,
+    /// The number of servers, counted from the first, that ignore queries.
+    silent: usize,
+}
+
+impl NameServers {
+    /// Starts the servers, and checks that a process can use them. The caller must be in the run's hub namespace.
+    pub(super) async fn start(directory: &Path) -> anyhow::Result<Self> {
+        let directory = std::path::absolute(directory.join("resolver"))?;
+        std::fs::create_dir_all(&directory)?;
+        std::fs::write(directory.join("resolv.conf"), NAME_SERVERS.map(|it| format!("nameserver {it}\n")).concat())?;
+        std::fs::write(directory.join("nsswitch.conf"), "hosts: files dns\n")?;
+        let servers = Self { configuration: directory.display().to_string(), state: Arc::default() };
+        for (index, address) in NAME_SERVERS.into_iter().enumerate() {
+            drop(tokio::spawn(servers.clone().serve(index, UdpSocket::bind((address, DNS_PORT)).await?)));
+        }
+        let (host, wrapper) = ("ns.chaos.test", servers.wrapper(None));
+        lock(&servers.state).records.insert(host.to_owned(), NAME_SERVERS[0]);
+        let look_up = move || Command::new(&wrapper[0]).args(&wrapper[1..]).args(["getent", "hosts", host]).output();
+        let output = spawn_blocking(look_up).await?.context("running unshare")?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "a test lookup failed with {} {}", output.status, errors.trim());
+        Ok(servers)
+    }
+
+    /// Gives a process a host name, and returns its address as `host:port`.
+    pub(super) fn register(&self, process: LinkEnd, address: SocketAddr) -> String {
+        let IpAddr::V4(ip) = address.ip() else { return address.to_string() };
+        let host = format!("{process}.chaos.test");
+        lock(&self.state).records.insert(host.clone(), ip);
+        format!("{host}:{}", address.port())
+    }
+
+    /// Makes the first `count` servers ignore queries, and the others respond.
+    pub(super) fn set_silent(&self, count: usize) {
+        lock(&self.state).silent = count;
+    }
+
+    /// The command prefix that makes a process use these servers.
+    ///
+    /// A mount namespace keeps its file systems alive, so they could not be mounted afresh after a power cut. The command
+    /// therefore detaches the disks of all nodes, except for the disk that holds the process's own data directory.
+    pub(super) fn wrapper(&self, data: Option<&Path>) -> Vec<String> {
+        let own = data.and_then(|data| data.parent()?.canonicalize().ok());
+        let others = disk::mounted().into_iter().map(|(root, _)| root).filter(|root| Some(root) != own.as_ref());
+        let command = ["unshare", "--mount", "--propagation=private", "sh", "-c", ENTER_SCRIPT, &self.configuration];
+        let others = others.map(|root| root.display().to_string());
+        command.into_iter().map(str::to_owned).chain(others).chain(["--".to_owned()]).collect()
+    }
+
+    async fn serve(self, index: usize, socket: UdpSocket) {
+        let mut query = [0; MESSAGE_BYTES_MAX];
+        loop {
+            let Ok((length, client)) = socket.recv_from(&mut query).await else { continue };
+            if index < lock(&self.state).silent {
+                continue;
+            }
+            let Some(response) = respond(&query[..length], &lock(&self.state).records) else { continue };
+            if let Err(error) = socket.send_to(&response, client).await {
+                tracing::debug!(%error, %client, "cannot send a DNS response");
+            }
+        }
+    }
+}
+
+/// The response to a query with one question; `None` if the query is malformed.
+fn respond(query: &[u8], records: &BTreeMap<String, Ipv4Addr>) -> Option<Vec<u8>> {
+    let (mut labels, mut offset) = (Vec::new(), HEADER_BYTES);
+    while let length @ 1.. = usize::from(*query.get(offset)?) {
+        labels.push(String::from_utf8_lossy(query.get(offset + 1..=offset + length)?).to_lowercase());
+        offset += 1 + length;
+    }
+    let question = query.get(HEADER_BYTES..=offset + TYPE_A_CLASS_IN.len())?;
+    let record = records.get(&labels.join("."));
+    let answer = record.filter(|_| question.ends_with(&TYPE_A_CLASS_IN));
+    // An authoritative response, with recursion desired and available.
+    let flags = [0x85, 0x80 | if record.is_some() { 0 } else { NAME_ERROR }];
+    let section_counts = [0, 1, 0, u8::from(answer.is_some()), 0, 0, 0, 0];
+    let mut response = [query.get(..2)?, &flags, &section_counts, question].concat();
+    if let Some(address) = answer {
+        let (time_to_live, data_length) = (0_u32.to_be_bytes(), 4_u16.to_be_bytes());
+        // A record starts with the same name, type and class as its question.
+        response.extend([question, &time_to_live, &data_length, &address.octets()].concat());
+    }
+    Some(response)
+}

@@ -1,0 +1,76 @@
+//! Keeps faults in place until the availability check has a verdict.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::LiveNemesis;
+use crate::check::CheckResults;
+use crate::check::availability::{AvailabilityWindow, has_connected_majority};
+use crate::dice::lock;
+use crate::live::name;
+use crate::live::network::LinkEnd;
+
+/// How long the next fault waits for nodes to catch up, or for the workloads to commit.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl LiveNemesis<'_> {
+    /// Waits while a fault impairs these nodes. If a healthy majority remains, the wait continues beyond `duration_min`
+    /// until every client commits again. Returns how long it took.
+    pub(super) async fn hold(&self, impaired: &[usize], duration_min: Duration) -> Duration {
+        let began = Instant::now();
+        if self.must_be_available(impaired) {
+            let current = lock(&self.spans).last().map(|span| span.name.clone());
+            let overlapping = self.overlapping.as_ref().map(|(_, kind, _)| name(kind));
+            let fault = current.into_iter().chain(overlapping).collect::<Vec<_>>().join(" with ");
+            let mut findings = CheckResults::default();
+            let window = self.monitor.observe(&fault, duration_min, &mut findings).await;
+            lock(&self.windows).push((window, findings));
+        } else {
+            sleep(duration_min).await;
+        }
+        Duration::from_millis(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn must_be_available(&self, impaired: &[usize]) -> bool {
+        let members = self.cluster.members();
+        let reaches = |from, to| self.links.is_healthy(from, to);
+        let healthy: Vec<LinkEnd> = members
+            .iter()
+            .filter(|position| !impaired.contains(position) && !self.lagging.contains(position))
+            .map(|position| LinkEnd::Node(*position))
+            .filter(|node| reaches(LinkEnd::Clients, *node) && reaches(*node, LinkEnd::Clients))
+            .collect();
+        has_connected_majority(members.len(), &healthy, &reaches)
+    }
+
+    /// Waits briefly for all members to recover from the last fault. Those that do not are not healthy during the next one.
+    pub(super) async fn await_catch_up(&mut self) {
+        let (deadline, mut target) = (Instant::now() + SETTLE_TIMEOUT, None);
+        self.lagging = self.cluster.members();
+        while !self.lagging.is_empty() && Instant::now() < deadline {
+            let statuses = self.cluster.statuses().await;
+            target = target.or_else(|| statuses.iter().flatten().map(|status| status.applied_index).max());
+            self.lagging.retain(|position| {
+                statuses[*position].as_ref().is_none_or(|it| it.health != "ready" || Some(it.applied_index) < target)
+            });
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Lets the workloads run undisturbed if the faults have left them too little time for a verdict.
+    pub(super) async fn await_activity(&self) {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        while !self.context.activity().is_sufficient(self.context.now() + SETTLE_TIMEOUT) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// All findings of the nemesis, and the windows in which it checked availability.
+    pub(in crate::live) fn finish(mut self) -> (CheckResults, Vec<AvailabilityWindow>) {
+        let (windows, verdicts): (Vec<_>, Vec<_>) = lock(&self.windows).drain(..).unzip();
+        verdicts.into_iter().for_each(|verdict| self.findings.extend(verdict));
+        (self.findings, windows)
+    }
+}

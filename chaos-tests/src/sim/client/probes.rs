@@ -1,0 +1,77 @@
+//! Clients that submit at a fixed rate, for the availability check.
+
+use std::time::Duration;
+
+use node::api::status::Health;
+use sequencer::NodeId;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::{SimClient, sdk_client};
+use crate::check::availability::{AvailabilityMonitor, ClientRoute, MonitoredClient};
+use crate::history::{ClientCall, ReportedOutcome, Ticket};
+use crate::workload::{WorkloadMarket, decoded};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// The same deadline as the clients of real processes have.
+const PROBE_DEADLINE: Duration = Duration::from_secs(8);
+const DIRECT_CLIENTS: usize = 2;
+
+impl SimClient {
+    /// Starts the monitored clients at this client's address. Dropping the result stops them.
+    pub(in crate::sim) fn start_probes(&self, market: WorkloadMarket, monitor: &AvailabilityMonitor) -> JoinSet<()> {
+        let (client, mut tasks) = (Self { market, ..self.clone() }, JoinSet::new());
+        for _ in 0..DIRECT_CLIENTS {
+            tasks.spawn(client.clone().probe_directly(monitor.add_client(ClientRoute::Direct)));
+        }
+        for node in self.cluster.nodes() {
+            tasks.spawn(client.clone().probe_while_ready(node, monitor.add_client(ClientRoute::Balanced)));
+        }
+        tasks
+    }
+
+    async fn probe_directly(self, monitored: MonitoredClient) {
+        let sdk = sdk_client(&self.world, &self.network, &self.cluster, &self.address, PROBE_DEADLINE);
+        let mut calls = JoinSet::new();
+        loop {
+            let (client, sdk, monitored) = (self.clone(), sdk.clone(), monitored.clone());
+            calls.spawn(async move {
+                let (submitted, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                let outcomes = sdk.submit_group(&decoded(&members)).await;
+                let learned: Vec<_> = outcomes.iter().map(|it| ReportedOutcome::of_outcome(it, false)).collect();
+                client.history.learn(client.number, ticket, &learned);
+                client.report_commit(ticket, submitted, &monitored);
+            });
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// Models a client of a load balancer, which has no way to avoid a ready node. Each node must therefore either commit or
+    /// fail its readiness probe.
+    async fn probe_while_ready(self, assigned: NodeId, monitored: MonitoredClient) {
+        let is_ready = |id: &NodeId| {
+            !self.cluster.is_suspended(*id)
+                && self.cluster.api(*id).is_some_and(|(_, api)| api.health() == Health::Ready)
+        };
+        let mut calls = JoinSet::new();
+        loop {
+            if let Some(node) = [assigned].into_iter().chain(self.cluster.nodes()).find(is_ready) {
+                let (client, monitored) = (self.clone(), monitored.clone());
+                calls.spawn(async move {
+                    let (submitted, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                    client.attempt(node, ticket, &members, PROBE_DEADLINE).await;
+                    client.report_commit(ticket, submitted, &monitored);
+                });
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    fn report_commit(&self, ticket: Ticket, submitted: Instant, monitored: &MonitoredClient) {
+        if let Some(ClientCall::Submission { answers, .. }) = self.history.call(ticket)
+            && answers.iter().flatten().filter_map(ReportedOutcome::record).any(|it| it.outcome.is_committed())
+        {
+            monitored.record_commit(submitted);
+        }
+    }
+}

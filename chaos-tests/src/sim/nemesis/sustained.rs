@@ -1,0 +1,205 @@
+//! Sustained faults, which last until the availability check has a verdict.
+//!
+//! The random faults are too brief for that, and rarely leave a healthy majority. Sustained faults therefore follow them, on
+//! the cluster that has recovered from them. They are drawn from a separate random sequence.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seams::{Address, Clock as _};
+use sequencer::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::{ScheduledFault, SimNemesis};
+use crate::check::CheckResults;
+use crate::check::availability::{AvailabilityMonitor, has_connected_majority};
+use crate::dice::{Dice, lock};
+use crate::sim::client::SimClient;
+use crate::sim::clock::NodeClock;
+use crate::sim::fault::SimFault;
+use crate::sim::options::SimulationOptions;
+use crate::sim::sites::RTT_MAX;
+use crate::sim::world::TraceEvent;
+use crate::workload::WorkloadMarket;
+
+/// Injects a fault and leaves it in place.
+type Injector = fn(&SimNemesis) -> Option<SustainedFault>;
+
+const INJECTORS: [(SimFault, Injector); 10] = [
+    (SimFault::CrashLeader, |nemesis| nemesis.keep_down(nemesis.some_leader().pop()?)),
+    (SimFault::CrashNode, |nemesis| nemesis.keep_down(nemesis.some_node().pop()?)),
+    (SimFault::StallNode, SimNemesis::keep_paused),
+    (SimFault::ChangeDiskSpeed, SimNemesis::keep_disk_slow),
+    (SimFault::CrashValidator, SimNemesis::keep_validators_down),
+    (SimFault::IsolateLeader, SimNemesis::keep_leader_isolated),
+    (SimFault::Partition, |nemesis| nemesis.keep_partitioned(0)),
+    (SimFault::Bridge, |nemesis| nemesis.keep_partitioned(1)),
+    (SimFault::CutOneWay, SimNemesis::keep_link_cut),
+    (SimFault::BlockConnections, |nemesis| nemesis.block_connections().map(SustainedFault::without_node)),
+];
+
+/// Separates the random sequence of sustained faults from the seed's other sequences.
+const DICE_MASK: u64 = 0x5355_5354_4149_4e44;
+/// The first number of a sustained fault in the schedule, beyond those of the random faults.
+const FIRST_NUMBER: usize = 1_000_000;
+/// Share of seeds with a sustained fault if the seed chooses the kinds of faults, in thousandths.
+const SEEDS_PER_MILLE: u32 = 500;
+/// Number of windows if the kinds of faults are given.
+const WINDOWS_OF_GIVEN_KINDS: usize = 3;
+/// Share of windows with a second fault, in thousandths.
+const SECOND_FAULT_PER_MILLE: u32 = 300;
+/// Random faults are undone by timers of at most this length, which would undo a sustained fault too.
+const UNDO_DELAY_MAX: Duration = Duration::from_secs(4);
+/// How long a fault lasts at least. Some faults take several election timeouts to cause a stall.
+const DURATION_MIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(5);
+
+struct SustainedFault {
+    description: String,
+    /// The node that is no longer healthy. The network tracks faulty links itself.
+    impaired: Option<NodeId>,
+}
+
+impl SustainedFault {
+    const fn without_node(description: String) -> Self {
+        Self { description, impaired: None }
+    }
+
+    fn of_node(id: NodeId, state: &str) -> Self {
+        Self { description: format!("node {id} {state}"), impaired: Some(id) }
+    }
+}
+
+/// The faults of one availability window, each with its number in the schedule and its own random sequence.
+pub(in crate::sim) struct WindowPlan {
+    faults: Vec<(usize, (SimFault, Injector), Dice)>,
+    duration_min: Duration,
+}
+
+impl WindowPlan {
+    /// The windows of a seed.
+    pub(in crate::sim) fn draw(options: &SimulationOptions) -> Vec<Self> {
+        let (dice, is_free) = (Dice::new(options.seed ^ DICE_MASK), options.kinds.is_empty());
+        let kinds: Vec<_> = INJECTORS.into_iter().filter(|(kind, _)| is_free || options.kinds.contains(kind)).collect();
+        let count = if is_free { usize::from(dice.chance(SEEDS_PER_MILLE)) } else { WINDOWS_OF_GIVEN_KINDS };
+        let plan = |window: usize| {
+            let numbers = (FIRST_NUMBER + 2 * window..).take(1 + usize::from(dice.chance(SECOND_FAULT_PER_MILLE)));
+            let drawn = numbers.filter_map(|number| Some((number, *dice.pick(&kinds)?, dice.branch())));
+            let faults = drawn.filter(|(number, ..)| !options.left_out.contains(number)).collect();
+            Self { faults, duration_min: dice.pause(&DURATION_MIN) }
+        };
+        (0..count).map(plan).filter(|plan| !plan.faults.is_empty()).collect()
+    }
+}
+
+impl SimNemesis {
+    /// Injects the faults of a window, checks availability, and repairs everything. The random faults ended at `ended`.
+    pub(in crate::sim) async fn sustain(
+        &self,
+        plan: WindowPlan,
+        ended: Duration,
+        client: &SimClient,
+        market: &WorkloadMarket,
+    ) {
+        let market = market.clone().with_clock(Arc::new(self.correct_clocks()));
+        sleep((ended + UNDO_DELAY_MAX).saturating_sub(self.world.now())).await;
+        let monitor = AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX);
+        let probes = client.start_probes(market, &monitor);
+        // The clients connect first, so that the fault hits established sessions.
+        sleep(RTT_MAX * 5).await;
+        self.network.allow_faults();
+        let mut faults = Vec::new();
+        for (number, (kind, inject), dice) in plan.faults {
+            lock(&self.schedule).push(ScheduledFault { number, at: self.world.now(), kind });
+            self.world.record(&TraceEvent::Fault(&format!("sustained {kind:?}")));
+            faults.extend(inject(&Self { dice, ..self.clone() }).inspect(|it| self.world.count_fault(&it.description)));
+        }
+        if !faults.is_empty() && self.must_be_available(&faults) {
+            let description = faults.iter().map(|it| it.description.as_str()).collect::<Vec<_>>().join(", and ");
+            let mut findings = CheckResults::default();
+            let window = monitor.observe(&description, plan.duration_min, &mut findings).await;
+            self.world.record(&TraceEvent::Note(&format!("{window:?}")));
+            self.world.add_findings(findings);
+        }
+        drop(probes);
+        self.repair().await;
+    }
+
+    /// Sets the nodes' clocks right. Returns a clock for clients that is not behind log time, which cannot go back.
+    fn correct_clocks(&self) -> NodeClock {
+        self.cluster.nodes().into_iter().for_each(|id| self.cluster.clock(id).jump(0, 0));
+        let log_time = self.cluster.replicas().iter().map(|(_, it)| it.state().head().log_time.unix_millis()).max();
+        let clock = NodeClock::exact(&self.world);
+        let lead = log_time.unwrap_or_default().saturating_sub(clock.unix_millis());
+        clock.jump(i64::try_from(lead).unwrap_or_default(), i64::MAX);
+        clock
+    }
+
+    fn must_be_available(&self, faults: &[SustainedFault]) -> bool {
+        let Some((_, replica)) = self.cluster.replicas().pop() else { return false };
+        let voters = replica.sequencer().status().members.voters.clone();
+        let (needs_validators, validators) = (self.needs_validators(), self.cluster.validator_addresses());
+        let is_healthy = |id: &NodeId| {
+            let reaches = |validator: &Address| self.network.reaches(&self.cluster.address(*id), validator);
+            voters.contains_key(id)
+                && faults.iter().all(|fault| fault.impaired != Some(*id))
+                && (!needs_validators || validators.iter().all(reaches))
+        };
+        let healthy: Vec<NodeId> = self.cluster.nodes().into_iter().filter(is_healthy).collect();
+        let reaches = |from, to| self.network.reaches(&self.cluster.address(from), &self.cluster.address(to));
+        has_connected_majority(voters.len(), &healthy, &reaches)
+    }
+
+    /// Whether a node's own certificate is not enough for a bundle.
+    fn needs_validators(&self) -> bool {
+        self.cluster.replicas().iter().any(|(_, replica)| replica.state().configuration().validators.required > 1)
+    }
+
+    fn keep_down(&self, id: NodeId) -> Option<SustainedFault> {
+        self.cluster.crash(id).then(|| SustainedFault::of_node(id, "is down"))
+    }
+
+    fn keep_paused(&self) -> Option<SustainedFault> {
+        let id = self.leader_or_some_node()?;
+        self.cluster.suspend_after(id, 0).then(|| SustainedFault::of_node(id, "is paused"))
+    }
+
+    fn keep_disk_slow(&self) -> Option<SustainedFault> {
+        let id = self.leader_or_some_node()?;
+        let sync = Duration::from_millis(*self.dice.pick(&[400, 2_000, 12_000])?);
+        self.cluster.disk(id).conditions().set_sync(sync..=sync);
+        Some(SustainedFault::of_node(id, &format!("takes {sync:?} per sync")))
+    }
+
+    fn keep_validators_down(&self) -> Option<SustainedFault> {
+        let dispensable = if self.needs_validators() { 0 } else { self.cluster.validators() };
+        let crashed = (0..dispensable).filter(|number| self.cluster.crash_validator(*number)).count();
+        (crashed > 0).then(|| SustainedFault::without_node("all validators are down".to_owned()))
+    }
+
+    fn keep_leader_isolated(&self) -> Option<SustainedFault> {
+        let id = self.some_leader().pop()?;
+        self.isolate(&[id]).then(|| SustainedFault::of_node(id, "is isolated in one or both directions"))
+    }
+
+    /// Cuts a minority off from the other nodes, except for this many bridges. Clients reach all nodes.
+    fn keep_partitioned(&self, bridges: usize) -> Option<SustainedFault> {
+        let first = self.leader_or_some_node()?;
+        let mut nodes = self.cluster.nodes();
+        nodes.sort_by_cached_key(|id| (*id != first, self.dice.number()));
+        let (minority, rest) = nodes.split_at((nodes.len() - 1) / 2);
+        let others = rest.get(bridges..)?;
+        let addresses = |ids: &[NodeId]| ids.iter().map(|id| self.cluster.address(*id)).collect::<Vec<_>>();
+        self.cut_between(&addresses(minority), &addresses(others))
+            .then(|| SustainedFault::without_node(format!("nodes {minority:?} are cut off from nodes {others:?}")))
+    }
+
+    fn keep_link_cut(&self) -> Option<SustainedFault> {
+        let id = self.leader_or_some_node()?;
+        let (node, peer) = (self.cluster.address(id), self.dice.pick(&self.peers_of(id))?.clone());
+        let (from, to) = if self.dice.chance(500) { (node, peer) } else { (peer, node) };
+        self.network
+            .cut(&from, &to)
+            .then(|| SustainedFault::without_node(format!("messages from {from} to {to} are lost")))
+    }
+}
