@@ -53,6 +53,9 @@ const SECOND_FAULT_PER_MILLE: u32 = 300;
 const UNDO_DELAY_MAX: Duration = Duration::from_secs(4);
 /// How long a fault lasts at least. Some faults take several election timeouts to cause a stall.
 const DURATION_MIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(5);
+/// Sync times of a slow disk. The longest exceeds the bound for direct clients, so the cluster cannot simply wait for it.
+const SYNC_TIMES: [Duration; 3] = [Duration::from_millis(400), Duration::from_secs(2), SYNC_TIME_MAX];
+const SYNC_TIME_MAX: Duration = Duration::from_secs(12);
 
 struct SustainedFault {
     description: String,
@@ -103,6 +106,7 @@ impl SimNemesis {
     ) {
         let market = market.clone().with_clock(Arc::new(self.correct_clocks()));
         sleep((ended + UNDO_DELAY_MAX).saturating_sub(self.world.now())).await;
+        self.await_syncs().await;
         let monitor = AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX);
         let probes = client.start_probes(market, &monitor);
         // The clients connect first, so that the fault hits established sessions.
@@ -123,6 +127,15 @@ impl SimNemesis {
         }
         drop(probes);
         self.repair().await;
+    }
+
+    /// Waits until all logs are equally durable. A slow sync that is in flight outlasts the repair of its disk.
+    async fn await_syncs(&self) {
+        let ends = || self.cluster.nodes().into_iter().map(|id| self.cluster.disk(id).log_end());
+        let (target, deadline) = (ends().max(), Instant::now() + SYNC_TIME_MAX);
+        while ends().min() < target && Instant::now() < deadline {
+            sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// Sets the nodes' clocks right. Returns a clock for clients that is not behind log time, which cannot go back.
@@ -166,7 +179,7 @@ impl SimNemesis {
 
     fn keep_disk_slow(&self) -> Option<SustainedFault> {
         let id = self.leader_or_some_node()?;
-        let sync = Duration::from_millis(*self.dice.pick(&[400, 2_000, 12_000])?);
+        let sync = *self.dice.pick(&SYNC_TIMES)?;
         self.cluster.disk(id).conditions().set_sync(sync..=sync);
         Some(SustainedFault::of_node(id, &format!("takes {sync:?} per sync")))
     }
