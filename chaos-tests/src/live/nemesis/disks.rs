@@ -11,6 +11,8 @@ use tokio::time::{Instant, sleep};
 use super::{DETECTION_TIMEOUT, LiveNemesis, READY_TIMEOUT, names};
 use crate::live::read_back;
 
+/// A node hides a short stall of its disk in its buffers, so some stalls last longer.
+const LONG_STALL: Duration = Duration::from_secs(15);
 /// Exit codes of a node that finds its disk unusable: at its start, or later.
 const DISK_EXIT_CODES: [Option<i32>; 2] = [Some(1), Some(70)];
 /// Runs a program of which every tenth sync, counted per thread, fails without being carried out.
@@ -100,7 +102,8 @@ impl LiveNemesis<'_> {
     pub(super) async fn stall_disk(&mut self) -> anyhow::Result<String> {
         let position = self.leader_or_some_member().await?;
         self.cluster.nodes[position].disk.freeze()?;
-        let stalled = self.hold(&[position], self.fault_duration()).await;
+        let planned = if self.dice.chance(250) { LONG_STALL } else { self.fault_duration() };
+        let stalled = self.hold(&[position], planned).await;
         self.cluster.nodes[position].disk.thaw()?;
         Ok(format!("{} for {stalled:?}", names(&[position])))
     }

@@ -47,10 +47,11 @@ impl SimClient {
     }
 
     /// Models a client of a load balancer, which has no way to avoid a ready node. Each node must therefore either commit or
-    /// fail its readiness probe.
+    /// fail its readiness probe, which takes the same network path as the client's requests.
     async fn probe_while_ready(self, assigned: NodeId, monitored: MonitoredClient) {
         let is_ready = |id: &NodeId| {
-            !self.cluster.is_suspended(*id)
+            self.network.reaches(&self.address, &self.cluster.address(*id))
+                && !self.cluster.is_suspended(*id)
                 && self.cluster.api(*id).is_some_and(|(_, api)| api.health() == Health::Ready)
         };
         let mut calls = JoinSet::new();
