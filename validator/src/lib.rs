@@ -19,6 +19,7 @@ pub mod pool;
 pub use announce::{AnnounceStatus, Announcer};
 pub use check::{BundleVerdicts, Cores, validate_bundle};
 pub use pool::{
-    Certified, PoolCapacity, PoolFault, PoolMetrics, PoolOptions, ValidatorPool, ValidatorState, ValidatorStatus,
+    CertificateSupply, Certified, PoolCapacity, PoolFault, PoolMetrics, PoolOptions, ValidatorPool, ValidatorState,
+    ValidatorStatus,
 };
 pub use service::{ServiceOptions, ValidatorService, ValidatorServiceMetrics};

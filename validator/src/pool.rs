@@ -14,7 +14,9 @@
 //!   sign the same lie, it is believed. A ledger that does not trust every single validator must require two certificates.
 //! * The node checks bundles in process, with its own key, while too few validators are usable. It waits for slow or
 //!   overloaded ones, because a node that starts to validate under load delays its own work.
-//! * It also checks bundles that cost less than a call ([`PoolOptions::local_bytes_max`]), if one certificate is enough.
+//! * If its own certificate is not enough either, it asks *standbys*: other nodes whose keys are in the validator set. Each
+//!   checks the bundle itself and signs with its own key, under the same rules as any validator.
+//! * The node also checks bundles that cost less than a call ([`PoolOptions::local_bytes_max`]), if one certificate is enough.
 //! * Processes with the same key are instances of one validator. They share its work, and if one lies, all are faulty. Each
 //!   instance gets a bundle at most once, and only one certificate of a validator counts. A late answer affects only the
 //!   instance's health and statistics.
@@ -137,6 +139,22 @@ pub struct PoolCapacity {
     pub idle: usize,
 }
 
+/// Whether a pool can obtain the required certificates. A validator that refuses bundles as overloaded counts as available.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CertificateSupply {
+    /// The regular validators and this node are enough.
+    Sufficient,
+    /// They are enough only together with standbys.
+    NeedsStandbys,
+    /// No bundle can be certified.
+    Insufficient {
+        /// The number of certificates that can be obtained.
+        found: usize,
+        /// The number of certificates that a bundle needs.
+        required: usize,
+    },
+}
+
 /// Counters of a pool since it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PoolMetrics {
@@ -146,6 +164,8 @@ pub struct PoolMetrics {
     pub uncertified_bundles: u64,
     /// Bundles for which this node's own check replaced a missing validator.
     pub fallback_bundles: u64,
+    /// Bundles that were certified with the help of standbys.
+    pub standby_bundles: u64,
     /// Bundles sent to an additional validator because another was slow.
     pub hedges: u64,
     /// Failed calls: the validator was unreachable, too late, or sent an invalid answer.
@@ -301,6 +321,33 @@ impl ValidatorPool {
         self.inner.roster().capacity(&self.inner.options, set)
     }
 
+    /// Whether the certificates that `set` requires can be obtained, according to the latest calls and probes.
+    #[must_use]
+    pub fn supply(&self, set: &ValidatorSet) -> CertificateSupply {
+        self.inner.roster().supply(set)
+    }
+
+    /// Returns [`Self::supply`], and starts the probes that keep it accurate while there are no bundles. Call this at least once
+    /// a second. It probes nothing if this node's own certificate is enough.
+    #[must_use]
+    pub fn check_supply(&self, set: &ValidatorSet) -> CertificateSupply {
+        let (mut roster, now) = (self.inner.roster(), Instant::now());
+        let supply = roster.supply(set);
+        roster.expedite_probes(supply, now);
+        let idle = roster.due_idle_checks(set, supply, now);
+        drop(roster);
+        for instance in idle {
+            drop(tasks::spawn(measure(Arc::clone(&self.inner), instance)));
+        }
+        supply
+    }
+
+    /// Sets the standbys: the keys and addresses of other nodes, which get bundles only while too few validators are usable.
+    pub fn set_standbys(&self, standbys: Vec<(Party, Address)>) {
+        let standbys = standbys.into_iter().map(|(validator, address)| Instance { validator, address }).collect();
+        self.inner.roster().set_standbys(&self.inner.options, standbys, Instant::now());
+    }
+
     /// Updates the active validator set, which status and probes use. [`Self::certify`] does this too.
     pub fn observe(&self, set: &ValidatorSet) {
         self.inner.roster().observe(set);
@@ -326,7 +373,7 @@ impl ValidatorPool {
     }
 
     /// Every known instance of a validator, sorted by key, then the configured addresses at which no validator is
-    /// known.
+    /// known. Standbys are listed only if they are faulty.
     #[must_use]
     pub fn status(&self) -> Vec<ValidatorStatus> {
         self.inner.roster().status(&self.inner.options)
@@ -430,7 +477,7 @@ async fn maintain(pool: Weak<PoolInner>) {
     }
 }
 
-/// Times an empty bundle. This also detects the failure of a distant instance, which gets no other bundles.
+/// Times an empty bundle. This also detects the failure of an idle or distant instance, which gets no other bundles.
 async fn measure(inner: Arc<PoolInner>, instance: Instance) {
     let (epoch, began) = (inner.roster().epoch(), Instant::now());
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits));

@@ -14,6 +14,8 @@
 //! belongs to an instance, faultiness to the whole validator. An instance receives bundles while it is healthy, its
 //! key is not faulty, and its key is in the bundle's validator set.
 
+mod supply;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,6 +81,8 @@ struct InstanceState {
     failures: u32,
     /// Refusals since its last answer.
     refusals: u32,
+    /// Whether its latest probation began because it refused bundles. It is running, so it still counts towards the supply.
+    is_overloaded: bool,
     busy_until: Instant,
     permits: Arc<Semaphore>,
     latencies: Latencies,
@@ -86,6 +90,7 @@ struct InstanceState {
     round_trips: Latencies,
     measure_due: Instant,
     served: u64,
+    served_at_last_check: u64,
     failed: u64,
     refused: u64,
 }
@@ -97,6 +102,8 @@ enum Lease {
     Configured,
     /// Until its announcements stop.
     Announced { expires: Instant, unix_ms: u64 },
+    /// While the node lists it as a standby.
+    Standby,
 }
 
 #[derive(Debug)]
@@ -145,6 +152,8 @@ pub(super) struct Excluded<'a> {
     pub(super) asked: &'a BTreeSet<Instance>,
     /// Validators whose further answers would not help.
     pub(super) validators: BTreeSet<Party>,
+    /// Whether all standbys are excluded.
+    pub(super) standbys: bool,
 }
 
 /// The reason for choosing another validator.
@@ -164,12 +173,14 @@ impl InstanceState {
             health: InstanceHealth::Healthy,
             failures: 0,
             refusals: 0,
+            is_overloaded: false,
             busy_until: now,
             permits: Arc::new(Semaphore::new(options.in_flight_max)),
             latencies: Latencies::default(),
             round_trips: Latencies::default(),
             measure_due: now,
             served: 0,
+            served_at_last_check: 0,
             failed: 0,
             refused: 0,
         }
@@ -177,9 +188,13 @@ impl InstanceState {
 
     fn is_current(&self, now: Instant) -> bool {
         match self.lease {
-            Lease::Configured => true,
+            Lease::Configured | Lease::Standby => true,
             Lease::Announced { expires, .. } => now < expires,
         }
+    }
+
+    fn is_standby(&self) -> bool {
+        matches!(self.lease, Lease::Standby)
     }
 
     fn is_healthy(&self) -> bool {
@@ -199,6 +214,7 @@ impl InstanceState {
 
     fn put_on_probation(&mut self, options: &PoolOptions, now: Instant, reason: &str, draw: u64) {
         self.failures = self.failures.saturating_add(1);
+        self.is_overloaded = false;
         let until = now + probation(options, self.failures, draw);
         self.health = InstanceHealth::Probation { until, probing: false, reason: reason.to_owned() };
     }
@@ -269,7 +285,7 @@ impl Roster {
     }
 
     pub(super) fn capacity(&self, options: &PoolOptions, set: &ValidatorSet) -> PoolCapacity {
-        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new() };
+        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true };
         let loads = || self.usable(set, &nobody).map(|(_, member)| member.in_flight(options));
         let required = usize::from(set.required.max(1));
         PoolCapacity { at_once: loads().count() / required, idle: loads().filter(|load| *load == 0).count() / required }
@@ -277,7 +293,7 @@ impl Roster {
 
     /// Whether there are usable validators, and all are in other regions.
     pub(super) fn are_all_distant(&self, set: &ValidatorSet) -> bool {
-        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new() };
+        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true };
         self.usable(set, &nobody).map(|(_, member)| member.distance()).min().is_some_and(|nearest| nearest > NEARBY)
     }
 
@@ -285,7 +301,8 @@ impl Roster {
     pub(super) fn due_measurements(&mut self, now: Instant) -> Vec<Instance> {
         let mut due = Vec::new();
         for (instance, member) in &mut self.members {
-            let is_usable = member.is_healthy() && !self.faulty.contains_key(&instance.validator);
+            let is_usable =
+                member.is_healthy() && !member.is_standby() && !self.faulty.contains_key(&instance.validator);
             if is_usable && member.measure_due <= now && member.latencies.shortest() > Some(NEARBY) {
                 member.measure_due = now + MEASURE_INTERVAL;
                 due.push(instance.clone());
@@ -308,6 +325,7 @@ impl Roster {
         self.members.iter().filter(move |(instance, member)| {
             member.is_healthy()
                 && set.keys.contains(&instance.validator)
+                && !(excluded.standbys && member.is_standby())
                 && !excluded.asked.contains(instance)
                 && !excluded.validators.contains(&instance.validator)
                 && !self.faulty.contains_key(&instance.validator)
@@ -316,8 +334,8 @@ impl Roster {
     }
 
     /// Time after which an answer is late.
-    pub(super) fn late_after(&self, options: &PoolOptions) -> Duration {
-        let healthy = self.members.values().filter(|member| member.is_healthy());
+    pub(super) fn late_after(&self, options: &PoolOptions, excluded: &Excluded<'_>) -> Duration {
+        let healthy = self.members.values().filter(|it| it.is_healthy() && !(excluded.standbys && it.is_standby()));
         let p95_of_each = healthy.filter_map(|member| member.latencies.p95());
         late_after(p95_of_each, options.hedge_delay_min, options.hedge_delay_max)
     }
@@ -347,6 +365,7 @@ impl Roster {
         if member.refusals >= REFUSALS_MAX && member.is_healthy() {
             member.refusals = 0;
             member.put_on_probation(options, now, "it refuses every bundle as overloaded", draw);
+            member.is_overloaded = true;
         }
     }
 
@@ -395,7 +414,7 @@ impl Roster {
             // an older announcement arrived late or was replayed, so the lease is not renewed; after a validator's
             // clock was set back, its announcements are accepted again once the lease has expired
             Lease::Announced { unix_ms: newest, .. } if unix_ms < newest => {}
-            Lease::Announced { .. } | Lease::Configured => member.lease = lease,
+            Lease::Announced { .. } | Lease::Configured | Lease::Standby => member.lease = lease,
         }
         Ok(AnnounceReply { counts: self.keys.contains(&announcement.validator()) })
     }
@@ -408,7 +427,7 @@ impl Roster {
         }
         let instances = self.members.iter().filter(|(instance, _)| instance.validator == validator);
         let announced = instances.clone().filter_map(|(_, member)| match member.lease {
-            Lease::Configured => None,
+            Lease::Configured | Lease::Standby => None,
             Lease::Announced { unix_ms, .. } => Some(unix_ms),
         });
         let lease_ms = u64::try_from(options.announcement_lease.as_millis()).unwrap_or(u64::MAX);
@@ -521,7 +540,9 @@ impl Roster {
     }
 
     pub(super) fn status(&self, options: &PoolOptions) -> Vec<ValidatorStatus> {
-        let members = self.members.iter().map(|(Instance { validator, address }, member)| ValidatorStatus {
+        let listed =
+            self.members.iter().filter(|(it, member)| !member.is_standby() || self.faulty.contains_key(&it.validator));
+        let members = listed.map(|(Instance { validator, address }, member)| ValidatorStatus {
             address: address.clone(),
             key: Some(*validator),
             state: self.state(validator, member),

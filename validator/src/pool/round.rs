@@ -37,6 +37,8 @@ pub(super) struct Round {
     calls: FuturesUnordered<BoxFuture<'static, InstanceReply>>,
     /// The verdicts of this node's own check, if one was needed.
     local_verdicts: Option<BundleVerdicts>,
+    /// Set once the regular validators and this node have turned out to be too few.
+    uses_standbys: bool,
 }
 
 /// The next step after all useful calls have been made.
@@ -65,6 +67,7 @@ impl Round {
             open: BTreeMap::new(),
             calls: FuturesUnordered::new(),
             local_verdicts: None,
+            uses_standbys: false,
         }
     }
 
@@ -118,12 +121,12 @@ impl Round {
                 true => (SelectionReason::Hedge, self.found.keys().copied().collect()),
                 false => (SelectionReason::Need, had_or_asked),
             };
-            let excluded = Excluded { asked: &self.asked, validators };
+            let excluded = Excluded { asked: &self.asked, validators, standbys: !self.uses_standbys };
             let draw = self.inner.draw();
             let mut roster = self.inner.roster();
             match roster.choose(&self.inner.options, &self.set, &excluded, purpose, now, draw) {
                 Selection::Take(reservation) => {
-                    let late_at = now + roster.late_after(&self.inner.options);
+                    let late_at = now + roster.late_after(&self.inner.options, &excluded);
                     if purpose == SelectionReason::Hedge {
                         roster.metrics.hedges += 1;
                     }
@@ -185,13 +188,22 @@ impl Round {
         }
     }
 
-    /// Adds this node's own certificate, if its key is in the set and that is enough.
+    /// Adds this node's own certificate, if its key is in the set, and turns to the standbys if that is not enough.
     async fn fall_back(&mut self) -> Result<(), PoolFault> {
         let local = self.inner.local_key.party();
         let can_fall_back = self.set.keys.contains(&local) && !self.found.contains_key(&local);
-        let found = self.validators(|_| true).len() + usize::from(can_fall_back);
-        if found < self.required {
-            return Err(PoolFault::TooFewValidators { found, required: self.required });
+        let validators = self.validators(|_| true);
+        let expected = validators.len() + usize::from(can_fall_back);
+        if expected < self.required {
+            let excluded = Excluded { asked: &self.asked, validators, standbys: false };
+            let found = expected + self.inner.roster().usable_validators(&self.set, &excluded);
+            if found < self.required {
+                return Err(PoolFault::TooFewValidators { found, required: self.required });
+            }
+            self.uses_standbys = true;
+        }
+        if !can_fall_back {
+            return Ok(());
         }
         let local_verdicts = self.check_locally().await;
         let certificate = local_verdicts.certify(self.layout.digest(), self.set.epoch, &self.inner.local_key);
@@ -229,6 +241,9 @@ impl Round {
     }
 
     fn finish(self) -> Certified {
+        if self.uses_standbys {
+            self.inner.roster().metrics.standby_bundles += 1;
+        }
         let rejections = self.found.values().next().map(|verified| verified.rejections.clone()).unwrap_or_default();
         assert!(self.found.values().all(|verified| verified.rejections == rejections), "the certificates agree");
         let certificates = self.found.into_values().map(|verified| verified.certificate).collect();

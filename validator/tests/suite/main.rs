@@ -8,4 +8,5 @@ mod instances;
 mod message;
 mod pool;
 mod service;
+mod standbys;
 mod support;

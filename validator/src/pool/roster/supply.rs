@@ -1,0 +1,97 @@
+//! Whether the roster can supply the required certificates, and the standby validators that make up for missing ones.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ledger::Party;
+use ledger::certificate::ValidatorSet;
+use tokio::time::Instant;
+
+use super::{Excluded, Instance, InstanceHealth, InstanceState, Lease, MEASURE_INTERVAL, Roster};
+use crate::pool::{CertificateSupply, PoolOptions};
+
+/// The longest wait for the next probe of a failed validator while no bundle can be certified.
+const OUTAGE_PROBE_DELAY_MAX: Duration = Duration::from_millis(500);
+/// The same while standbys replace it. It is longer, because a validator that only passes probes delays bundles when it returns.
+const STANDBY_PROBE_DELAY_MAX: Duration = Duration::from_secs(5);
+
+impl Roster {
+    /// Replaces the standbys. An instance that is also configured or announced remains a regular validator.
+    pub(in crate::pool) fn set_standbys(&mut self, options: &PoolOptions, standbys: BTreeSet<Instance>, now: Instant) {
+        self.members.retain(|instance, member| !member.is_standby() || standbys.contains(instance));
+        for instance in standbys {
+            if self.keys.contains(&instance.validator) && !self.configured.contains_key(&instance.address) {
+                self.members.entry(instance).or_insert_with(|| InstanceState::new(options, Lease::Standby, now));
+            }
+        }
+    }
+
+    /// The number of different keys among the usable instances.
+    pub(in crate::pool) fn usable_validators(&self, set: &ValidatorSet, excluded: &Excluded<'_>) -> usize {
+        self.usable(set, excluded).map(|(instance, _)| instance.validator).collect::<BTreeSet<_>>().len()
+    }
+
+    pub(in crate::pool) fn supply(&self, set: &ValidatorSet) -> CertificateSupply {
+        let keys = |with_standbys: bool| {
+            let responding = self.members.iter().filter(|(instance, member)| {
+                (member.is_healthy() || member.is_overloaded)
+                    && (with_standbys || !member.is_standby())
+                    && !self.faulty.contains_key(&instance.validator)
+            });
+            let keys: BTreeSet<Party> =
+                responding.map(|(instance, _)| instance.validator).chain([self.local]).collect();
+            keys.intersection(&set.keys).count()
+        };
+        let required = usize::from(set.required.max(1));
+        if keys(false) >= required {
+            return CertificateSupply::Sufficient;
+        }
+        match keys(true) {
+            found if found < required => CertificateSupply::Insufficient { found, required },
+            _ => CertificateSupply::NeedsStandbys,
+        }
+    }
+
+    /// Shortens the back-off of failed validators and silent addresses while they are needed.
+    pub(in crate::pool) fn expedite_probes(&mut self, supply: CertificateSupply, now: Instant) {
+        let latest = match supply {
+            CertificateSupply::Sufficient => return,
+            CertificateSupply::NeedsStandbys => now + STANDBY_PROBE_DELAY_MAX,
+            CertificateSupply::Insufficient { .. } => now + OUTAGE_PROBE_DELAY_MAX,
+        };
+        for member in self.members.values_mut() {
+            if let InstanceHealth::Probation { until, .. } = &mut member.health {
+                *until = latest.min(*until);
+            }
+        }
+        self.configured.values_mut().for_each(|address| address.due = latest.min(address.due));
+    }
+
+    /// The instances that this node relies on and that have served no bundle since the previous call, each once per interval.
+    pub(in crate::pool) fn due_idle_checks(
+        &mut self,
+        set: &ValidatorSet,
+        supply: CertificateSupply,
+        now: Instant,
+    ) -> Vec<Instance> {
+        if set.required <= 1 && set.keys.contains(&self.local) {
+            return Vec::new();
+        }
+        let standbys = supply == CertificateSupply::Sufficient;
+        let excluded = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys };
+        let mut due: Vec<Instance> = self.usable(set, &excluded).map(|(instance, _)| instance.clone()).collect();
+        due.retain(|instance| self.members.get_mut(instance).is_some_and(|member| member.take_idle_check(now)));
+        due
+    }
+}
+
+impl InstanceState {
+    fn take_idle_check(&mut self, now: Instant) -> bool {
+        let is_idle = std::mem::replace(&mut self.served_at_last_check, self.served) == self.served;
+        let is_due = is_idle && self.measure_due <= now;
+        if is_due {
+            self.measure_due = now + MEASURE_INTERVAL;
+        }
+        is_due
+    }
+}
