@@ -242,6 +242,19 @@ tests:
           - {labels: '{alertname="SeriatimDeskNotReady", instance="failing"}', value: 1}
           - {labels: '{alertname="SeriatimDeskErrors", instance="failing"}', value: 1}
 
+  - name: a cluster that stays ready but cannot settle raises a critical alert, and a workaround raises a warning
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_ready{instance="a"}', values: 1x6}
+      - {series: 'seriatim_health_condition{condition="cannot_settle", effect="warning", instance="a"}', values: 1x6}
+      - {series: 'seriatim_health_condition{condition="leader_relayed", effect="warning", instance="b"}', values: 1x6}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="SeriatimCannotServe", instance="a"}', value: 1}
+          - {labels: '{alertname="SeriatimHealthWarning", instance="b"}', value: 1}
+
   - name: corruption and overdue scrubs raise alerts
     interval: 4m
     input_series:

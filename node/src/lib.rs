@@ -11,6 +11,7 @@ mod marked;
 pub mod greeting;
 pub mod peers;
 pub mod round_trips;
+pub mod paths;
 pub mod clocks;
 pub mod gateway;
 pub mod heads;

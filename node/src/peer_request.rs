@@ -10,12 +10,13 @@ use sequencer::NodeId;
 use crate::integrity::{SURVEY, SurveyRequest};
 use crate::leadership::OFFER;
 use crate::network::TrafficClass;
+use crate::paths::{self, PathRequest};
 use crate::peers::{Peers, REMOVAL_INQUIRY, unsealed};
 use crate::restore_guard::LINEAGE;
 use crate::vouching::{GOVERNED_QUESTION, STATE_TRANSFER, VouchRequest};
 
 /// A decoded request. A content of `None` means that the kind is known but its content is not understood.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) enum PeerRequest {
     /// A Raft message, or a request for a read index.
     Sequencer(Method),
@@ -31,6 +32,8 @@ pub(crate) enum PeerRequest {
     Lineage,
     /// Checks that a member responds.
     Probe,
+    /// Asks which members this node reaches, or has it relay a call.
+    Paths(Option<PathRequest>),
     StateTransfer(Option<VouchRequest>),
     RepairSurvey(SurveyRequest),
     /// Asks whether this node can take over. It holds the leader's list of preferred leaders.
@@ -60,7 +63,9 @@ impl PeerRequest {
     }
 
     fn decode_marked(body: &[u8]) -> Self {
-        if STATE_TRANSFER.begins(body) {
+        if paths::MARK.begins(body) {
+            Self::Paths(paths::MARK.decode(body))
+        } else if STATE_TRANSFER.begins(body) {
             Self::StateTransfer(STATE_TRANSFER.decode(body))
         } else if SURVEY.begins(body) {
             Self::RepairSurvey(SURVEY.decode(body).unwrap_or(SurveyRequest::Report))

@@ -27,6 +27,7 @@ use crate::gateway::{self, Gateway, GatewayDependencies};
 use crate::heads::{HeadDifference, Heads};
 use crate::integrity::Integrity;
 use crate::leadership::TransferHistory;
+use crate::paths::Paths;
 use crate::peers::Peers;
 use crate::restore_guard::RestoreObstacle;
 use crate::round_trips::RoundTrips;
@@ -56,6 +57,7 @@ struct ReplicaInner {
     log: Arc<dyn LogEngine>,
     integrity: Integrity,
     peers: Peers,
+    paths: Paths,
     gateway: Gateway,
     heads: Arc<Heads>,
     vouching: Arc<Vouching>,
@@ -91,6 +93,12 @@ impl Replica {
     #[must_use]
     pub fn peers(&self) -> &Peers {
         &self.0.peers
+    }
+
+    /// This node's paths to the leader and to the validators.
+    #[must_use]
+    pub fn paths(&self) -> &Paths {
+        &self.0.paths
     }
 
     /// What is known about corruption on this node's disk.

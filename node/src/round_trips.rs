@@ -1,4 +1,4 @@
-//! Measures the round-trip time (RTT) to every other member.
+//! The round-trip time (RTT) to every other member, as measured by the probes of [`crate::paths`].
 //!
 //! The RTT is the minimum of the recent probes, so that queues and busy processors do not count as distance.
 
@@ -6,16 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{join, join_all};
-use seams::{Address, Method, Transport};
-use sequencer::{NodeId, Sequencer, Status};
-use tokio::time::{Instant, sleep};
+use sequencer::{Members, NodeId, Status};
 
-use crate::peers::Peers;
-
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of probes that are remembered per member.
 const SAMPLES: usize = 10;
 /// A member that is at most this far away counts as being in the same region.
@@ -29,28 +21,19 @@ type ProbeResults = BTreeMap<NodeId, VecDeque<Option<Duration>>>;
 pub struct RoundTrips(Arc<Mutex<ProbeResults>>);
 
 impl RoundTrips {
-    /// Probes the members. Never returns.
-    pub(crate) async fn measure(self, peers: Peers, sequencer: Sequencer) {
-        loop {
-            let members = sequencer.status().members;
-            self.results().retain(|node, _| members.address(*node).is_some());
-            let mut probes = Vec::new();
-            for (node, at) in members.all().filter(|(node, _)| *node != sequencer.id()) {
-                probes.push(self.probe(&peers, node, at));
-            }
-            join(join_all(probes), sleep(PROBE_INTERVAL)).await;
-        }
+    /// Drops the measurements of nodes that are no longer members.
+    pub(crate) fn retain(&self, members: &Members) {
+        self.results().retain(|node, _| members.address(*node).is_some());
     }
 
-    async fn probe(&self, peers: &Peers, node: NodeId, at: &Address) {
-        let began = Instant::now();
-        let answer = peers.call_node(node, at, Method::Status, Bytes::new(), PROBE_TIMEOUT).await;
+    /// Records the duration of a probe, or `None` if it failed.
+    pub(crate) fn record(&self, node: NodeId, round_trip: Option<Duration>) {
         let mut results = self.results();
         let samples = results.entry(node).or_default();
         if samples.len() == SAMPLES {
             samples.pop_front();
         }
-        samples.push_back(answer.is_ok().then(|| began.elapsed()));
+        samples.push_back(round_trip);
     }
 
     /// The RTT to each member that has answered one of its last two probes.

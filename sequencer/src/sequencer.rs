@@ -347,16 +347,20 @@ impl Sequencer {
         let status = self.0.status.borrow();
         match &status.leader {
             None => false,
-            Some(leader) if leader.id != status.id => {
-                let contact = self.0.raft.metrics().borrow_watched().last_leader_contact;
-                contact.is_some_and(|at| openraft::Instant::elapsed(&*at) <= silence_max)
-            }
+            Some(leader) if leader.id != status.id => self.has_heard_leader_within(silence_max),
             Some(_) => {
                 let voters = &status.members.voters;
                 let answering = voters.keys().filter(|voter| self.answers(**voter, silence_max)).count();
                 answering * 2 > voters.len()
             }
         }
+    }
+
+    /// Whether a message from a leader has arrived within this time.
+    #[must_use]
+    pub fn has_heard_leader_within(&self, time: Duration) -> bool {
+        let contact = self.0.raft.metrics().borrow_watched().last_leader_contact;
+        contact.is_some_and(|at| openraft::Instant::elapsed(&*at) <= time)
     }
 
     /// Whether this node leads, and a member has not answered it for an election timeout.

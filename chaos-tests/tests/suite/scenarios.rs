@@ -4,6 +4,7 @@
 
 mod exclusion;
 mod leadership;
+mod paths;
 mod pruning;
 mod repair;
 mod sites;

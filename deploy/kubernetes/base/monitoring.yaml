@@ -67,7 +67,7 @@ spec:
             description: Check the node's /health/ready endpoint for the reason, such as no leader, stalled replication, a full disk or an expired TLS certificate.
         - alert: SeriatimCannotServe
           # see: [health conditions](../operating/health.md#conditions)
-          expr: seriatim_health_condition{condition=~"certificate_expired|disk_full|disk_unwritable|replication_stalled"} == 1
+          expr: seriatim_health_condition{condition=~"certificate_expired|disk_full|disk_unwritable|replication_stalled|cannot_settle"} == 1
           for: 1m
           labels: {severity: critical}
           annotations:
@@ -83,7 +83,7 @@ spec:
             description: A validator, prover or backup process is running but cannot do its work. Check its /health/conditions endpoint for the cause and the remedy.
         - alert: SeriatimHealthWarning
           # see: [health conditions](../operating/health.md#conditions)
-          expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue|corrupt_tables|corrupt_log|suspect_disk|pruning_held_back"} == 1
+          expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue|corrupt_tables|corrupt_log|suspect_disk|pruning_held_back|cannot_settle"} == 1
           for: 2m
           labels: {severity: warning}
           annotations:
@@ -177,7 +177,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "Node {{ $labels.instance }} has no healthy validator"
-            description: Start the validators. Meanwhile, nodes whose keys are in the validator set validate transactions locally, which reduces throughput. If there are no such nodes, or two validator certificates are required, no transactions are accepted.
+            description: Start the validators. Meanwhile, nodes whose keys are in the validator set validate transactions for themselves and for each other, which reduces throughput. If there are fewer such nodes than required validator certificates, no transactions are accepted.
         - alert: SeriatimRestoreAwaitsGovernors
           # see: [restore](../runbooks/backup-and-restore.md#restore-a-ledger-with-governors)
           expr: max by (cluster) (seriatim_restore_awaits_governors) == 1

@@ -1,10 +1,12 @@
 //! The node's list of health conditions (docs/operating/health.md). To add one, add a line to [`Api::check_faults`].
 
+use proto::{Problem, ProblemKind};
 use service::health::{HealthMonitor, HealthReport, ProcessHealth};
 
-use super::Api;
 use super::status::Health;
+use super::{Api, faults};
 use crate::integrity::Integrity;
+use crate::paths::{Impact, PathFault, PathFaults};
 use crate::replica::Replica;
 use crate::restore_guard::RestoreObstacle;
 
@@ -52,6 +54,20 @@ impl Api {
         &self.0.process_health
     }
 
+    /// Refuses a request that needs the leader while only other nodes can reach it, so that the client fails over at once.
+    pub(super) fn refuse_unreachable_leader(&self) -> Result<(), Problem> {
+        let fault = self.replica()?.paths().faults().leader.filter(|fault| fault.impact == Impact::Local);
+        fault.map_or(Ok(()), |fault| Err(faults::no_leader(fault.message)))
+    }
+
+    /// Refuses a submission during a sustained lack of certificates, instead of leaving its outcome unknown at the deadline.
+    pub(super) fn refuse_uncertifiable(&self) -> Result<(), Problem> {
+        let replica = self.replica()?;
+        let fault = replica.paths().faults().certificates;
+        let fault = fault.filter(|fault| fault.impact != Impact::Bypassed && !replica.can_get_certificates());
+        fault.map_or(Ok(()), |fault| Err(Problem::new(ProblemKind::NoValidators, fault.message)))
+    }
+
     fn faults(&self) -> HealthReport {
         let mut report = self.process_health().report();
         self.check_faults(&mut report);
@@ -64,7 +80,7 @@ impl Api {
         let replica = self.replica().ok();
         report.not_ready("replication_stalled", self.stall().map(|stall| stall.to_string()));
         report.warning("wrong_key", replica.and_then(wrong_key));
-        report.not_ready("no_validator", replica.and_then(no_validator));
+        check_paths(replica, report);
         report.warning("high_rtt", replica.and_then(Replica::round_trip_warning));
         report.warning("unknown_preferred_leader", replica.and_then(crate::leadership::preference_warning));
         let restore = replica.and_then(Replica::restore_obstacle);
@@ -73,6 +89,19 @@ impl Api {
         report.not_ready("conflicting_restore", message(false).map(ToString::to_string));
         self.check_integrity(report);
     }
+}
+
+fn check_paths(replica: Option<&Replica>, report: &mut HealthReport) {
+    let PathFaults { leader, certificates } = replica.map(|replica| replica.paths().faults()).unwrap_or_default();
+    let message = |fault: &Option<PathFault>, impact| {
+        fault.as_ref().filter(|fault| fault.impact == impact).map(|fault| fault.message.clone())
+    };
+    report.not_ready("leader_unreachable", message(&leader, Impact::Local));
+    report.not_ready("no_validator", replica.and_then(no_validator).or_else(|| message(&certificates, Impact::Local)));
+    report
+        .warning("cannot_settle", message(&leader, Impact::Shared).or_else(|| message(&certificates, Impact::Shared)));
+    report.warning("leader_relayed", message(&leader, Impact::Bypassed));
+    report.warning("standby_validators", message(&certificates, Impact::Bypassed));
 }
 
 fn wrong_key(replica: &Replica) -> Option<String> {
@@ -88,7 +117,7 @@ fn wrong_key(replica: &Replica) -> Option<String> {
 fn no_validator(replica: &Replica) -> Option<String> {
     wrong_key(replica)?;
     let set = &replica.state().configuration().validators;
-    (!set.keys.contains(&replica.party()) && replica.pool().capacity(set).at_once == 0).then(|| {
+    (!set.keys.contains(&replica.party()) && !replica.can_get_certificates()).then(|| {
         "writes cannot be validated, because this node's key is not admitted and no validator is available. Start a \
          validator, or admit the key with `seriatim admin add-validator --key-file FILE`"
             .to_owned()

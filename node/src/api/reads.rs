@@ -39,6 +39,9 @@ impl Api {
         };
         self.initialized()?;
         self.refuse_disputed()?;
+        if consistency == replica::Freshness::Linearizable {
+            self.refuse_unreachable_leader()?;
+        }
         let deadline = Instant::now() + READ_TIMEOUT;
         loop {
             let time_limit = deadline.saturating_duration_since(Instant::now());

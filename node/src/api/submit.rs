@@ -239,6 +239,8 @@ impl Api {
         }
         self.refuse_unapproved_restore()?;
         self.refuse_disputed()?;
+        self.refuse_unreachable_leader()?;
+        self.refuse_uncertifiable()?;
         self.initialized()
     }
 

@@ -328,6 +328,11 @@ impl RunningMetrics {
             "Shortest of the last ten round trips to each reachable member; 0 for this node",
             &round_trips,
         )?;
+        writer.counter(
+            "peer_relayed_calls",
+            "Writes and linearizable reads that this node sent to the leader through another node",
+            self.replica.paths().relayed_calls(),
+        )?;
         writer.counter("gateway_admitted", "Transactions admitted", gateway.admitted)?;
         writer.counter("gateway_overloaded", "Transactions refused because the queue was full", gateway.overloaded)?;
         writer.counter("gateway_bundles", "Bundles formed", gateway.bundles)?;
@@ -362,6 +367,11 @@ impl RunningMetrics {
             "pool_fallback_bundles",
             "Bundles that this node validated itself because too few validators were usable",
             pool.fallback_bundles,
+        )?;
+        writer.counter(
+            "pool_standby_bundles",
+            "Bundles that other nodes validated because too few validators were usable",
+            pool.standby_bundles,
         )?;
         writer.counter(
             "pool_hedges",

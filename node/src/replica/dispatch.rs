@@ -45,6 +45,7 @@ impl Replica {
             PeerRequest::Governed => Ok(self.0.vouching.answer_governed()),
             PeerRequest::Lineage => Ok(restore_guard::answer(self.peers())),
             PeerRequest::Probe => Ok(self.peers().answer_probe()),
+            PeerRequest::Paths(request) => Ok(self.paths().answer(request).await),
             PeerRequest::StateTransfer(request) => Ok(self.0.vouching.answer(request).await),
             PeerRequest::RepairSurvey(request) => Ok(integrity::answer_survey(self, request).await),
             PeerRequest::LeadershipOffer(list) => Ok(leadership::answer_offer(self, list).await),

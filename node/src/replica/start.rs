@@ -21,6 +21,7 @@ use crate::heads::Heads;
 use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
 use crate::leadership::{self, TransferHistory};
 use crate::machine::LedgerMachine;
+use crate::paths::{self, Paths};
 use crate::peers::{AppliedCluster, PeerOptions, Peers, PeersDependencies};
 use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
@@ -144,7 +145,8 @@ impl Replica {
         let (fetcher, listed) = (Fetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.listed);
         let ReplicaOptions { identity, key, sequencer, gateway, pool, validation, accepted_day_ms, scrub, .. } =
             options;
-        let transport: Arc<dyn Transport> = Arc::new(peers.clone());
+        let paths = Paths::new(peers.clone());
+        let transport: Arc<dyn Transport> = Arc::new(paths.clone());
         let clocks = Arc::new(Clocks::new(clock).accepting(accepted_day_ms));
         let clocked = ClockedTransport { transport: Arc::clone(&transport), clocks: Arc::clone(&clocks) };
         let sequencer_dependencies = SequencerDependencies {
@@ -202,6 +204,7 @@ impl Replica {
             log,
             integrity,
             peers,
+            paths,
             gateway,
             heads,
             vouching,
@@ -217,9 +220,7 @@ impl Replica {
         drop(seams::tasks::spawn(replica.clone().register()));
         drop(seams::tasks::spawn(replica.clone().publish_validator_set(cluster)));
         drop(seams::tasks::spawn(integrity::schedule_repairs(replica.clone(), entropy)));
-        drop(seams::tasks::spawn(
-            replica.round_trips().clone().measure(replica.peers().clone(), replica.sequencer().clone()),
-        ));
+        drop(seams::tasks::spawn(paths::monitor(replica.clone())));
         drop(seams::tasks::spawn(leadership::run(replica.clone())));
         Ok(replica)
     }

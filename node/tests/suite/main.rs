@@ -25,6 +25,7 @@ mod advertised;
 mod strangers;
 mod proposals;
 mod upgrade;
+mod relaying;
 mod roles;
 mod rates;
 mod backups;

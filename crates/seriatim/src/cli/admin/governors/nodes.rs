@@ -166,8 +166,8 @@ fn known_validators(info: &wire::ClusterInfo) -> &[wire::ValidatorStatus] {
 fn shortage(node: u64, found: usize, required: u16) -> String {
     format!(
         "node {node} can obtain only {found} of {required} required validator certificates, so it cannot settle \
-         transactions. Start and register a validator (`seriatim validator`), or list the other nodes in each \
-         node's --validators"
+         transactions unless other nodes act as standby validators. Start and register a validator (`seriatim \
+         validator`), or list the other nodes in each node's --validators"
     )
 }
 

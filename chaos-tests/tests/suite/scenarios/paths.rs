@@ -1,0 +1,272 @@
+//! Nodes that hear from the leader but cannot connect to it or to their validators. Progress and readiness are checked while the
+//! fault is present. All times are virtual.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chaos_tests::sim::clock::NodeClock;
+use chaos_tests::sim::governors::Appointment;
+use chaos_tests::workload::WorkloadMarket;
+use futures::future::{join, join_all};
+use ledger::entry::ConfigurationChange;
+use node::api::status::Health;
+use proto::convert::{Consistency, Decision};
+use proto::{ProblemKind, wire};
+use seams::Address;
+use seams::traces::Arrival;
+use sequencer::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::{SECOND, Scenario, Verdict, require, scenarios, within};
+
+scenarios! {
+    a_healthy_cluster_uses_no_workaround_and_its_probes_write_nothing;
+    a_follower_relays_writes_and_reads_to_the_leader, NoRelayToLeader => "does not settle";
+    a_relayed_read_reflects_every_acknowledged_write, ReadWithoutMajority => "stale read";
+    another_relay_takes_over_among_five_nodes, NoRelayToLeader => "does not settle";
+    followers_that_reach_only_each_other_do_not_relay_and_are_not_ready;
+    an_idle_node_that_can_connect_to_nobody_is_not_ready;
+    a_node_without_validators_gets_certificates_from_peers, NoPeerCertificates => "does not settle";
+    a_governed_ledger_settles_without_validators_and_over_a_relay, NoPeerCertificates => "does not settle";
+    an_idle_node_that_alone_lacks_certificates_is_not_ready;
+    nodes_that_all_lack_certificates_stay_ready_and_warn;
+    slow_validators_never_make_every_node_unready;
+}
+
+/// The time within which a fault is reported, and the time within which the report ends after the fault.
+const DETECTION: Duration = Duration::from_secs(10);
+const RECOVERY: Duration = Duration::from_secs(3);
+const NOT_READY: [&str; 2] = ["leader_unreachable", "no_validator"];
+
+impl Scenario {
+    /// Bundles need two certificates, and one of two validators is running.
+    async fn with_two_certificates(seed: u64, appointment: Option<Appointment>) -> Self {
+        let scenario =
+            Self::begin(seed, |it| (it.validators, it.certificates, it.appointment) = (2, 2, appointment)).await;
+        scenario.cluster.crash_validator(0);
+        sleep(SECOND * 2).await;
+        scenario
+    }
+
+    /// Only the one validator can certify, because the keys of the nodes are removed from the validator set.
+    async fn without_node_certificates(seed: u64) -> Self {
+        let scenario = Self::begin(seed, |options| options.validators = 1).await;
+        let change =
+            ConfigurationChange::RemoveValidators(scenario.roles.map(|id| scenario.replica(id).party()).into());
+        scenario.on(1, async move |it| it.configure(change, Instant::now() + SECOND).await).await.unwrap();
+        sleep(SECOND * 2).await;
+        scenario
+    }
+
+    fn block_dialling(&self, from: NodeId, to: NodeId) {
+        self.parts.network.block_connections(&self.cluster.address(from), &self.cluster.address(to));
+    }
+
+    fn validator_address(&self) -> Address {
+        self.cluster.addresses().pop().unwrap()
+    }
+
+    /// Submits a new transaction through a node's API.
+    async fn write_at(&self, id: NodeId) -> Result<(), ProblemKind> {
+        let (world, (group, api)) = (&self.parts.world, self.cluster.api(id).unwrap());
+        let market = WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), self.cluster.identity());
+        let submission = wire::Submission { tag: 0, transactions: vec![market.issue().encode().into()] };
+        let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 5_000 };
+        let results = group.spawn(async move { api.submit(None, request, &Arrival::default()).await }).await.unwrap();
+        let answers = results.and_then(|mut results| results.remove(0).answers).map_err(|problem| problem.kind)?;
+        matches!(answers[0].decision, Decision::Sequenced { .. }).then_some(()).ok_or(ProblemKind::OutcomeUnknown)
+    }
+
+    /// The number of transactions in the ledger, by a linearizable read.
+    async fn read_at(&self, id: NodeId) -> Result<ledger::Sequence, ProblemKind> {
+        let (group, api) = self.cluster.api(id).unwrap();
+        let fresh = group.spawn(async move { api.await_freshness(Consistency::Linearizable).await }).await.unwrap();
+        fresh.map(|()| self.replica(id).state().head().size).map_err(|problem| problem.kind)
+    }
+
+    /// Concurrent writes and a read succeed at their first attempt, and each write is sequenced once.
+    async fn settles_at(&self, id: NodeId) -> Verdict {
+        let before = self.read_at(self.roles[0]).await.unwrap();
+        let (writes, read) = join(join_all((0..4).map(|_| self.write_at(id))), self.read_at(id)).await;
+        require(writes.iter().all(Result::is_ok), &format!("node {id} does not settle: {writes:?}"))?;
+        require(read.is_ok_and(|size| size >= before), &format!("node {id} reads {read:?}"))?;
+        require(self.read_at(id).await == Ok(before.plus(4)), "a write is not sequenced exactly once")?;
+        self.no_violation()
+    }
+
+    fn active_conditions(&self, id: NodeId) -> Vec<&'static str> {
+        self.cluster.api(id).unwrap().1.health_monitor().report().active().map(|condition| condition.name).collect()
+    }
+
+    fn passes_readiness(&self, id: NodeId) -> bool {
+        self.cluster.api(id).unwrap().1.health() == Health::Ready
+    }
+
+    /// The affected nodes report exactly this condition in time and keep reporting it. Any other node reports nothing. A node
+    /// that should stay ready is ready throughout.
+    async fn reports(&self, affected: &[NodeId], condition: &str) -> Verdict {
+        let (nodes, has_flapped) = (self.cluster.nodes(), Cell::new(false));
+        let stays_ready = |id: &NodeId| !affected.contains(id) || !NOT_READY.contains(&condition);
+        let is_reported = || {
+            has_flapped.set(has_flapped.get() || nodes.iter().any(|id| stays_ready(id) && !self.passes_readiness(*id)));
+            nodes.iter().all(|id| {
+                self.active_conditions(*id) == affected.contains(id).then_some(condition).as_slice()
+                    && self.passes_readiness(*id) == stays_ready(id)
+            })
+        };
+        let is_stable = within(DETECTION, is_reported).await && !within(SECOND * 4, || !is_reported()).await;
+        let found: Vec<_> = nodes.iter().map(|id| self.active_conditions(*id)).collect();
+        require(is_stable, &format!("expected {condition} at {affected:?}, found {found:?}"))?;
+        require(!has_flapped.get(), "a node failed readiness needlessly")
+    }
+
+    /// Ends the faults. All conditions clear in time, and every node settles without a workaround.
+    async fn recovers_from_path_faults(&self) -> Verdict {
+        self.parts.network.heal();
+        self.cluster.start_all().await;
+        let is_healthy = || self.cluster.nodes().into_iter().all(|id| self.active_conditions(id).is_empty());
+        require(within(RECOVERY, is_healthy).await, "a condition outlasts its fault")?;
+        sleep(SECOND).await;
+        let before = self.workarounds();
+        for id in self.cluster.nodes() {
+            self.settles_at(id).await?;
+        }
+        require(self.workarounds() == before, "a workaround is used without a fault")
+    }
+
+    fn workarounds(&self) -> u64 {
+        let replicas = self.cluster.replicas();
+        replicas.iter().map(|(_, it)| it.paths().relayed_calls() + it.pool().metrics().standby_bundles).sum()
+    }
+}
+
+async fn a_healthy_cluster_uses_no_workaround_and_its_probes_write_nothing(seed: u64) -> Verdict {
+    let scenario = Scenario::with_two_certificates(seed, None).await;
+    let last_log = || scenario.replica(1).sequencer().status().last_log;
+    let before = last_log();
+    scenario.never("the log grows", || last_log() != before).await?;
+    scenario.recovers_from_path_faults().await
+}
+
+async fn a_follower_relays_writes_and_reads_to_the_leader(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    let [leader, _, follower] = scenario.roles;
+    scenario.block_dialling(follower, leader);
+    scenario.settles_at(follower).await?;
+    scenario.reports(&[follower], "leader_relayed").await?;
+    scenario.commit_marker(follower).await?;
+    scenario.recovers_from_path_faults().await
+}
+
+async fn a_relayed_read_reflects_every_acknowledged_write(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    let [leader, _, follower] = scenario.roles;
+    scenario.block_dialling(follower, leader);
+    for _ in 0..20 {
+        scenario.write_at(leader).await.unwrap();
+        let acknowledged = scenario.replica(leader).state().head().size;
+        require(scenario.read_at(follower).await == Ok(acknowledged), "a stale read")?;
+    }
+    require(scenario.workarounds() >= 20, "the reads were not relayed")
+}
+
+async fn another_relay_takes_over_among_five_nodes(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |options| options.nodes = 5).await;
+    let leader = scenario.roles[0];
+    let [follower, unfit, first, second] = [0, 1, 2, 3].map(|offset| (leader + offset) % 5 + 1);
+    for unreachable in [second, first] {
+        scenario.parts.network.heal();
+        for (from, to) in [(follower, leader), (unfit, leader), (follower, unreachable)] {
+            scenario.block_dialling(from, to);
+        }
+        scenario.settles_at(follower).await?;
+        scenario.reports(&[follower, unfit], "leader_relayed").await?;
+    }
+    scenario.recovers_from_path_faults().await
+}
+
+async fn followers_that_reach_only_each_other_do_not_relay_and_are_not_ready(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    let [leader, followers @ ..] = scenario.roles;
+    followers.into_iter().for_each(|follower| scenario.block_dialling(follower, leader));
+    scenario.reports(&followers, "leader_unreachable").await?;
+    let is_refused = scenario.commit_marker(followers[0]).await.is_err();
+    require(is_refused && scenario.workarounds() == 0, "a call is relayed in vain")?;
+    scenario.settles_at(leader).await?;
+    scenario.recovers_from_path_faults().await
+}
+
+async fn an_idle_node_that_can_connect_to_nobody_is_not_ready(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    let [leader, other, follower] = scenario.roles;
+    [leader, other].into_iter().for_each(|to| scenario.block_dialling(follower, to));
+    scenario.reports(&[follower], "leader_unreachable").await?;
+    let refusals = [scenario.write_at(follower).await.err(), scenario.read_at(follower).await.err()];
+    require(refusals == [Some(ProblemKind::NoLeader); 2], "clients are not sent elsewhere")?;
+    scenario.settles_at(other).await?;
+    scenario.recovers_from_path_faults().await
+}
+
+async fn a_node_without_validators_gets_certificates_from_peers(seed: u64) -> Verdict {
+    let scenario = Scenario::with_two_certificates(seed, None).await;
+    let ([leader, _, follower], validator) = (scenario.roles, scenario.validator_address());
+    // the leader cannot call the validator, and the follower's announcement expires
+    scenario.parts.network.block_connections(&validator, &scenario.cluster.address(follower));
+    sleep(SECOND * 10).await;
+    scenario.parts.network.block_connections(&scenario.cluster.address(leader), &validator);
+    scenario.settles_at(leader).await?;
+    scenario.settles_at(follower).await?;
+    scenario.reports(&[leader, follower], "standby_validators").await?;
+    scenario.recovers_from_path_faults().await
+}
+
+async fn a_governed_ledger_settles_without_validators_and_over_a_relay(seed: u64) -> Verdict {
+    let scenario = Scenario::with_two_certificates(seed, Some(Appointment::AtStart)).await;
+    let [leader, _, follower] = scenario.roles;
+    scenario.cluster.crash_validator(1);
+    scenario.settles_at(leader).await?;
+    scenario.reports(&scenario.roles, "standby_validators").await?;
+    scenario.block_dialling(follower, leader);
+    scenario.settles_at(follower).await?;
+    scenario.recovers_from_path_faults().await
+}
+
+async fn an_idle_node_that_alone_lacks_certificates_is_not_ready(seed: u64) -> Verdict {
+    let scenario = Scenario::without_node_certificates(seed).await;
+    let [leader, other, follower] = scenario.roles;
+    for node in [follower, leader] {
+        scenario.parts.network.block_connections(&scenario.cluster.address(node), &scenario.validator_address());
+        scenario.reports(&[node], "no_validator").await?;
+        require(!scenario.replica(node).can_get_certificates(), "the node claims to have certificates")?;
+        require(scenario.write_at(node).await == Err(ProblemKind::NoValidators), "clients are not sent elsewhere")?;
+        scenario.settles_at(other).await?;
+        scenario.recovers_from_path_faults().await?;
+    }
+    Ok(())
+}
+
+async fn nodes_that_all_lack_certificates_stay_ready_and_warn(seed: u64) -> Verdict {
+    let scenario = Scenario::without_node_certificates(seed).await;
+    scenario.cluster.crash_validator(0);
+    scenario.reports(&scenario.roles, "cannot_settle").await?;
+    require(scenario.write_at(1).await == Err(ProblemKind::NoValidators), "clients are not told the cause")?;
+    scenario.recovers_from_path_faults().await
+}
+
+async fn slow_validators_never_make_every_node_unready(seed: u64) -> Verdict {
+    let scenario = &Scenario::without_node_certificates(seed).await;
+    let none_is_ready = || !scenario.roles.into_iter().any(|id| scenario.passes_readiness(id));
+    // a growing share of the calls times out, at different times on each node
+    for delay_max in [1, 3, 30] {
+        scenario.cluster.set_delay(0, Duration::ZERO..=SECOND * delay_max);
+        let load = join_all((0..15).map(|second| async move {
+            sleep(SECOND * second).await;
+            join_all(scenario.roles.map(|id| scenario.write_at(id))).await
+        }));
+        join(scenario.never("no node is ready", none_is_ready), load).await.0?;
+    }
+    scenario.cluster.set_delay(0, Duration::ZERO..=Duration::ZERO);
+    sleep(RECOVERY).await;
+    scenario.recovers_from_path_faults().await
+}

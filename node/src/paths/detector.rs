@@ -1,0 +1,215 @@
+//! Decides which faults of the paths are reported, and which of them fail readiness. Time is an argument.
+//!
+//! Invariant: these faults never make every node unready, whatever causes them. A node fails readiness only if a peer could settle
+//! too recently to have a sustained fault of its own, or if it cannot connect to a leader that is known to be running.
+
+use std::time::Duration;
+
+use sequencer::NodeId;
+use tokio::time::Instant;
+use validator::CertificateSupply;
+
+use super::links::Route;
+
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// A fault is sustained after this many further samples. Samples are counted so that a pause of this process does not count.
+const SUSTAINED_SAMPLES: u32 = 8;
+/// How much later than this node a peer may notice a fault that they share.
+const DETECTION_SKEW: Duration = Duration::from_secs(3);
+/// How long a peer's report that it can settle is valid. One lost probe does not end it.
+pub(super) const REPORT_LIFETIME: Duration = Duration::from_millis(2_500);
+const _: () = assert!(
+    REPORT_LIFETIME.as_millis() < SAMPLE_INTERVAL.saturating_mul(SUSTAINED_SAMPLES).as_millis(),
+    "a report expires before its sender can fail readiness"
+);
+
+/// The state of a voter's paths at one point in time.
+#[derive(Debug, Clone)]
+pub(super) struct PathSample {
+    /// The leader and the route to it. `None` if this node does not hear from a leader.
+    pub(super) leader: Option<(NodeId, Route)>,
+    /// Whether a heartbeat has arrived within [`REPORT_LIFETIME`]. A leader of an older release gives no other sign of life.
+    pub(super) is_leader_running: bool,
+    pub(super) supply: CertificateSupply,
+}
+
+/// What a fault means for clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Impact {
+    /// This node settles with the help of its peers.
+    Bypassed,
+    /// This node cannot settle, and no peer is known to be in a better state.
+    Shared,
+    /// This node cannot settle, and a peer does not have the fault.
+    Local,
+}
+
+/// A sustained fault of one path.
+#[derive(Debug, Clone)]
+pub(crate) struct PathFault {
+    pub(crate) impact: Impact,
+    /// The cause and the remedy.
+    pub(crate) message: String,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PathFaults {
+    pub(crate) leader: Option<PathFault>,
+    pub(crate) certificates: Option<PathFault>,
+}
+
+/// The time of the first of consecutive samples with some property, and the number that followed it.
+#[derive(Debug, Default)]
+struct Streak(Option<(Instant, u32)>);
+
+impl Streak {
+    fn record(&mut self, holds: bool, now: Instant) {
+        self.0 = holds.then(|| self.0.map_or((now, 0), |(since, samples)| (since, samples.saturating_add(1))));
+    }
+
+    fn sustained_since(&self) -> Option<Instant> {
+        self.0.filter(|(_, samples)| *samples >= SUSTAINED_SAMPLES).map(|(since, _)| since)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FaultDetector {
+    latest: Option<PathSample>,
+    leader_link_down: Streak,
+    leader_unreachable: Streak,
+    validators_missing: Streak,
+    certificates_missing: Streak,
+    /// When a peer last reported that it can settle.
+    peer_settled: Option<Instant>,
+}
+
+impl FaultDetector {
+    pub(super) fn record(&mut self, sample: Option<PathSample>, now: Instant) {
+        let route = sample.as_ref().and_then(|sample| sample.leader.as_ref()).map(|(_, route)| route);
+        self.leader_link_down.record(route.is_some_and(|route| *route != Route::Direct), now);
+        self.leader_unreachable.record(matches!(route, Some(Route::Broken { .. })), now);
+        let supply = sample.as_ref().map_or(CertificateSupply::Sufficient, |sample| sample.supply);
+        self.validators_missing.record(supply != CertificateSupply::Sufficient, now);
+        self.certificates_missing.record(matches!(supply, CertificateSupply::Insufficient { .. }), now);
+        self.latest = sample;
+    }
+
+    pub(super) fn record_settling_peer(&mut self, at: Instant) {
+        self.peer_settled = self.peer_settled.max(Some(at));
+    }
+
+    /// Whether both paths worked in the latest sample, directly or through peers.
+    pub(super) fn can_settle(&self) -> bool {
+        self.latest.as_ref().is_some_and(|sample| sample.leader.is_some())
+            && self.leader_unreachable.0.is_none()
+            && self.certificates_missing.0.is_none()
+    }
+
+    pub(super) fn faults(&self, now: Instant) -> PathFaults {
+        PathFaults { leader: self.leader_fault(now), certificates: self.certificate_fault(now) }
+    }
+
+    fn leader_fault(&self, now: Instant) -> Option<PathFault> {
+        self.leader_link_down.sustained_since()?;
+        let sample = self.latest.as_ref()?;
+        let (leader, route) = sample.leader.as_ref()?;
+        let (impact, cause, effect) = match route {
+            Route::Direct => return None,
+            Route::Relayed { relay, cause } => {
+                (Impact::Bypassed, cause, format!("It relays writes and linearizable reads through node {relay}"))
+            }
+            Route::Broken { cause } => {
+                let since = self.leader_unreachable.sustained_since()?;
+                let impact = if sample.is_leader_running { Impact::Local } else { self.impact(since, now) };
+                (impact, cause, "No peer can relay its writes and linearizable reads".to_owned())
+            }
+        };
+        let message = format!(
+            "this node cannot connect to the leader, node {leader} ({cause}). {effect}. Check the firewall rules, name \
+             resolution and TLS certificates for connections from this node to node {leader}"
+        );
+        Some(PathFault { impact, message })
+    }
+
+    fn certificate_fault(&self, now: Instant) -> Option<PathFault> {
+        self.validators_missing.sustained_since()?;
+        let (impact, cause) = match self.latest.as_ref()?.supply {
+            CertificateSupply::Sufficient => return None,
+            CertificateSupply::NeedsStandbys => (
+                Impact::Bypassed,
+                "this node has too few usable validators, so other nodes validate its transactions".to_owned(),
+            ),
+            CertificateSupply::Insufficient { found, required } => (
+                self.impact(self.certificates_missing.sustained_since()?, now),
+                format!(
+                    "this node cannot settle, because it can obtain only {found} of {required} required validator \
+                     certificates, even with the help of other nodes"
+                ),
+            ),
+        };
+        let message = format!(
+            "{cause}. Check that the validators are running with registered keys, that their --nodes includes this node, \
+             and that this node can connect to them"
+        );
+        Some(PathFault { impact, message })
+    }
+
+    /// The impact of a fault that has kept this node from settling since the given time.
+    fn impact(&self, since: Instant, now: Instant) -> Impact {
+        let is_local = self.peer_settled.is_some_and(|at| at >= since + DETECTION_SKEW && now < at + REPORT_LIFETIME);
+        if is_local { Impact::Local } else { Impact::Shared }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seams::CallError;
+
+    use super::*;
+
+    const SHORT: CertificateSupply = CertificateSupply::Insufficient { found: 1, required: 2 };
+
+    fn sample(route: Route, supply: CertificateSupply) -> PathSample {
+        PathSample { leader: Some((1, route)), is_leader_running: false, supply }
+    }
+
+    /// The impact after each of 16 equal samples, as its initial. A peer can settle during the first `peer_samples`.
+    fn impacts(sample: &PathSample, peer_samples: u32) -> String {
+        let (mut detector, start) = (FaultDetector::default(), Instant::now());
+        let step = |number| {
+            let now = start + SAMPLE_INTERVAL * number;
+            if number < peer_samples {
+                detector.record_settling_peer(now);
+            }
+            detector.record(Some(sample.clone()), now);
+            let PathFaults { leader, certificates } = detector.faults(now);
+            leader.or(certificates).map_or('.', |fault| match fault.impact {
+                Impact::Bypassed => 'B',
+                Impact::Shared => 'S',
+                Impact::Local => 'L',
+            })
+        };
+        (0..16).map(step).collect()
+    }
+
+    #[test]
+    fn only_a_sustained_fault_that_a_peer_does_not_share_is_local() {
+        let broken = Route::Broken { cause: CallError::Timeout };
+        let relayed = Route::Relayed { relay: 2, cause: CallError::Timeout };
+        for (route, supply, peer_samples, expected) in [
+            (Route::Direct, CertificateSupply::Sufficient, 16, "................"),
+            (Route::Direct, CertificateSupply::NeedsStandbys, 16, "........BBBBBBBB"),
+            (Route::Direct, SHORT, 16, "........LLLLLLLL"),
+            (Route::Direct, SHORT, 6, "........SSSSSSSS"),
+            (Route::Direct, SHORT, 9, "........LLLLLSSS"),
+            (relayed, CertificateSupply::Sufficient, 16, "........BBBBBBBB"),
+            (broken.clone(), CertificateSupply::Sufficient, 16, "........LLLLLLLL"),
+            (broken.clone(), CertificateSupply::Sufficient, 0, "........SSSSSSSS"),
+        ] {
+            let sample = sample(route, supply);
+            assert_eq!(impacts(&sample, peer_samples), expected, "{sample:?}, {peer_samples}");
+        }
+        let with_heartbeats = PathSample { is_leader_running: true, ..sample(broken, CertificateSupply::Sufficient) };
+        assert_eq!(impacts(&with_heartbeats, 0), "........LLLLLLLL");
+    }
+}

@@ -1,0 +1,135 @@
+//! The result of the latest probe of each member, and the route that follows from it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use seams::CallError;
+use sequencer::{Members, NodeId};
+use tokio::time::Instant;
+
+/// How calls reach a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Route {
+    Direct,
+    Relayed { relay: NodeId, cause: CallError },
+    Broken { cause: CallError },
+}
+
+/// The links from this node to the other members. A link that has not been probed counts as working.
+#[derive(Debug, Default)]
+pub(super) struct Links(BTreeMap<NodeId, Link>);
+
+#[derive(Debug)]
+struct Link {
+    probe_sent: Instant,
+    round_trip: Duration,
+    /// The members that the peer reaches, or why it did not respond.
+    reaches: Result<Vec<NodeId>, CallError>,
+    /// When a call through this peer last failed.
+    relay_failed: Option<Instant>,
+}
+
+impl Link {
+    fn leads_to(&self, to: NodeId) -> bool {
+        self.reaches.as_ref().is_ok_and(|nodes| nodes.contains(&to))
+    }
+}
+
+impl Links {
+    /// Records the result of a probe. Returns false if a later probe has already completed.
+    pub(super) fn record(&mut self, node: NodeId, sent: Instant, reaches: Result<Vec<NodeId>, CallError>) -> bool {
+        let previous = self.0.get(&node);
+        if previous.is_some_and(|link| link.probe_sent > sent) {
+            return false;
+        }
+        let relay_failed = previous.and_then(|link| link.relay_failed);
+        self.0.insert(node, Link { probe_sent: sent, round_trip: sent.elapsed(), reaches, relay_failed });
+        true
+    }
+
+    /// Makes a relay the last choice, so that one faulty member cannot attract and drop all calls.
+    pub(super) fn record_relay_failure(&mut self, relay: NodeId) {
+        if let Some(link) = self.0.get_mut(&relay) {
+            link.relay_failed = Some(Instant::now());
+        }
+    }
+
+    pub(super) fn retain(&mut self, members: &Members) {
+        self.0.retain(|node, _| members.address(*node).is_some());
+    }
+
+    pub(super) fn reached(&self) -> Vec<NodeId> {
+        self.0.iter().filter(|(_, link)| link.reaches.is_ok()).map(|(node, _)| *node).collect()
+    }
+
+    pub(super) fn is_down(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|link| link.reaches.is_err())
+    }
+
+    pub(super) fn route(&self, to: NodeId) -> Route {
+        let Some(Link { reaches: Err(cause), .. }) = self.0.get(&to) else { return Route::Direct };
+        // a relay must not bypass the checks of a member that refuses this node
+        let may_relay = !matches!(cause, CallError::Refused { .. }) && !is_planted(Flaw::NoRelayToLeader);
+        let relays = self.0.iter().filter(|(_, link)| link.leads_to(to));
+        match relays.min_by_key(|(_, link)| (link.relay_failed, link.round_trip)).filter(|_| may_relay) {
+            Some((relay, _)) => Route::Relayed { relay: *relay, cause: cause.clone() },
+            None => Route::Broken { cause: cause.clone() },
+        }
+    }
+
+    /// Whether the route to `to` that begins with `hop` has failed, and a new call would take another one.
+    pub(super) fn is_superseded(&self, hop: NodeId, to: NodeId) -> bool {
+        let is_working_relay = self.0.get(&hop).is_some_and(|link| hop != to && link.leads_to(to));
+        !is_working_relay && self.first_hop(to) != hop
+    }
+
+    /// The member to which a call for `to` is sent. Without a working route, the direct link is tried.
+    pub(super) fn first_hop(&self, to: NodeId) -> NodeId {
+        match self.route(to) {
+            Route::Relayed { relay, .. } => relay,
+            Route::Direct | Route::Broken { .. } => to,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 1 does not respond. Nodes 3 and 4 reach it, and node 4 is nearer.
+    fn without_node_1(cause: CallError) -> Links {
+        let mut links = Links::default();
+        for (node, seconds, reaches) in
+            [(1, 2, Err(cause)), (2, 0, Ok(vec![3])), (3, 2, Ok(vec![1])), (4, 1, Ok(vec![1]))]
+        {
+            let round_trip = Duration::from_secs(seconds);
+            links.0.insert(node, Link { probe_sent: Instant::now(), round_trip, reaches, relay_failed: None });
+        }
+        links
+    }
+
+    #[test]
+    fn the_nearest_member_that_reaches_the_target_relays_until_it_fails() {
+        let mut links = without_node_1(CallError::Timeout);
+        assert_eq!([1, 3, 5].map(|to| links.first_hop(to)), [4, 3, 5]);
+        assert_eq!([1, 2, 3, 4].map(|hop| links.is_superseded(hop, 1)), [true, true, false, false]);
+        links.record_relay_failure(4);
+        links.record(4, Instant::now(), Ok(vec![1]));
+        assert_eq!(links.first_hop(1), 3);
+    }
+
+    #[test]
+    fn a_refusal_is_not_bypassed() {
+        let cause = CallError::Refused { code: 1, message: String::new(), retry_after: None };
+        assert_eq!(without_node_1(cause.clone()).route(1), Route::Broken { cause });
+    }
+
+    #[test]
+    fn the_timeout_of_an_earlier_probe_does_not_undo_a_recovery() {
+        let (mut links, earlier) = (without_node_1(CallError::Timeout), Instant::now());
+        assert!(links.record(1, earlier + Duration::from_secs(1), Ok(Vec::new())));
+        assert!(!links.record(1, earlier, Err(CallError::Timeout)));
+        assert_eq!(links.route(1), Route::Direct);
+    }
+}

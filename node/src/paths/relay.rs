@@ -1,0 +1,119 @@
+//! Sends calls for the leader through another member while the direct link is down.
+//!
+//! Invariants:
+//! * The relay repeats the call in its own name, so both hops pass the usual envelope and TLS checks. Only calls that do not name
+//!   their sender can be relayed. Raft's messages cannot.
+//! * The relay always calls the leader directly, so a call takes at most two hops and cannot loop.
+//! * The relay neither caches nor retries. The leader therefore confirms a read index after the read began, and only the original
+//!   caller repeats a write.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use futures::FutureExt;
+use seams::{Address, BoxFuture, CallError, Duplex, Method, Transport};
+use sequencer::NodeId;
+
+use super::{MARK, PathRequest, Paths};
+use crate::peers::Peers;
+
+const RELAYED_METHODS: [Method; 2] = [Method::Forward, Method::ReadIndex];
+/// The longest time for which a relay holds a call. The leader gives up on a forwarded request after the same time.
+const RELAY_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+
+/// A call for another member.
+#[derive(Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct RelayRequest {
+    to: NodeId,
+    method: u8,
+    timeout_ms: u64,
+    body: Vec<u8>,
+}
+
+/// The leader's response, or why there is none. A [`CallError`] would make the caller drop its connection to the relay.
+type RelayResponse = Result<Vec<u8>, String>;
+
+impl RelayRequest {
+    /// Makes the call on the relay.
+    pub(super) async fn deliver(self, peers: &Peers) -> RelayResponse {
+        let Self { to, method, timeout_ms, body } = self;
+        let relayed = Method::from_number(method).filter(|method| RELAYED_METHODS.contains(method));
+        let method = relayed.ok_or_else(|| format!("method {method} cannot be relayed"))?;
+        let at = peers.address_of(to).filter(|_| to != peers.id());
+        let at = at.ok_or_else(|| format!("node {to} is not a peer of the relay"))?;
+        let timeout = Duration::from_millis(timeout_ms).min(RELAY_TIMEOUT_MAX);
+        peers.call_node(to, &at, method, body.into(), timeout).await.map(Vec::from).map_err(|fault| fault.to_string())
+    }
+}
+
+impl Paths {
+    async fn call_through(self, relay: NodeId, request: RelayRequest, timeout: Duration) -> Result<Bytes, CallError> {
+        let peers = &self.0.peers;
+        let removed = || CallError::Unreachable(format!("the relay, node {relay}, is no longer a member"));
+        let at = peers.address_of(relay).ok_or_else(removed)?;
+        self.0.relayed_calls.fetch_add(1, Ordering::Relaxed);
+        let request = MARK.encode(&PathRequest::Relay(request));
+        let response: RelayResponse = match peers.call_node(relay, &at, Method::Status, request, timeout).await {
+            Ok(response) => MARK.decode(&response).unwrap_or_else(|| Err("it does not relay calls".to_owned())),
+            Err(fault) => Err(fault.to_string()),
+        };
+        response.map(Bytes::from).map_err(|why| {
+            self.0.links.send_modify(|links| links.record_relay_failure(relay));
+            CallError::Lost(format!("relaying through node {relay} failed: {why}"))
+        })
+    }
+}
+
+impl Transport for Paths {
+    fn call(
+        &self,
+        to: &Address,
+        method: Method,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        self.0.peers.call(to, method, body, timeout)
+    }
+
+    fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
+        self.0.peers.open(to, method)
+    }
+
+    fn call_node(
+        &self,
+        node: NodeId,
+        at: &Address,
+        method: Method,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        if !RELAYED_METHODS.contains(&method) {
+            return self.0.peers.call_node(node, at, method, body, timeout);
+        }
+        let mut links = self.0.links.subscribe();
+        let hop = links.borrow().first_hop(node);
+        let call = if hop == node {
+            self.0.peers.call_node(node, at, method, body, timeout)
+        } else {
+            let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+            let request = RelayRequest { to: node, method: method.number(), timeout_ms, body: body.into() };
+            self.clone().call_through(hop, request, timeout).boxed()
+        };
+        async move {
+            let rerouted = links.wait_for(|links| links.is_superseded(hop, node)).map(|it| it.is_ok());
+            // dropping the call loses only its response, as a timeout does, and lets the caller retry on the new route
+            tokio::select! {
+                biased;
+                response = call => response,
+                true = rerouted => Err(CallError::Lost(format!("the route to node {node} has failed"))),
+            }
+        }
+        .boxed()
+    }
+
+    fn open_node(&self, node: NodeId, at: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
+        self.0.peers.open_node(node, at, method)
+    }
+}
