@@ -21,7 +21,7 @@ use bytes::Bytes;
 use flaws::{Flaw, is_planted};
 use ledger::Party;
 use seams::{Address, Method, Transport};
-use sequencer::NodeId;
+use sequencer::{Members, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use validator::CertificateSupply;
@@ -80,6 +80,12 @@ impl Paths {
     #[must_use]
     pub fn relayed_calls(&self) -> u64 {
         self.0.relayed_calls.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node could connect to a majority of the voters, counting itself, when it last probed them.
+    pub(crate) fn reaches_majority(&self, members: &Members) -> bool {
+        let links = self.0.links.borrow();
+        members.voters.keys().filter(|node| !links.is_down(**node)).count() * 2 > members.voters.len()
     }
 
     /// The sustained faults.

@@ -120,7 +120,9 @@ async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_lim
 pub(crate) async fn answer_offer(replica: &Replica, list: Option<Vec<NodeId>>) -> Bytes {
     let accepts = list.is_some_and(|list| list.is_empty() || list == replica.preferred_leaders())
         && !replica.integrity().has_findings()
-        && replica.difference().is_none();
+        && replica.difference().is_none()
+        // the probes may predate the start of the other nodes, so only a sustained fault counts
+        && (replica.paths().faults().leader.is_none() || replica.paths().reaches_majority(&replica.sequencer().status().members));
     if accepts {
         replica.sequencer().remember_applied().await;
     }

@@ -13,6 +13,7 @@ scenarios! {
     a_leaving_leader_skips_dead_slow_and_corrupt_voters, SuccessorUnchecked => "does not lead";
     a_leader_leaves_even_if_every_voter_is_slow;
     a_preferred_node_leads_only_while_its_disk_is_fast, SuccessorUnchecked => "election";
+    a_preferred_node_that_can_connect_to_nobody_is_skipped;
     failed_transfers_back_off_under_every_leader, TransferWithoutBackoff => "attempts";
     a_leader_with_a_slow_disk_hands_over, SlowLeaderStays => "still leads";
 }
@@ -96,6 +97,17 @@ async fn a_preferred_node_leads_only_while_its_disk_is_fast(seed: u64) -> Verdic
     require(!within(SECOND * 50, || scenario.term() != term).await, "the slow node caused an election")?;
     scenario.set_sync_time(1, TICK);
     scenario.eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
+}
+
+async fn a_preferred_node_that_can_connect_to_nobody_is_skipped(seed: u64) -> Verdict {
+    let scenario = Scenario::preferring(seed, 3, &[1, 3]).await;
+    for other in [1, 2] {
+        scenario.parts.network.block_connections(&scenario.cluster.address(3), &scenario.cluster.address(other));
+    }
+    sleep(SECOND * 10).await;
+    let transfers = scenario.replica(2).sequencer().watch_transfers();
+    scenario.begin_removal(1).await?;
+    require(*transfers.borrow() == Some(2), "node 3 was chosen")
 }
 
 async fn failed_transfers_back_off_under_every_leader(seed: u64) -> Verdict {
