@@ -85,6 +85,7 @@ impl SimCluster {
         let starting = async move {
             let replica = Replica::start(options, dependencies).await?;
             api.started(replica.clone());
+            drop(seams::tasks::spawn(api.clone().monitor_progress(replica.clone())));
             Ok::<_, node::replica::ReplicaFault>((replica, api))
         };
         let started = group.spawn(starting).await;
@@ -250,9 +251,17 @@ impl SimCluster {
             let delay = *lock(&cluster.0.status_delay);
             sleep(delay).await;
             let (group, replica) = cluster.replica(node)?;
-            let applied = group.spawn(async move { replica.sequencer().status().applied }).await.ok()??;
+            let status = group.spawn(async move { replica.sequencer().status() }).await.ok()?;
+            let applied = status.applied?;
             cluster.0.network.hop(&there, &here, None, &[]).await.then_some(())?;
-            Some(NodeStatus { node, applied_index: applied.index, ..NodeStatus::default() })
+            Some(NodeStatus {
+                node,
+                applied_index: applied.index,
+                term: status.term,
+                leader: status.leader.map_or(0, |leader| leader.id),
+                last_log_index: status.last_log.unwrap_or_default(),
+                ..NodeStatus::default()
+            })
         };
         let silent = || Problem::new(ProblemKind::Unreachable, "the node does not answer");
         Box::new(move |node| ask(cluster.clone(), node).map(move |status| status.ok_or_else(silent)).boxed())
