@@ -17,6 +17,7 @@ use super::Peers;
 
 /// The pause between two checks. They send messages only while an advertised address is not in use.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const GONE_AFTER_CHECKS: u32 = 3;
 
 impl Peers {
     /// Never returns.
@@ -76,9 +77,22 @@ impl Peers {
         if is_confirmed
             || (needs_no_follower && self.answers_at(new).await)
             || (!self.answers_at(&old).await && self.answers_at(new).await && !self.answers_at(&old).await)
+            // behind NAT, the only member may not reach its own new address
+            || (others.is_empty() && self.is_gone_from(&old).await)
         {
             self.move_to(node, new.clone());
         }
+    }
+
+    /// One failed probe proves nothing, because a server does not respond while it starts or stops.
+    async fn is_gone_from(&self, old: &Address) -> bool {
+        for _ in 0..GONE_AFTER_CHECKS {
+            if self.answers_at(old).await {
+                return false;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        !self.answers_at(old).await
     }
 
     fn move_to(&self, node: NodeId, address: Address) {

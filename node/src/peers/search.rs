@@ -260,7 +260,6 @@ impl Peers {
     /// Writes new addresses into the membership, if this node leads.
     async fn write_moves(&self, sequencer: &Sequencer) {
         let status = sequencer.status();
-        let own = &self.0.options.address;
         for (node, known) in status.members.all() {
             let moved = {
                 let mut state = self.state();
@@ -268,27 +267,12 @@ impl Peers {
                 peer.moved.take_if(|(from, _)| from != known && status.members.committed);
                 peer.moved_from(known)
             };
-            if status.role != RaftRole::Leader {
-                continue;
-            }
-            let has_moved = node == status.id && known != own && self.has_left(known).await;
-            let Some(address) = moved.or(has_moved.then(|| own.clone())) else { continue };
+            let Some(address) = moved.filter(|_| status.role == RaftRole::Leader) else { continue };
             let written = timeout(MOVE_TIMEOUT, sequencer.move_member(node, address.clone())).await;
             if !matches!(written, Ok(Ok(()))) {
                 tracing::debug!(node, %address, ?written, "the new address is not in the membership yet");
             }
         }
-    }
-
-    /// Whether this node is no longer at its address in the membership. It may be known under two.
-    async fn has_left(&self, known: &Address) -> bool {
-        let is_known_there =
-            self.state().peers.get(&self.id()).is_some_and(|own| own.answered_at.as_ref() == Some(known));
-        if is_known_there || self.answers_at(known).await {
-            self.state().peers.entry(self.id()).or_default().answered_at = Some(known.clone());
-            return false;
-        }
-        true
     }
 }
 

@@ -37,7 +37,9 @@ async fn a_node_relays_only_writes_and_reads_and_only_between_members() {
         assert!(relay(&cluster, to, Method::Forward).await.unwrap_err().contains("is not a peer"));
     }
     let relay = cluster.node(2).replica();
-    eventually(|| async { relay.peers().incarnation() }).await;
     let unsealed = relay.handle(Method::Status, relay_request(3, Method::Forward)).await;
-    assert!(unsealed.unwrap_err().to_string().contains("no envelope"));
+    assert!(
+        unsealed.unwrap_err().to_string().contains("greetings"),
+        "without an envelope, it is no relay request"
+    );
 }
