@@ -2,7 +2,7 @@
 //!
 //! [`hand_over`] is the only way in which a node gives up leadership by itself. It has [`successor`] check the voters first, because
 //! a failed transfer pauses commits until the next election. The [`monitor`] returns leadership to preferred nodes, and takes it
-//! away from a leader with a slow disk.
+//! away from a leader with a slow disk or a slow quorum.
 //!
 //! Every voter sees every transfer and records its [`history`], so a back-off survives a change of leader.
 
@@ -31,6 +31,8 @@ pub(crate) enum HandoverReason {
     /// The operator prefers this other node.
     Preference(NodeId),
     SlowDisk,
+    /// Commits wait for a slow voter, and this other node reaches a voter that the leader does not.
+    SlowQuorum(NodeId),
     /// The leader has corrupt data, but can keep leading.
     Corruption,
     /// The leader is about to stop for a repair.
@@ -44,6 +46,7 @@ impl HandoverReason {
         match self {
             Self::Preference(_) => "to a preferred leader",
             Self::SlowDisk => "because this node's disk is slow",
+            Self::SlowQuorum(_) => "because commits are slow and this node cannot reach all voters",
             Self::Corruption | Self::Repair => "because this node has corrupt data",
             Self::Removal => "because this node is being removed",
             Self::Shutdown => "because this node is stopping",

@@ -88,6 +88,11 @@ impl Paths {
         members.voters.keys().filter(|node| !links.is_down(**node)).count() * 2 > members.voters.len()
     }
 
+    /// A member that reaches `node`, if this node does not.
+    pub(crate) fn relay_to(&self, node: NodeId) -> Option<NodeId> {
+        Some(self.0.links.borrow().first_hop(node)).filter(|hop| *hop != node)
+    }
+
     /// The sustained faults.
     pub(crate) fn faults(&self) -> PathFaults {
         self.detector().faults(Instant::now())

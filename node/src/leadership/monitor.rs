@@ -1,4 +1,4 @@
-//! Checks once a second whether another voter should lead: one that the operator prefers, or any if the leader's disk is slow.
+//! Checks once a second whether another voter should lead: one that the operator prefers, or one that would commit faster.
 //!
 //! The condition has to hold for several checks, and each handover doubles that number.
 
@@ -27,6 +27,7 @@ const SLOW_VOTER_CHECKS: u32 = 20;
 #[derive(Debug, Default)]
 struct Streaks {
     own_disk_slow: u32,
+    quorum_slow: u32,
     voters: BTreeMap<NodeId, VoterStreaks>,
 }
 
@@ -77,6 +78,12 @@ impl Streaks {
         let is_slow = now.synced < before.last_log && !is_planted(Flaw::SlowLeaderStays);
         if extend(&mut self.own_disk_slow, is_slow) >= SLOW_DISK_CHECKS << doublings {
             return Some(HandoverReason::SlowDisk);
+        }
+        if extend(&mut self.quorum_slow, now.committed.map(|id| id.index) < before.last_log)
+            >= SLOW_DISK_CHECKS << doublings
+            && let Some(relay) = now.members.voters.keys().find_map(|voter| replica.paths().relay_to(*voter))
+        {
+            return Some(HandoverReason::SlowQuorum(relay));
         }
         let required = if is_planted(Flaw::PreferenceWithoutDelay) { 1 } else { PREFERRED_CHECKS << doublings };
         for &node in replica.preferred_leaders().iter().take_while(|node| **node != now.id) {

@@ -47,7 +47,7 @@ pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<
     let rank = |node: &NodeId| preferred.iter().position(|listed| listed == node).unwrap_or(usize::MAX);
     voters.sort_by_key(|node| (rank(node), Reverse(status.replicated.get(node))));
     let worst = match reason {
-        HandoverReason::Preference(node) => {
+        HandoverReason::Preference(node) | HandoverReason::SlowQuorum(node) => {
             voters.retain(|voter| *voter == node);
             None
         }

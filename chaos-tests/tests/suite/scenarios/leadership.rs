@@ -16,6 +16,7 @@ scenarios! {
     a_preferred_node_that_can_connect_to_nobody_is_skipped;
     failed_transfers_back_off_under_every_leader, TransferWithoutBackoff => "attempts";
     a_leader_with_a_slow_disk_hands_over, SlowLeaderStays => "still leads";
+    a_leader_that_depends_on_a_slow_voter_hands_over_to_a_better_connected_one;
 }
 
 const SLOW_SYNC: Duration = Duration::from_millis(400);
@@ -135,6 +136,19 @@ async fn a_leader_with_a_slow_disk_hands_over(seed: u64) -> Verdict {
         // the leader now needs its own disk for a quorum
         scenario.cut(1, 2);
     }
+    expect_handover_to_node_3(&scenario).await
+}
+
+async fn a_leader_that_depends_on_a_slow_voter_hands_over_to_a_better_connected_one(seed: u64) -> Verdict {
+    let scenario = Scenario::preferring(seed, 5, &[1]).await;
+    scenario.set_sync_time(5, SECOND * 2);
+    for (from, to) in [(1, 2), (1, 4), (5, 2), (5, 4)] {
+        scenario.cut(from, to);
+    }
+    expect_handover_to_node_3(&scenario).await
+}
+
+async fn expect_handover_to_node_3(scenario: &Scenario) -> Verdict {
     let began = Instant::now();
     while !scenario.cluster.leaders().contains(&3) {
         require(began.elapsed() < SECOND * 10, "the slow node still leads")?;
