@@ -323,9 +323,10 @@ impl Roster {
         excluded: &'a Excluded<'_>,
     ) -> impl Iterator<Item = (&'a Instance, &'a InstanceState)> {
         self.members.iter().filter(move |(instance, member)| {
+            let is_excluded_standby = excluded.standbys && member.is_standby();
             member.is_healthy()
                 && set.keys.contains(&instance.validator)
-                && !(excluded.standbys && member.is_standby())
+                && !is_excluded_standby
                 && !excluded.asked.contains(instance)
                 && !excluded.validators.contains(&instance.validator)
                 && !self.faulty.contains_key(&instance.validator)
