@@ -33,6 +33,9 @@ fn kept_instructions_settle_once_as_written_and_in_their_time_through_crashes() 
         ("a stopped payment stays unsettled", 20),
         ("a file is queued at a twin", 5),
         ("a stop outlasts a restore of the ledger", 1),
+        ("a repeated hold outlasts an earlier release", 1),
+        ("a hold binds a sale that another desk has offered", 1),
+        ("a marker binds after earlier ones were pruned", 1),
         ("a settlement despite a stop is reported", 1),
     ] {
         assert!(tally(&reports, what) >= floor, "{what}: {} times", tally(&reports, what));

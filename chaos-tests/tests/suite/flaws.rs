@@ -115,6 +115,9 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::ImmediateIgnoresStop
         | Flaw::CatchUpSkipped
         | Flaw::LeaseNotAwaited
+        | Flaw::RepeatedHoldUnmarked
+        | Flaw::FileHoldStaysLocal
+        | Flaw::MarkersEndAtPruned
         | Flaw::InFlightPaymentIgnored
         | Flaw::UnseenAmendmentApproved
         | Flaw::AnyoneReleasesHold
@@ -243,7 +246,10 @@ fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
 }
 
 /// Bugs that a settlement day has to find, with the check and its words.
-const KEPT: [(Flaw, &[Property], &str); 21] = [
+const KEPT: [(Flaw, &[Property], &str); 24] = [
+    (Flaw::RepeatedHoldUnmarked, &[AsWritten], "after a repeated hold"),
+    (Flaw::FileHoldStaysLocal, &[AsWritten], "another desk's offer"),
+    (Flaw::MarkersEndAtPruned, &[AsWritten], "markers were pruned"),
     (Flaw::StopStaysLocal, &[AsWritten], "a stopped payment settles"),
     (Flaw::ImmediateIgnoresStop, &[AsWritten], "a stopped payment settles"),
     (Flaw::CatchUpSkipped, &[AsWritten], "at a desk that was behind"),

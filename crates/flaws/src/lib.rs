@@ -188,6 +188,12 @@ flaws! {
     CatchUpSkipped;
     /// A stop is acknowledged before the other desks' read leases have expired.
     LeaseNotAwaited;
+    /// A hold that repeats an existing one writes no marker.
+    RepeatedHoldUnmarked;
+    /// A queued file's hold only withdraws the offer that another desk has made.
+    FileHoldStaysLocal;
+    /// A desk stops reading an instruction's markers at the first pruned one.
+    MarkersEndAtPruned;
     /// An instruction is queued and stopped while an immediate one with its reference is in flight.
     InFlightPaymentIgnored;
     /// An approval without a version covers an amendment that the approver has not seen.

@@ -131,6 +131,9 @@ async fn ask(visit: &Visit, view: &KeptView, values: &FormValues) -> Result<Resp
         KeptChange::Cancel => ("You are about to cancel ", "Cancel the instruction"),
     };
     let consequence = match change {
+        KeptChange::Hold if would.repeats => {
+            "The instruction is already on hold. This renews the hold at all desks.".to_owned()
+        }
         _ if would.repeats => "Nothing will change.".to_owned(),
         KeptChange::Cancel => {
             "This is final: the instruction will never settle, unless a settlement attempt is already in flight."

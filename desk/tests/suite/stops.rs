@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::files::text;
+use crate::files::{reports, text};
 use crate::fixture::{TestDesk, changed, pay, propose, swap, texts, with_desk};
 use crate::kept::from_bob;
 
@@ -87,6 +87,26 @@ fn a_release_covers_only_the_terms_that_were_released() {
         assert_eq!(desk.change("P-1/release").await["local_only"], Value::Null);
         assert_eq!(other.change("P-1/release").await["code"], 419);
         assert_eq!(other.free("alice").await, ["1000.00 USD"]);
+    });
+}
+
+#[test]
+fn a_hold_in_a_file_is_shared_or_says_that_it_is_local() {
+    with_desk(async |desk, ledger, directory| {
+        let other = TestDesk::open(ledger, directory, "second").await;
+        let file = |status| format!("reference,payer,payee,amount,currency,status\nP-1,alice,bob,10,USD,{status}\n");
+        assert_eq!(reports(&desk, "", &file("hold")).await[0]["local_only"], true);
+        assert!(text(&desk, "", &[], &file("hold")).await.contains("local_only"));
+        assert_eq!(reports(&desk, "keep=true", &file("hold")).await[0]["local_only"], Value::Null);
+        assert_eq!(other.refusal(pay("P-1", "10 USD")).await, 419);
+
+        // repeats add no history, and do not turn a manual hold into one that a file can release
+        let history = desk.change("P-1/hold").await["history"].clone();
+        desk.change("P-1/hold").await;
+        for status in ["hold", "new"] {
+            let report = &reports(&desk, "keep=true", &file(status)).await[0];
+            assert_eq!((&report["status"], &report["instruction"]["history"]), (&json!("on hold"), &history));
+        }
     });
 }
 

@@ -19,6 +19,7 @@ mod statements;
 mod close;
 mod twins;
 mod stops;
+mod holds;
 mod run;
 
 pub(in crate::sim) use run::run;

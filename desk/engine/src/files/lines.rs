@@ -4,8 +4,8 @@
 //! count references ─► plan the lines that share one, and note what they say ─► plan each line, look it up, and begin it
 //! ```
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use flaws::{Flaw, is_planted};
 use futures::StreamExt;
@@ -81,6 +81,8 @@ pub(super) struct FileSession {
     pub(super) planner: Planner,
     pub(super) began: LogTime,
     pub(super) traits: FileTraits,
+    /// The queued instructions that this file has held or cancelled.
+    stopped: std::sync::Mutex<BTreeSet<u64>>,
     index: Arc<std::sync::Mutex<FileIndex>>,
 }
 
@@ -146,6 +148,7 @@ impl LineRunner {
             planner,
             began,
             traits,
+            stopped: std::sync::Mutex::default(),
             index,
         };
         let needs_approval = self.day.has_approvals() && Box::pin(session.is_above_approval(source.lines()?)).await?;
@@ -180,6 +183,10 @@ impl LineRunner {
 }
 
 impl FileSession {
+    pub(super) fn stopped(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) async fn with_index<T: Send + 'static>(
         &self,
         job: impl FnOnce(&FileIndex) -> rusqlite::Result<T> + Send + 'static,

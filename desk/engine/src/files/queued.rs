@@ -167,8 +167,10 @@ impl FileSession {
             let requests: Vec<Option<KeptRequest>> = stream::iter(steps).buffered(SIDE_BY_SIDE_MAX).collect().await;
             let requests: Vec<KeptRequest> = requests.into_iter().flatten().collect();
             if !requests.is_empty() {
-                numbers
-                    .extend(Box::pin(self.runner.day.admit_all(&*self.caller, &requests)).await.into_iter().flatten());
+                let admitted = Box::pin(self.runner.day.admit_all(&*self.caller, &requests)).await;
+                let held = requests.iter().zip(&admitted).filter(|(request, _)| request.hold);
+                self.stopped().extend(held.flat_map(|(_, number)| number));
+                numbers.extend(admitted.into_iter().flatten());
             }
             numbers.extend(together.iter().flat_map(|line| &line.known).map(|(_, number)| number));
         }
@@ -190,6 +192,7 @@ impl FileSession {
             file: self.mark.id,
             cancels: line.is_cancelled(),
             holds: line.is_held(),
+            is_stop_recorded: false,
             amends: false,
             terms: None,
             as_new: None,
@@ -201,8 +204,9 @@ impl FileSession {
                 line.plan.as_ref().ok().filter(|_| !is_stop).map(|plan| self.stated_terms(line, plan)).transpose()?;
             let as_new =
                 line.amended.original.as_ref().zip(terms.clone()).map(|(original, terms)| original.fill(terms));
-            let wish = LineRequest { amends: line.kept.is_amendment, terms, as_new, ..stop.clone() };
+            let mut wish = LineRequest { amends: line.kept.is_amendment, terms, as_new, ..stop.clone() };
             for number in &numbers {
+                wish.is_stop_recorded = self.dry_run || self.stopped().contains(number);
                 let mut changes = day.for_files().changes_for(&*self.caller, *number, &wish).await?;
                 changes.retain(|change| (QueuePass::of(change) == QueuePass::Stop) == is_stop);
                 for change in changes.into_iter().filter(|change| only.is_none_or(|pass| pass == QueuePass::of(change)))
@@ -212,6 +216,7 @@ impl FileSession {
                         Err(EngineError::InstructionEnded(_)) if is_stop && line.due != LineDue::Cancelled => {}
                         done => done.map(|()| made.push(change))?,
                     }
+                    self.stopped().extend(is_stop.then_some(*number));
                 }
             }
         }

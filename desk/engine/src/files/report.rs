@@ -39,6 +39,8 @@ pub struct LineReport {
     pub kept: Option<KeptOutcome>,
     /// Its kept instruction.
     pub instruction: Option<Box<KeptView>>,
+    /// Whether its hold, cancellation or other change binds only this desk.
+    pub local_only: bool,
     /// The settlement that it has reached.
     pub settlement: Option<SettlementView>,
     /// Known only in a dry run.
@@ -126,6 +128,7 @@ impl LineReport {
             status: LineStatus::Understood,
             kept: None,
             instruction: None,
+            local_only: false,
             settlement: None,
             has_settled_before: false,
             warnings: Vec::new(),
@@ -141,6 +144,18 @@ impl LineReport {
 
     pub(super) fn remark(&mut self, remark: &str) {
         self.understood = self.understood.take().map(|sentence| format!("{sentence} ({remark})"));
+    }
+
+    /// Every report passes through here, so that no hold without a marker looks like one that binds other desks.
+    pub(super) fn mark_if_local(&mut self) {
+        match &self.instruction {
+            Some(queued) => self.local_only |= queued.local_only,
+            None if self.status == LineStatus::NotDue && self.reason == Some(LineReason::Held) => {
+                self.local_only = true;
+                self.remark("local_only: this hold applies only to files at this desk");
+            }
+            None => {}
+        }
     }
 
     pub(super) fn reached(&mut self, settlement: SettlementView) {

@@ -51,7 +51,7 @@ pub struct Journal {
     has_grown: AtomicBool,
     /// Counts the gaps after which proposals were taken from the ledger's state, perhaps behind what a reader has read.
     adoptions: AtomicU64,
-    markers: MarkerIndex,
+    markers: Arc<MarkerIndex>,
 }
 
 impl Journal {
@@ -73,7 +73,8 @@ impl Journal {
         Ok(Arc::new(Self {
             markers: database
                 .run_blocking(MarkerIndex::load)
-                .map_err(|fault| DeskFault::file(path, file::explain(&fault)))?,
+                .map_err(|fault| DeskFault::file(path, file::explain(&fault)))?
+                .into(),
             database,
             has_forgotten,
             has_unnamed,
@@ -167,7 +168,7 @@ impl Journal {
         self.run_unverified(|tables| tables.followed()).await
     }
 
-    pub(crate) const fn markers(&self) -> &MarkerIndex {
+    pub(crate) fn markers(&self) -> &MarkerIndex {
         &self.markers
     }
 
@@ -196,9 +197,10 @@ impl Journal {
 
     async fn add_until(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
         self.has_grown.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
-        batches.iter().flat_map(|batch| &batch.events).for_each(|event| self.markers.add(event));
-        let published = self.gaps.clone();
+        let (published, markers) = (self.gaps.clone(), Arc::clone(&self.markers));
         let add = move |tables: &JournalTables<'_>| {
+            // in this job, so that a query for an indexed marker runs after its row is written
+            batches.iter().flat_map(|batch| &batch.events).for_each(|event| markers.add(event));
             if tables.add(&batches, head.as_ref())? {
                 published.send_replace(Arc::new(tables.gaps()?));
             }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, Consistency, ReferenceStatus, TermsStatus, visible_text};
+use client::{Client, Consistency, ForgottenReferences, ReferenceStatus, TermsStatus, visible_text};
 use futures::{StreamExt, TryStreamExt, stream};
 use ledger::{EventKind, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
@@ -242,22 +242,39 @@ impl Lookup {
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
+        Ok(self.recall_or_pruned(own, party, reference).await?.0)
+    }
+
+    /// As [`Self::recall`]. If the ledger was asked, it also returns which references that has pruned.
+    pub(crate) async fn recall_or_pruned(
+        &self,
+        own: Party,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<(Option<SettlementRecord>, Option<ForgottenReferences>), Problem> {
         let recorded = self.in_journal(party, reference).await?;
         if recorded.is_some() || !self.has_gaps(&own) {
-            return Ok(recorded);
+            return Ok((recorded, None));
         }
         // boxed, so that the rare calls do not enlarge the task of every instruction
         Box::pin(async {
-            // a node that has the batches of the journal has its gaps, so the leader is not asked about a new reference
-            let fresh = Consistency::AtLeast(
-                self.journal.gaps().iter().map(|gap| gap.until.sequence).max().unwrap_or_default(),
-            );
-            match self.client.find_reference(&party, reference, fresh).await? {
-                Some(_) => self.on_ledger(party, reference).await,
-                None => Ok(None),
+            let mut status = self.status_after_gaps(party, reference).await?;
+            if status.found.is_some() {
+                status = self.status(party, reference).await?;
             }
+            Ok((self.settlement_of(party, reference, &status).await?, status.forgotten))
         })
         .await
+    }
+
+    /// Asks any node that has the journal's gaps, so that the leader is not asked about every new reference.
+    pub(crate) async fn status_after_gaps(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<ReferenceStatus, Problem> {
+        let end = self.journal.gaps().iter().map(|gap| gap.until.sequence).max().unwrap_or_default();
+        self.client.reference_status(&party, reference, Consistency::AtLeast(end)).await
     }
 
     /// As [`Self::recall`], for several references of the desk's parties. New ones take one visit to the journal together.
@@ -304,7 +321,15 @@ impl Lookup {
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        let status = self.status(party, reference).await?;
+        self.settlement_of(party, reference, &self.status(party, reference).await?).await
+    }
+
+    async fn settlement_of(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+        status: &ReferenceStatus,
+    ) -> Result<Option<SettlementRecord>, Problem> {
         let Some((event, head)) = &status.found else { return Ok(None) };
         if event.parties().any(|named| self.names.is_followed(&named)) {
             self.follower.until_reached(status.ended.as_ref().map_or(head, |(_, head)| head).batch).await;
@@ -312,7 +337,7 @@ impl Lookup {
                 return Ok(Some(record));
             }
         }
-        self.record_of(&status).await
+        self.record_of(status).await
     }
 
     async fn status(&self, party: Party, reference: &SettlementReference) -> Result<ReferenceStatus, Problem> {

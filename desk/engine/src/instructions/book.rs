@@ -239,7 +239,7 @@ impl Book {
         if entry.state == KeptState::Cancelled {
             // before the references stop being queued, so that the gate is never open
             for (party, reference) in entry.references() {
-                self.add_cancellation(Cancellation { party, reference, by: by.to_owned() });
+                self.add_cancellation(Cancellation { party, reference, by: by.to_owned(), revision: None });
             }
         }
         self.to_publish.remove(&number);

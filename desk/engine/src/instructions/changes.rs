@@ -160,23 +160,21 @@ impl Changes {
         let actor = Actor::of(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
         let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
         // a first stop catches up later, so that nothing starts meanwhile
-        let mut is_current = None;
-        if before.end.is_none() && (stops == 0 || before.stop().is_some()) {
-            is_current = Some(self.catch_up(before).await);
+        let catches_up_first = before.end.is_none() && (stops == 0 || before.stop().is_some());
+        if catches_up_first {
+            self.catch_up(before).await;
             before = self.state.entry(number).await?;
         }
         let changed = self.changed(caller, &before, version, change, actor.source, false).await?;
-        // another desk may have released it, so a repeated hold is a new one
-        let renewed = (*change == KeptChange::Hold && is_current == Some(false)).then(|| before.clone());
-        let Some(mut after) = changed.or(renewed) else { return Ok(()) };
+        let Some(mut after) = changed else { return Ok(()) };
         if let Some(file) = file.filter(|_| is_amended_beyond_priority(&before.details, &after.details)) {
             after.file = file.id;
             after.approval = if file.needs_approval { Approval::Awaited } else { after.approval };
         }
         self.state.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
-        if stops > 0 && !is_planted(Flaw::StopAnsweredAtOnce) {
+        if stops > 0 && before.end.is_none() && !is_planted(Flaw::StopAnsweredAtOnce) {
             // another desk may have settled or offered it. While the ledger is down, a stop takes effect all the same
-            if is_current.is_none() {
+            if !catches_up_first {
                 self.catch_up(before.clone()).await;
             }
             self.state.until(number, |open| !open.may_settle()).await;
@@ -191,19 +189,22 @@ impl Changes {
             return Ok(());
         }
         match self.state.entry(number).await? {
-            ended if ended.state == KeptState::Cancelled && *change == KeptChange::Cancel => Ok(()),
+            ended if ended.state == KeptState::Cancelled && *change == KeptChange::Cancel => {
+                self.state.with_book(|book| book.request_cancellation(ended.references(), actor.name));
+                Ok(())
+            }
             ended => Err(has_ended(&ended, change)),
         }
     }
 
-    /// Learns what other desks have done to an instruction. Returns false if the ledger does not respond.
-    async fn catch_up(&self, entry: QueuedInstruction) -> bool {
-        let is_current = self.follower.confirm().await.is_none();
+    /// Learns what other desks have done to an instruction. If the ledger does not respond, what is known counts.
+    async fn catch_up(&self, entry: QueuedInstruction) {
+        drop(self.follower.confirm().await);
         let read = async {
             self.reconciler.read_events().await?;
             self.reconciler.compare(&[entry]).await
         };
-        matches!(timeout(READ_TIMEOUT, Box::pin(read)).await, Ok(Ok(_))) && is_current
+        drop(timeout(READ_TIMEOUT, Box::pin(read)).await);
     }
 
     /// Applies only what the change is about: the desk may have changed other fields meanwhile.
@@ -217,13 +218,13 @@ impl Changes {
     ) {
         let (number, by, now) = (after.number, actor.name, book.now);
         match change {
-            KeptChange::Hold => book.edit(number, by, "put it on hold", |entry| {
-                entry.place_hold(actor, now);
-                entry.controls.replicas.iter_mut().for_each(|replica| replica.add_revision(now));
-            }),
+            KeptChange::Hold => book.hold(number, actor, QueuedInstruction::place_hold),
             KeptChange::Release => book.edit(number, by, "released it", |entry| entry.release(actor, now)),
             KeptChange::Approve => book.edit(number, by, "approved it", |entry| entry.approve(now)),
-            KeptChange::Cancel => book.end(number, by, InstructionEnd::Cancelled(by.to_owned())),
+            KeptChange::Cancel => {
+                book.end(number, by, InstructionEnd::Cancelled(by.to_owned()));
+                book.request_cancellation(after.references(), by);
+            }
             KeptChange::Amend(amendment) => {
                 let has_new_terms = is_amended_beyond_priority(before, &after.details);
                 if has_new_terms {
@@ -263,7 +264,7 @@ impl Changes {
         }
         match (&before.end, change) {
             (None, _) => {}
-            (Some((InstructionEnd::Cancelled(_), _)), KeptChange::Cancel) => return Ok(None),
+            (Some((InstructionEnd::Cancelled(_), _)), KeptChange::Cancel) => return Ok((!is_trial).then_some(after)),
             (Some((InstructionEnd::Settled { .. }, _)), KeptChange::Release) => return Ok(None),
             (Some((InstructionEnd::Settled { .. }, _)), KeptChange::Approve) if before.approval == Approval::Given => {}
             (Some(_), _) => return Err(has_ended(before, change)),
@@ -287,7 +288,13 @@ impl Changes {
             KeptChange::Release | KeptChange::Approve if before.stop() == Some(Stop::OtherTerms) => {
                 return Err(EngineError::ReferenceTaken(OTHER_TERMS.to_owned()));
             }
-            KeptChange::Hold => after.place_hold(actor, now),
+            KeptChange::Hold => {
+                after.place_hold(actor, now);
+                // a repeated hold only writes a marker, which a preview does not show
+                if is_trial && after.holds() == before.holds() {
+                    return Ok(None);
+                }
+            }
             KeptChange::Release => {
                 may_submit(caller, before).and_then(|()| may_release(actor, before))?;
                 after.release(actor, now);

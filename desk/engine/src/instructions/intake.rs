@@ -153,6 +153,7 @@ impl Intake {
         };
         let room = OPEN_MAX.saturating_sub(self.state.with_book(|book| book.entries.len()));
         let (mut new, mut results) = (Vec::<Draft>::new(), Vec::new());
+        let mut repeated_holds = Vec::new();
         let mut places = BTreeMap::<NoteId, usize>::new();
         for draft in drafts {
             let admitted = async {
@@ -163,8 +164,12 @@ impl Intake {
                     return expect_repeat(&earlier.entry, &draft.entry);
                 }
                 draft.entry.number = *last_number + 1;
+                let hold = draft.hold;
                 match self.admission(caller, draft, known).await? {
-                    Admission::Repeat(number) => Ok(number),
+                    Admission::Repeat(number) => {
+                        repeated_holds.extend(hold.map(|source| (number, source)));
+                        Ok(number)
+                    }
                     Admission::New(_) if new.len() >= room => {
                         let why = format!(
                             "the desk has reached its limit of {OPEN_MAX} open instructions: cancel \
@@ -183,6 +188,9 @@ impl Intake {
             results.push(admitted.await);
         }
         self.state.with_book(|book| {
+            for (number, source) in repeated_holds {
+                book.hold(number, Actor::of(caller, source), QueuedInstruction::repeat_hold);
+            }
             for mut draft in new {
                 self.add_controls(caller, &mut draft, false);
                 let Draft { entry, used, offered, chains, hold, .. } = draft;

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 
 use super::book::Book;
 use super::changes::{may_approve, unseen_amendment};
-use super::entry::{InstructionDetails, InstructionEnd, KeptState, QueuedInstruction};
+use super::entry::{InstructionDetails, KeptState, QueuedInstruction};
 use super::publisher::Publisher;
 use super::reconcile::Reconciler;
 use super::request::USUAL_PRIORITY;
@@ -30,7 +30,7 @@ use crate::model::caller::Caller;
 use crate::model::control::{Approval, HoldSource};
 use crate::model::request::{Amendment, KeptAction, KeptChange};
 use crate::model::sight::Sight;
-use crate::settle::gate::{Cancellation, ReferenceGuard};
+use crate::settle::gate::ReferenceGuard;
 
 /// Stored instructions that are read together.
 const PAGE_ENTRIES: usize = 1_000;
@@ -52,6 +52,8 @@ pub(crate) struct LineRequest {
     pub(crate) file: Option<u64>,
     pub(crate) cancels: bool,
     pub(crate) holds: bool,
+    /// Whether its hold or cancellation needs no further marker: an earlier pass of its file wrote one, or this is a dry run.
+    pub(crate) is_stop_recorded: bool,
     pub(crate) amends: bool,
     /// `None` if they do not count.
     pub(crate) terms: Option<StatedTerms>,
@@ -199,11 +201,12 @@ impl FileChanges {
     ) -> Result<Vec<KeptChange>, EngineError> {
         let entry = self.state.entry(number).await?;
         if wish.cancels {
-            let is_over = matches!(entry.end, Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)));
+            let is_over =
+                entry.state == KeptState::Expired || (entry.state == KeptState::Cancelled && wish.is_stop_recorded);
             return Ok(if is_over { Vec::new() } else { vec![KeptChange::Cancel] });
         }
         // a hold that the desk has put after a restore is released in bulk, so it does not stand for this one
-        let is_held = entry.control().holds.contains_key(&caller.hold_level());
+        let is_held = wish.is_stop_recorded && entry.control().holds.contains_key(&caller.hold_level());
         let mut changes: Vec<_> =
             (wish.holds && !is_held && entry.end.is_none()).then_some(KeptChange::Hold).into_iter().collect();
         let Some(terms) = &wish.terms else { return Ok(changes) };
@@ -355,9 +358,14 @@ impl FileChanges {
     }
 
     /// Cancels a reference that has no queued instruction here, at all desks. Returns when that is durable at this one.
-    pub(crate) async fn cancel_reference(&self, cancellation: Cancellation) -> Result<(), Problem> {
-        let stored = self.state.store.add_cancellation(cancellation.clone());
-        self.state.with_book(|book| book.add_cancellation(cancellation));
+    pub(crate) async fn cancel_reference(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+        by: &str,
+    ) -> Result<(), Problem> {
+        let stored = self.state.store.add_cancellation(party, reference.clone(), by.to_owned());
+        self.state.with_book(|book| book.request_cancellation(vec![(party, reference.clone())], by));
         stored.await
     }
 

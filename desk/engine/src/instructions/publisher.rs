@@ -4,6 +4,7 @@
 //! later read finds it. So a crash, a lost response and a race with another desk all just cause another round.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,8 +40,8 @@ const CONFLICT_PAUSE_MS: u64 = 100;
 pub(crate) const UNSHARED: &str =
     "Other desks cannot see this change until it is recorded on the ledger. This desk keeps retrying";
 
-/// A marker to append, with its party and the number of earlier ones.
-type NewMarker = (Party, usize, MarkerContent);
+/// A marker to append, with its party and its number.
+type NewMarker = (Party, u64, MarkerContent);
 
 /// Records local stops on the ledger.
 #[derive(Debug)]
@@ -152,8 +153,8 @@ impl Publisher {
                 let revision = replica.revision().filter(|_| replica.is_pending)?;
                 Some((
                     party,
-                    chain.revisions.len(),
-                    MarkerContent { subject, revision, control: replica.control.clone() },
+                    chain.next_number,
+                    MarkerContent::after(chain, subject, revision, replica.control.clone()),
                 ))
             };
             let markers: Vec<NewMarker> = replicas.zip(subjects).filter_map(marker).collect();
@@ -167,15 +168,20 @@ impl Publisher {
     async fn marker_of(&self, cancellation: &Cancellation) -> Result<Vec<NewMarker>, Problem> {
         let (party, subject) = (cancellation.party, cancellation.subject());
         let chain = self.controls.read(party, subject).await?;
-        if chain.control.cancelled_by.is_some() || is_planted(Flaw::StopStaysLocal) {
-            self.gate.references().cancelled.remove(&subject);
+        let is_recorded =
+            cancellation.revision.map_or(chain.control.cancelled_by.is_some(), |own| chain.revisions.contains(&own));
+        if is_recorded || is_planted(Flaw::StopStaysLocal) {
+            // a later request still needs its marker
+            if let Entry::Occupied(pending) = self.gate.references().cancelled.entry(subject)
+                && pending.get().revision == cancellation.revision
+            {
+                pending.remove();
+            }
             return Ok(Vec::new());
         }
-        let control = Control { cancelled_by: Some(cancellation.by.clone()), ..Control::default() };
-        Ok(vec![(
-            party,
-            chain.revisions.len(),
-            MarkerContent { subject, revision: self.client.nonce(), control },
-        )])
+        let cancelled_by = chain.control.cancelled_by.clone().or_else(|| Some(cancellation.by.clone()));
+        let revision = cancellation.revision.unwrap_or_else(|| self.client.nonce());
+        let content = MarkerContent::after(&chain, subject, revision, Control { cancelled_by, ..Control::default() });
+        Ok(vec![(party, chain.next_number, content)])
     }
 }

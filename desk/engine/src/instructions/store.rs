@@ -172,7 +172,9 @@ impl InstructionStore {
     /// Cancels a reference that has no queued instruction. Begins at once.
     pub(super) fn add_cancellation(
         &self,
-        Cancellation { party, reference, by }: Cancellation,
+        party: Party,
+        reference: SettlementReference,
+        by: String,
     ) -> impl Future<Output = Result<(), Problem>> {
         self.run(move |it| it.execute(ADD_CANCELLATION, params![reference.as_str(), party.as_bytes(), by]).map(drop))
     }
@@ -180,7 +182,7 @@ impl InstructionStore {
     pub(super) async fn pending_cancellations(&self) -> Result<Vec<Cancellation>, Problem> {
         let read = |row: &Row<'_>| {
             let reference = row.get::<_, String>(0)?.parse().map_err(|fault| FromSqlError::Other(Box::new(fault)))?;
-            Ok(Cancellation { reference, party: Party::from_bytes(row.get(1)?), by: row.get(2)? })
+            Ok(Cancellation { reference, party: Party::from_bytes(row.get(1)?), by: row.get(2)?, revision: None })
         };
         self.run(move |it| {
             it.prepare("SELECT reference, party, token FROM cancellations WHERE is_pending = 1")?

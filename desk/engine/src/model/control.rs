@@ -3,11 +3,13 @@
 //! Desks share them through a numbered chain of markers on the ledger. Each marker has the whole state, and the ledger accepts each
 //! number once. The encodings are part of the marker's format and of the store's.
 //!
-//! Invariant: a stop is lifted only by a desk that knew of it. Concurrent changes merge so that the stops of both remain.
+//! Invariant: every hold stays pending until it has a marker of its own, even if it repeats another, and a release lifts only the
+//! markers that its desk had seen. Concurrent changes merge so that the stops of both remain.
 
 use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use flaws::{Flaw, is_planted};
 use ledger::LogTime;
 use ledger::identifier::canonical_bytes;
 
@@ -137,6 +139,26 @@ pub(crate) struct ControlChain {
     /// The newest marker's position on the ledger, and its content.
     pub(crate) position: u64,
     pub(crate) control: Control,
+    /// The number of the next marker.
+    pub(crate) next_number: u64,
+}
+
+impl ControlChain {
+    /// Adds the next marker in ledger order. `seen` is the position of the newest marker that its desk knew, if it says so.
+    ///
+    /// Numbers normally keep a desk from writing past a marker that it has not seen, but pruning makes them available again.
+    pub(crate) fn push(&mut self, position: u64, revision: u64, control: &Control, seen: Option<u64>) {
+        let is_concurrent = seen.is_some_and(|seen| seen < self.position);
+        let earlier = std::mem::take(&mut self.control);
+        let kept =
+            if is_concurrent { earlier } else { Control { cancelled_by: earlier.cancelled_by, ..Control::default() } };
+        (self.position, self.control) = (position, control.clone().join(&kept));
+        self.revisions.push(revision);
+        if self.control != *control {
+            // the merged state is news to the marker's own desk too
+            self.revisions.push(!revision);
+        }
+    }
 }
 
 /// One desk's copy of a reference's controls.
@@ -155,6 +177,14 @@ pub(crate) struct ControlReplica {
 impl ControlReplica {
     pub(crate) fn revision(&self) -> Option<u64> {
         self.revisions.last().copied()
+    }
+
+    /// Places a hold. A file's hold does not replace a manual one, because a later file could then release it.
+    pub(crate) fn place_hold(&mut self, level: HoldLevel, hold: Hold, now: LogTime) {
+        let placed = Control { holds: [(level, hold)].into(), ..Control::default() }.join(&self.control);
+        if std::mem::replace(&mut self.control, placed) != self.control || !is_planted(Flaw::RepeatedHoldUnmarked) {
+            self.add_revision(now);
+        }
     }
 
     /// Records that `control` has changed locally.
@@ -180,9 +210,10 @@ impl ControlReplica {
             return;
         }
         let is_superseded = self.revision().is_none_or(|own| chain.revisions.contains(&own));
+        let owes_marker = self.is_pending && !is_superseded && !self.control.holds.is_empty();
         self.control = if is_superseded { chain.control.clone() } else { chain.control.clone().join(&self.control) };
         (self.revisions, self.is_pending) = (vec![newest], false);
-        if self.control != chain.control {
+        if owes_marker || self.control != chain.control {
             self.add_revision(now);
         }
     }
@@ -192,24 +223,28 @@ impl ControlReplica {
 mod tests {
     use super::*;
 
-    /// Runs steps such as `a:hold` on two desks. Returns whether both end on hold.
+    /// Runs steps such as `a:hold` on three desks. Returns whether `a` and `b` end on hold.
     fn ends_on_hold(steps: &str) -> bool {
-        let (mut desks, mut chain) = (<[ControlReplica; 2]>::default(), ControlChain::default());
+        let (mut desks, mut chain) = (<[ControlReplica; 3]>::default(), ControlChain::default());
         for (time, step) in (0..).zip(steps.split(' ').chain(["a:sync", "b:sync", "a:sync"])) {
             let (first, now) = (desks[0].clone(), LogTime::from_unix_millis(time));
-            let desk = &mut desks[usize::from(step.starts_with('b'))];
+            let desk = &mut desks[usize::from(step.as_bytes()[0] - b'a')];
             match &step[2..] {
                 "copy" => *desk = first,
-                "sync" => {
-                    desk.merge(&chain, now);
-                    if desk.is_pending {
-                        chain.revisions.extend(desk.revision());
-                        (chain.position, chain.control) = (time, desk.control.clone());
+                // `blind` writes under the number of a pruned marker, without having seen the newer ones
+                how @ ("sync" | "blind") => {
+                    if how == "sync" {
+                        desk.merge(&chain, now);
+                    }
+                    if let Some(revision) = desk.revision().filter(|_| desk.is_pending) {
+                        chain.push(time, revision, &desk.control, Some(desk.position));
                     }
                 }
-                change => {
-                    let hold = (HoldLevel::Party, Hold { by: String::new(), source: HoldSource::Request });
-                    desk.control.holds = (change == "hold").then_some(hold).into_iter().collect();
+                "hold" => {
+                    desk.place_hold(HoldLevel::Party, Hold { by: String::new(), source: HoldSource::Request }, now)
+                }
+                _release => {
+                    desk.control.holds.clear();
                     desk.add_revision(now);
                 }
             }
@@ -228,6 +263,9 @@ mod tests {
             ("a:hold a:sync b:sync b:release a:hold", true),
             ("a:hold a:sync b:sync a:release b:hold", true),
             ("a:hold a:sync a:release b:copy a:sync a:hold", true),
+            ("a:hold a:sync b:sync b:release c:hold c:sync", true),
+            ("a:hold a:sync b:sync b:release a:hold a:sync b:blind", true),
+            ("a:hold a:sync b:sync b:release a:hold a:sync b:blind b:sync b:release", false),
         ] {
             assert_eq!(ends_on_hold(steps), is_held, "{steps}");
         }

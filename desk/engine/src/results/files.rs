@@ -95,6 +95,10 @@ pub struct LineResult {
     /// Identifies the line's queued instruction. Query that instruction for its current state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub instruction: Option<KeptUnder>,
+    /// True if the line's hold, cancellation or other change binds only this desk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub local_only: bool,
     /// The cursor of the settlement's event.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
@@ -126,6 +130,7 @@ impl From<&LineReport> for LineResult {
                 .instruction
                 .as_ref()
                 .map(|it| KeptUnder { party: it.party.clone(), reference: it.reference.clone() }),
+            local_only: report.local_only,
             position: report.settlement.as_ref().map(|settlement| settlement.position.clone()),
             warnings: report.warnings.clone(),
             problem: report.error.as_ref().map(PastProblem::from),

@@ -4,6 +4,7 @@
 //! less than [`LEASE`] ago, and a stop is acknowledged only when its marker is that old. So a payment needs no extra round trip.
 
 mod key;
+mod pruned;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +15,7 @@ use flaws::{Flaw, is_planted};
 use key::MarkerKey;
 use ledger::{NoteId, Party};
 use proto::{Problem, ProblemKind};
+use pruned::MarkerSearch;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -49,6 +51,7 @@ pub(crate) struct ControlLog {
     lookup: Arc<Lookup>,
     calendar: Arc<Calendar>,
     keys: Mutex<BTreeMap<Party, Arc<OnceCell<MarkerKey>>>>,
+    searches: Mutex<BTreeMap<Party, Arc<MarkerSearch>>>,
     /// The journal has everything that was acknowledged before this instant.
     current_at: Mutex<Option<Instant>>,
     lease_used: Notify,
@@ -71,6 +74,7 @@ impl ControlLog {
             lookup: Arc::clone(lookup),
             calendar: Arc::clone(calendar),
             keys: Mutex::default(),
+            searches: Mutex::default(),
             current_at: Mutex::default(),
             lease_used: Notify::new(),
         })
@@ -117,24 +121,27 @@ impl ControlLog {
             return Ok(chain);
         }
         let key = self.key(party).await?;
-        for name in (0..).map(|number| key.name(&subject, number)) {
+        let (mut markers, mut next) = (BTreeMap::new(), Some(0));
+        while let Some(number) = next {
+            let name = key.name(&subject, number);
             if !has_gaps && !self.journal.markers().contains(&party, &name) {
                 break;
             }
-            let Some(record) = Box::pin(self.lookup.recall(party, party, &marker_reference(&name))).await? else {
-                break;
+            next = match Box::pin(self.lookup.recall_or_pruned(party, party, &marker_reference(&name))).await? {
+                (Some(record), _) => {
+                    let content = content_of(&key, &record).unwrap_or_else(|| unreadable(subject, record.position));
+                    markers.insert(record.position, content);
+                    chain.next_number = number + 1;
+                    Some(chain.next_number)
+                }
+                (None, Some(pruned)) if !is_planted(Flaw::MarkersEndAtPruned) => {
+                    Box::pin(self.next_retained(party, subject, number, pruned.before_batch)).await?
+                }
+                (None, _) => None,
             };
-            let content = key
-                .open(record.nonce, record.references.iter().map(|(_, it, _)| it))
-                .unwrap_or_else(|| unreadable(subject, record.position));
-            if record.position < chain.position {
-                // the ledger pruned an earlier number, which was then used again
-                chain.revisions.insert(0, content.revision);
-            } else {
-                chain.revisions.push(content.revision);
-                (chain.position, chain.control) = (record.position, content.control);
-            }
         }
+        // not by number, because the number of a pruned marker can be used again
+        markers.into_iter().for_each(|(position, it)| chain.push(position, it.revision, &it.control, it.seen));
         Ok(chain)
     }
 
@@ -144,17 +151,17 @@ impl ControlLog {
         let Some(party) = party.filter(|party| is_marker(&record.legs) && self.names.is_own(party)) else {
             return Ok(None);
         };
-        Ok(self
-            .key(party)
-            .await?
-            .open(record.nonce, record.references.iter().map(|(_, it, _)| it))
-            .map(|it| it.subject))
+        Ok(content_of(&self.key(party).await?, record).map(|it| it.subject))
     }
 
-    /// Appends markers of one party, each after the given number of earlier ones. Returns when the journal has them.
+    pub(crate) fn new_revision(&self) -> u64 {
+        self.client.nonce()
+    }
+
+    /// Appends markers of one party, each under the given number. Returns when the journal has them.
     ///
     /// They bypass the outbox: the store keeps them pending, and a late copy finds its number taken.
-    pub(crate) async fn append(&self, party: Party, markers: Vec<(usize, MarkerContent)>) -> Result<(), EngineError> {
+    pub(crate) async fn append(&self, party: Party, markers: Vec<(u64, MarkerContent)>) -> Result<(), EngineError> {
         let (key, signer, other) = (self.key(party).await?, self.names.signer(&party)?, single_use_key(&self.client));
         // a wrong local clock must not keep a stop off the ledger
         self.calendar.calibrate().await?;
@@ -166,7 +173,7 @@ impl ControlLog {
             let (mut transaction, mut count) = (TransactionBuilder::new(context), 0);
             while let Some((number, content)) = markers.next_if(|_| count < REFERENCES_MAX) {
                 let nonce = self.client.nonce();
-                let references = key.seal(u64::try_from(number).unwrap_or(u64::MAX), nonce, &content);
+                let references = key.seal(number, nonce, &content);
                 count += references.len();
                 add_marker(&mut transaction, [party, other.party()], nonce, references);
             }
@@ -198,6 +205,10 @@ impl ControlLog {
     }
 }
 
+fn content_of(key: &MarkerKey, record: &SettlementRecord) -> Option<MarkerContent> {
+    key.open(record.nonce, record.references.iter().map(|(_, it, _)| it))
+}
+
 /// A marker in an unknown format counts as a hold that only an administrator can release.
 fn unreadable(subject: NoteId, revision: u64) -> MarkerContent {
     let hold = Hold { by: "a desk of a newer version".to_owned(), source: HoldSource::Request };
@@ -205,5 +216,6 @@ fn unreadable(subject: NoteId, revision: u64) -> MarkerContent {
         subject,
         revision,
         control: Control { holds: [(HoldLevel::Administrator, hold)].into(), ..Control::default() },
+        seen: None,
     }
 }

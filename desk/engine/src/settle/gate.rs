@@ -53,6 +53,8 @@ pub(crate) struct Cancellation {
     pub(crate) party: Party,
     pub(crate) reference: SettlementReference,
     pub(crate) by: String,
+    /// The marker for which a request waits. Without it, any marker that cancels the reference is enough.
+    pub(crate) revision: Option<u64>,
 }
 
 impl Cancellation {
@@ -145,6 +147,10 @@ impl SettlementGate {
 
     pub(crate) fn set_rules(&self, rules: DayRules) {
         *self.rules.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(rules);
+    }
+
+    pub(crate) fn new_revision(&self) -> u64 {
+        self.controls.new_revision()
     }
 
     pub(crate) fn references(&self) -> MutexGuard<'_, GateReferences> {

@@ -43,20 +43,24 @@ impl Twins {
             }
             for scene in (1..=SCENES).take_while(|_| self.world.violated().is_none()) {
                 let payment = &self.new_payment().await;
-                match self.dice.between(0..=11) {
+                match self.dice.between(0..=14) {
                     // last, because it leaves a cluster of one node
                     0..=3 if has_faults && scene == SCENES => Box::pin(self.restore_ledger(payment)).await,
+                    // last, because other scenes rely on old references
+                    4..=7 if has_faults && scene == SCENES => Box::pin(self.prune_markers(payment)).await,
                     0..=5 => Box::pin(self.stop_and_retry(payment, has_faults)).await,
                     6 => Box::pin(self.retry_at_stalled_desk(payment)).await,
                     7 => Box::pin(self.stop_in_flight(payment)).await,
                     8 => Box::pin(self.skew_clock(payment)).await,
                     9 => Box::pin(self.split_payment(payment)).await,
                     10 => Box::pin(self.lose_settings(payment)).await,
+                    11 | 12 if has_faults => Box::pin(self.repeat_hold_after_outage(payment)).await,
+                    13 => Box::pin(self.hold_offered_sale(payment)).await,
                     _ => Box::pin(self.fund_legs_in_turn(payment)).await,
                 }
             }
         };
-        let has_ended = timeout(RECOVERY_TIMEOUT, Box::pin(scenes)).await.is_ok();
+        let has_ended = timeout(RECOVERY_TIMEOUT * 2, Box::pin(scenes)).await.is_ok();
         self.check(Property::Recovery, has_ended, || "a scene with two desks does not end".to_owned());
         self.desks.iter().for_each(|desk| _ = desk.crash());
     }
@@ -264,7 +268,7 @@ impl Twins {
         self.expect_settled(&swap.reference, "although both legs have arrived").await;
     }
 
-    async fn queue(&self, desk: usize, payment: &KeptRequest) -> KeptView {
+    pub(super) async fn queue(&self, desk: usize, payment: &KeptRequest) -> KeptView {
         loop {
             let route = self.one_of(&[Route::Queued, Route::QueuedFile]);
             if let Some(view) = self.send(desk, route, payment).await {
@@ -279,7 +283,7 @@ impl Twins {
         }
     }
 
-    async fn expect_unsettled(&self, payment: &KeptRequest, when: &str) {
+    pub(super) async fn expect_unsettled(&self, payment: &KeptRequest, when: &str) {
         sleep(SETTLING).await;
         self.check(Property::AsWritten, self.settlements_of(&payment.reference) == 0, || {
             format!("a stopped payment settles {when}: {}", payment.reference)
@@ -287,7 +291,7 @@ impl Twins {
         self.world.tally("a stopped payment stays unsettled");
     }
 
-    async fn expect_settled(&self, reference: &str, when: &str) {
+    pub(super) async fn expect_settled(&self, reference: &str, when: &str) {
         for _ in (0..100).take_while(|_| self.settlements_of(reference) == 0) {
             sleep(RETRY_PAUSE).await;
         }
@@ -296,7 +300,7 @@ impl Twins {
         });
     }
 
-    fn one_of<T: Copy>(&self, items: &[T]) -> T {
+    pub(super) fn one_of<T: Copy>(&self, items: &[T]) -> T {
         *self.dice.pick(items).expect("there is a choice")
     }
 }

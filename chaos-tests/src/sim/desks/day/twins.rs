@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use desk_engine::{
-    Caller, DaySettings, Engine, FileOptions, KeptAction, KeptChange, KeptName, KeptRequest, KeptView, Sight,
+    Caller, DaySettings, Engine, FileOptions, KeptAction, KeptChange, KeptName, KeptRequest, KeptView, LineReport,
+    Sight,
 };
 use futures::{StreamExt, stream};
 use ledger::{AssetDescription, AssetType, Quantity};
@@ -169,10 +170,26 @@ impl Twins {
         payment: &KeptRequest,
         status: &str,
     ) -> Option<KeptView> {
-        let (KeptRequest { reference, .. }, cells, date) =
-            (payment, payment.deliver.replace(' ', ","), payment.settlement_date.as_deref().unwrap_or_default());
+        self.report_of_row(desk, route, payment, status).await?.instruction.map(|view| *view)
+    }
+
+    /// Sends a file with one payment or sale.
+    pub(super) async fn report_of_row(
+        &self,
+        desk: usize,
+        route: Route,
+        request: &KeptRequest,
+        status: &str,
+    ) -> Option<LineReport> {
+        let (KeptRequest { reference, deliver, .. }, date) =
+            (request, request.settlement_date.as_deref().unwrap_or_default());
+        let (headings, cells) = match &request.receive {
+            None => ("payer,payee", format!("alice,bob,{deliver}")),
+            Some(cash) => ("party,side,counterparty,quantity,security", format!("alice,sell,bob,{deliver},{cash}")),
+        };
         let file = Bytes::from(format!(
-            "reference,payer,payee,amount,currency,status,settlement date\n{reference},alice,bob,{cells},{status},{date}\n"
+            "reference,{headings},amount,currency,status,settlement date\n{reference},{},{status},{date}\n",
+            cells.replace(' ', ",")
         ));
         let options =
             FileOptions { keep: route == Route::QueuedFile, id: Some(self.dice.number()), ..FileOptions::default() };
@@ -186,7 +203,7 @@ impl Twins {
             })
             .await?;
         self.world.record(&TraceEvent::Note(&format!("desk {desk} reports: {}", report.detail())));
-        report.instruction.map(|view| *view)
+        Some(report)
     }
 
     pub(super) async fn change(

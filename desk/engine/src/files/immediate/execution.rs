@@ -28,6 +28,7 @@ impl FileSession {
             Some(report) => report,
             None => self.name_as_kept(self.at_once(line).await),
         };
+        report.mark_if_local();
         report.party = line.names.first().filter(|_| line.message.is_some()).map(|name| name.party);
         if report.error.is_some() {
             report.written = Some(Box::new((line.own_reference().map(str::to_owned), line.written.clone())));

@@ -27,7 +27,6 @@ use crate::files::report::LineReport;
 use crate::instructions::UNSHARED;
 use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementStatus, time_text};
-use crate::settle::gate::Cancellation;
 
 /// Why a line is not to be settled.
 #[derive(Debug, Clone)]
@@ -89,6 +88,7 @@ impl FileSession {
             && !self.dry_run
             && !self.runner.day.for_files().until_cancelled_everywhere(&references).await
         {
+            report.local_only = true;
             report.remark(UNSHARED);
         }
         // a row of a kept file may call off another row of it
@@ -177,12 +177,7 @@ impl FileSession {
         self.caller.still_valid()?;
         match &own {
             _ if cancels => {
-                day.cancel_reference(Cancellation {
-                    party: name.party,
-                    reference: name.own().clone(),
-                    by: self.caller.name().to_owned(),
-                })
-                .await?;
+                day.cancel_reference(name.party, name.own(), self.caller.name()).await?;
                 self.runner.journal.set_cancelled(name.id()).await?;
             }
             Some(own) => standings.hold(name.party, own).await?,

@@ -1,5 +1,6 @@
 //! The instruction that a line becomes.
 
+use flaws::{Flaw, is_planted};
 use ledger::{LogTime, SettlementReference};
 use proto::Problem;
 use trades::{CalendarDay, LineDue};
@@ -7,12 +8,14 @@ use trades::{CalendarDay, LineDue};
 use super::{Keeping, contradiction};
 use crate::base::error::{EngineError, parsed};
 use crate::files::amendments::RowOptions;
+use crate::files::immediate::standing::Standing;
 use crate::files::lines::FileSession;
 use crate::files::plan::{LinePlan, LineWork, TRADE_EXPIRES_IN};
 use crate::files::planned::PlannedLine;
 use crate::instructions::StatedTerms;
 use crate::model::calendar::SettlementDate;
 use crate::model::instruction::InstructionAction;
+use crate::model::record::{OfferReference, SettlementStatus};
 use crate::model::request::{KeptAction, KeptRequest};
 
 impl FileSession {
@@ -100,7 +103,7 @@ impl FileSession {
         }))
     }
 
-    /// Whether it was sent before without being kept, and has left something that counts.
+    /// Whether the line was already proposed, settled or stopped without being queued.
     async fn has_begun_at_once(&self, line: &PlannedLine) -> Result<bool, EngineError> {
         let journal = &self.runner.journal;
         for (index, name) in line.names.iter().enumerate() {
@@ -108,7 +111,16 @@ impl FileSession {
             // a line releases only what its own party has held
             let is_stopped = line.may_be_stopped
                 && (journal.is_cancelled(name.id()).await? || (index > 0 && journal.is_unreleased(name.id()).await?));
-            if is_stopped || self.runner.matcher.standings().own(name, false).await?.is_some() {
+            // an open offer belongs to an instruction that another desk has queued, so a hold has to reach that desk
+            let is_held_offer = |own: &Standing| {
+                line.is_held()
+                    && own.status() == SettlementStatus::Open
+                    && OfferReference::of(&own.record).is_some_and(|(seller, _)| seller == name.party)
+                    && !is_planted(Flaw::FileHoldStaysLocal)
+            };
+            if is_stopped
+                || self.runner.matcher.standings().own(name, false).await?.is_some_and(|own| !is_held_offer(&own))
+            {
                 return Ok(true);
             }
         }

@@ -7,6 +7,7 @@ use ledger::{Party, SettlementReference};
 use rusqlite::{Connection, Result, params};
 
 use super::tables::JournalTables;
+use crate::model::marker::MARKER_PREFIX;
 use crate::model::record::{OfferReference, SettlementRecord};
 
 impl JournalTables<'_> {
@@ -14,7 +15,9 @@ impl JournalTables<'_> {
     pub(super) fn add_given(&self, party: &Party, reference: &SettlementReference, position: i64) -> Result<()> {
         let mut insert = self.connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
         let row = params![reference.as_str(), party.as_bytes(), position];
-        if insert.execute(row)? == 0 && self.is_second_row(party, reference)? {
+        // the name of a pruned marker can be used again, and the new marker counts
+        let is_marker = reference.as_str().starts_with(MARKER_PREFIX);
+        if insert.execute(row)? == 0 && (is_marker || self.is_second_row(party, reference)?) {
             self.connection.execute("INSERT OR REPLACE INTO given VALUES (?, ?, ?)", row)?;
         }
         if let Some(plain) = other_form(reference.as_str()) {

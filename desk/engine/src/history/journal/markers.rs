@@ -15,12 +15,15 @@ pub(crate) struct MarkerIndex(Mutex<Markers>);
 #[derive(Debug)]
 struct Markers {
     names: BTreeMap<Party, BTreeSet<[u8; NAME_BYTES]>>,
+    /// The same names, in the order in which they were added.
+    in_order: BTreeMap<Party, Vec<[u8; NAME_BYTES]>>,
     added_at: Instant,
 }
 
 impl MarkerIndex {
     pub(super) fn load(connection: &Connection) -> rusqlite::Result<Self> {
-        let index = Self(Mutex::new(Markers { names: BTreeMap::new(), added_at: Instant::now() }));
+        let index =
+            Self(Mutex::new(Markers { names: BTreeMap::new(), in_order: BTreeMap::new(), added_at: Instant::now() }));
         let mut query =
             connection.prepare("SELECT party, reference FROM given WHERE reference > ?1 AND reference < ?1 || 'g'")?;
         for row in query.query_map([MARKER_PREFIX], |row| <([u8; 32], String)>::try_from(row))? {
@@ -42,6 +45,11 @@ impl MarkerIndex {
         self.lock().names.get(party).is_some_and(|names| names.contains(name))
     }
 
+    /// A party's markers by index. New ones come last.
+    pub(crate) fn nth(&self, party: &Party, index: usize) -> Option<[u8; NAME_BYTES]> {
+        self.lock().in_order.get(party)?.get(index).copied()
+    }
+
     /// Every marker in the journal had committed by then.
     pub(crate) fn added_at(&self) -> Instant {
         self.lock().added_at
@@ -51,7 +59,9 @@ impl MarkerIndex {
         let mut name = [0; NAME_BYTES];
         if reference.strip_prefix(MARKER_PREFIX).is_some_and(|digits| hex::decode_to_slice(digits, &mut name).is_ok()) {
             let mut markers = self.lock();
-            markers.names.entry(party).or_default().insert(name);
+            if markers.names.entry(party).or_default().insert(name) {
+                markers.in_order.entry(party).or_default().push(name);
+            }
             markers.added_at = Instant::now();
         }
     }

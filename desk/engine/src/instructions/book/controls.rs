@@ -1,9 +1,10 @@
 //! How the book takes in the ledger's markers, and what it has to share.
 
-use ledger::NoteId;
 use ledger::identifier::canonical_bytes;
+use ledger::{LogTime, NoteId, Party, SettlementReference};
 
 use super::Book;
+use crate::instructions::entry::{Actor, QueuedInstruction};
 use crate::model::control::{Approval, ControlChain};
 use crate::settle::gate::Cancellation;
 
@@ -21,10 +22,38 @@ impl Book {
         }
     }
 
+    /// Places a hold in the given way. One that repeats an existing hold adds nothing to the history.
+    pub(in crate::instructions) fn hold(
+        &mut self,
+        number: u64,
+        actor: Actor<'_>,
+        place: fn(&mut QueuedInstruction, Actor<'_>, LogTime),
+    ) {
+        let Some(entry) = self.entries.get_mut(&number).map(|open| &mut open.entry) else { return };
+        let before = entry.holds();
+        place(entry, actor, self.now);
+        if entry.holds() != before {
+            entry.note(self.now, actor.name, "put it on hold");
+        }
+        self.save(number);
+    }
+
     /// Stores a change that is no step of the instruction's history.
     pub(in crate::instructions) fn save(&mut self, number: u64) {
         self.stale.insert(number);
         self.changed.insert(number);
+    }
+
+    /// Gives a cancellation request its own marker for each reference, because the ledger may have pruned an earlier one.
+    pub(in crate::instructions) fn request_cancellation(
+        &mut self,
+        references: Vec<(Party, SettlementReference)>,
+        by: &str,
+    ) {
+        for (party, reference) in references {
+            let revision = Some(self.gate.new_revision());
+            self.add_cancellation(Cancellation { party, reference, by: by.to_owned(), revision });
+        }
     }
 
     pub(in crate::instructions) fn add_cancellation(&mut self, cancellation: Cancellation) {

@@ -76,9 +76,20 @@ impl QueuedInstruction {
     /// The desk's own hold becomes the actor's, which a release after a restore leaves alone.
     pub(in crate::instructions) fn place_hold(&mut self, actor: Actor<'_>, now: LogTime) {
         self.hold = None;
-        self.update(now, |control| {
-            _ = control.holds.insert(actor.level, Hold { by: actor.name.to_owned(), source: actor.source })
-        });
+        for replica in self.replicas() {
+            replica.place_hold(actor.level, Hold { by: actor.name.to_owned(), source: actor.source }, now);
+        }
+    }
+
+    /// Handles a repeated submission on hold. It does not undo a release, but a response that shows a hold acknowledges one.
+    pub(in crate::instructions) fn repeat_hold(&mut self, actor: Actor<'_>, now: LogTime) {
+        if let Some((level, Hold { by, source })) = self.control().holds.pop_first() {
+            let own = self.hold.take();
+            self.place_hold(Actor { name: &by, level, source }, now);
+            self.hold = own;
+        } else if self.hold.is_some() || self.stop() == Some(Stop::OtherTerms) {
+            self.place_hold(actor, now);
+        }
     }
 
     /// The holds that a release lifts: the highest that the actor may. A file lifts only the holds of files.
@@ -206,10 +217,14 @@ impl QueuedInstruction {
         }
     }
 
-    fn update(&mut self, now: LogTime, change: impl Fn(&mut Control)) {
+    fn replicas(&mut self) -> &mut [ControlReplica] {
         let count = self.references().len();
         self.controls.replicas.resize_with(count, ControlReplica::default);
-        for replica in &mut self.controls.replicas {
+        &mut self.controls.replicas
+    }
+
+    fn update(&mut self, now: LogTime, change: impl Fn(&mut Control)) {
+        for replica in self.replicas() {
             let before = replica.control.clone();
             change(&mut replica.control);
             if replica.control != before {

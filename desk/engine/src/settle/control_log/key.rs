@@ -6,7 +6,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, NoteId, SettlementReference};
 
 use crate::base::error::EngineError;
-use crate::model::control::Control;
+use crate::model::control::{Control, ControlChain};
 use crate::model::marker::{CONTENT_BYTES, MARKER_PREFIX, NAME_BYTES, marker_asset, marker_reference};
 
 const FORMAT: u8 = 1;
@@ -20,6 +20,15 @@ pub(crate) struct MarkerContent {
     pub(crate) subject: NoteId,
     pub(crate) revision: u64,
     pub(crate) control: Control,
+    /// The position of the newest marker that its desk knew. Release 0.3.0 ignores it, and leaves padding in its place.
+    pub(crate) seen: Option<u64>,
+}
+
+impl MarkerContent {
+    /// The marker that continues a chain.
+    pub(crate) const fn after(chain: &ControlChain, subject: NoteId, revision: u64, control: Control) -> Self {
+        Self { subject, revision, control, seen: Some(chain.position) }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -82,6 +91,8 @@ impl MarkerKey {
         let digits = references.map(|it| it.as_str().strip_prefix(MARKER_PREFIX)).collect::<Option<String>>()?;
         let mut bytes = hex::decode(digits).ok()?;
         self.apply_keystream(name, nonce, &mut bytes);
+        // stands for a missing `seen` if the content fills its last block
+        bytes.push(0);
         MarkerContent::deserialize(&mut bytes.strip_prefix(&[FORMAT])?).ok()
     }
 
@@ -121,7 +132,9 @@ mod tests {
                 authors: vec!["c".to_owned()],
             }),
         };
-        let content = MarkerContent { subject: NoteId::from_bytes([4; 32]), revision: 5, control };
+        let content = MarkerContent { subject: NoteId::from_bytes([4; 32]), revision: 5, control, seen: None };
+        let with_position = MarkerContent { seen: Some(8), ..content.clone() };
+        assert_eq!(key.open(7, key.seal(6, 7, &with_position).iter()), Some(with_position));
         let sealed = key.seal(6, 7, &content);
         assert_eq!(key.open(7, sealed.iter()), Some(content));
         assert_eq!(

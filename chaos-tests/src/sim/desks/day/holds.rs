@@ -1,0 +1,178 @@
+//! Scenes for the rule that every acknowledged hold has its own marker, and that a release lifts only the markers that its desk saw.
+//!
+//! They add cluster outages, repeated requests and pruning to those of [`stops`](super::stops), and use the same model.
+
+use std::time::Duration;
+
+use desk_engine::{KeptAction, KeptChange, KeptRequest, KeptState};
+use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use ledger::setting::Setting;
+use state::LedgerState;
+use tokio::time::sleep;
+
+use super::clerks::{AUTHORS, RETRY_PAUSE};
+use super::twins::{Route, Twins, token};
+use crate::sim::desks::hosts::DeskHost;
+use crate::sim::desks::orders::Trader;
+
+/// References outlast history by enough for a scene to use the difference.
+const KEEP_REFERENCES_MS: u64 = 4 * KEEP_HISTORY_MS_MIN;
+/// The routes of a hold. `None` is a hold request.
+const HOLD_ROUTES: [Option<Route>; 4] =
+    [Some(Route::Queued), Some(Route::QueuedFile), Some(Route::ImmediateFile), None];
+
+impl Twins {
+    /// The second desk accepts a release during an outage and stops. The first desk then gets the same hold again.
+    pub(super) async fn repeat_hold_after_outage(&self, payment: &KeptRequest) {
+        let route = self.one_of(&HOLD_ROUTES);
+        if route != Some(Route::Queued) {
+            self.queue(0, payment).await;
+        }
+        self.hold(0, route, payment).await;
+        self.queue(1, payment).await;
+        self.fund(Trader::Alice, &payment.reference, 100).await;
+
+        let cluster = self.venue.present(|era| era.cluster.clone());
+        cluster.nodes().into_iter().for_each(|node| _ = cluster.crash(node));
+        self.change(1, AUTHORS[0], payment, KeptChange::Release).await;
+        self.desks[1].crash();
+        for node in cluster.nodes() {
+            cluster.start(node).await;
+        }
+        self.fund(Trader::Carol, &payment.reference, 1).await;
+        sleep(Duration::from_millis(self.dice.between(0..=5_000))).await;
+
+        let route = if self.dice.chance(500) { route } else { self.one_of(&HOLD_ROUTES) };
+        if matches!(route, Some(Route::Queued | Route::QueuedFile)) && self.dice.chance(400) {
+            self.restart(0, DeskHost::lose_disk).await;
+        }
+        self.hold(0, route, payment).await;
+        self.restart(1, |_crash| {}).await;
+        self.expect_unsettled(payment, "after a repeated hold").await;
+        self.world.tally("a repeated hold outlasts an earlier release");
+        self.release_and_expect_settled(self.one_of(&[0, 1]), payment).await;
+    }
+
+    /// The first desk offers a sale and stops. The second desk gets it on hold, and then again without the hold.
+    pub(super) async fn hold_offered_sale(&self, payment: &KeptRequest) {
+        let mut assets = [payment.clone(), self.new_payment().await];
+        // the symbol that sorts last is the cash
+        assets.sort_by(|left, right| left.reference.cmp(&right.reference));
+        let [security, cash] = assets;
+        let sale = &KeptRequest { action: KeptAction::Trade, receive: Some(cash.deliver.clone()), ..security.clone() };
+        let purchase = &KeptRequest {
+            action: KeptAction::Trade,
+            party: "bob".to_owned(),
+            counterparty: Some("alice".to_owned()),
+            receive: Some(security.deliver),
+            ..cash
+        };
+        self.fund(Trader::Alice, &sale.reference, 100).await;
+        self.fund(Trader::Bob, &purchase.reference, 100).await;
+        while self.send(0, Route::Queued, sale).await.is_none_or(|view| view.state != KeptState::Unmatched) {
+            sleep(RETRY_PAUSE).await;
+        }
+        self.desks[0].crash();
+        self.hold(1, Some(self.one_of(&[Route::Queued, Route::QueuedFile, Route::QueuedFile])), sale).await;
+        self.send(1, Route::Queued, sale).await;
+
+        let buyer = DeskHost::new(&self.world, &self.venue, "twin-buyer", &[Trader::Bob]);
+        buyer.start().await;
+        let buy = |purchase| buyer.ask(|engine| async move { engine.day().keep(&token(AUTHORS[0]), purchase).await });
+        while !matches!(buy(purchase.clone()).await, Some(Ok(_))) {
+            sleep(RETRY_PAUSE).await;
+        }
+        self.expect_unsettled(purchase, "after a hold on another desk's offer").await;
+        self.world.tally("a hold binds a sale that another desk has offered");
+        self.change(1, AUTHORS[0], sale, KeptChange::Release).await;
+        self.expect_settled(&purchase.reference, "after its stop was lifted").await;
+        buyer.crash();
+        self.restart(0, |_crash| {}).await;
+    }
+
+    /// The ledger prunes the first markers of a payment, and the second desk starts without a journal. Either desk then stops it.
+    pub(super) async fn prune_markers(&self, payment: &KeptRequest) {
+        let (history_ms, references_ms) = (Some(KEEP_HISTORY_MS_MIN), Some(KEEP_REFERENCES_MS));
+        let is_set = |state: &LedgerState| {
+            (state.configuration().keep_history_ms, state.keep_references_ms()) == (history_ms, references_ms)
+        };
+        while !self.venue.present(|era| era.cluster.replicas()).iter().any(|(_, replica)| is_set(replica.state())) {
+            self.venue.configure(ConfigurationChange::KeepHistory(history_ms)).await;
+            self.venue.configure(Setting::KeepReferences(references_ms).change()).await;
+            sleep(RETRY_PAUSE).await;
+        }
+        self.desks[1].crash();
+        self.queue(0, payment).await;
+        let is_cancelled = self.dice.chance(250);
+        for _ in 0..self.dice.between(1..=3) {
+            self.hold(0, None, payment).await;
+            self.change(0, AUTHORS[0], payment, if is_cancelled { KeptChange::Cancel } else { KeptChange::Release })
+                .await;
+            if is_cancelled {
+                break;
+            }
+        }
+        self.until_pruned(payment, |state| state.forgotten_references().1.map_or(0, |it| it.before_batch)).await;
+
+        let holder = usize::from(!is_cancelled && self.dice.chance(350));
+        if holder == 1 {
+            // it finds no marker, so it uses the number of a pruned one that the first desk still has
+            self.restart(1, DeskHost::lose_disk).await;
+            self.hold(1, Some(Route::Queued), payment).await;
+        } else {
+            let stop = if is_cancelled { KeptChange::Cancel } else { KeptChange::Hold };
+            while self.change(0, AUTHORS[0], payment, stop.clone()).await.is_none_or(|view| view.local_only) {
+                sleep(RETRY_PAUSE).await;
+            }
+            if self.dice.chance(500) {
+                self.until_pruned(payment, LedgerState::earliest_batch).await;
+            }
+            self.restart(1, DeskHost::lose_disk).await;
+        }
+        self.fund(Trader::Alice, &payment.reference, 100).await;
+        self.send(1 - holder, self.one_of(&Route::ALL), payment).await;
+        self.expect_unsettled(payment, "after its first markers were pruned").await;
+        self.world.tally("a marker binds after earlier ones were pruned");
+        if !is_cancelled {
+            self.queue(1 - holder, payment).await;
+            self.release_and_expect_settled(1 - holder, payment).await;
+        }
+    }
+
+    /// Keeps log time moving until every replica has pruned all that has committed so far.
+    async fn until_pruned(&self, payment: &KeptRequest, first_batch: fn(&LedgerState) -> u64) {
+        let (batch, cluster) = (self.venue.now().batch, self.venue.present(|era| era.cluster.clone()));
+        while cluster.replicas().iter().any(|(_, replica)| first_batch(replica.state()) <= batch) {
+            sleep(Duration::from_secs(2)).await;
+            self.fund(Trader::Carol, &payment.reference, 1).await;
+        }
+    }
+
+    /// Repeats a hold until it is acknowledged as shared.
+    async fn hold(&self, desk: usize, route: Option<Route>, payment: &KeptRequest) {
+        loop {
+            let view = match route {
+                None => self.change(desk, AUTHORS[0], payment, KeptChange::Hold).await,
+                Some(route @ (Route::Queued | Route::Immediate)) => {
+                    self.send(desk, route, &KeptRequest { hold: true, ..payment.clone() }).await
+                }
+                Some(route @ (Route::QueuedFile | Route::ImmediateFile)) => {
+                    match self.report_of_row(desk, route, payment, "hold").await.filter(|it| it.error.is_none()) {
+                        // a queued file promises to share its holds, even if it reports no instruction
+                        Some(report) if report.instruction.is_none() && route == Route::QueuedFile => return,
+                        report => report.and_then(|report| report.instruction).map(|view| *view),
+                    }
+                }
+            };
+            if view.is_some_and(|view| view.state == KeptState::OnHold && !view.local_only) {
+                return;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn release_and_expect_settled(&self, desk: usize, payment: &KeptRequest) {
+        self.change(desk, AUTHORS[0], payment, KeptChange::Release).await;
+        self.expect_settled(&payment.reference, "after its stop was lifted").await;
+    }
+}
