@@ -86,11 +86,13 @@ impl FileMapping {
     pub fn answer(&mut self, option: &str, value: &str) -> Result<(), String> {
         match (option, value.trim().to_ascii_lowercase().as_str()) {
             ("columns", _) => {
+                let mut columns = Vec::new();
                 for entry in value.split([',', '\n']).filter(|entry| !entry.trim().is_empty()) {
                     let why = || format!("{} is not HEADING:MEANING, such as Account:party", quoted(entry));
                     let (heading, meaning) = entry.rsplit_once([':', '=']).ok_or_else(why)?;
-                    self.name_column(heading, meaning.parse()?)?;
+                    columns.push((heading, meaning.parse()?));
                 }
+                self.name_columns(&columns)?;
             }
             ("decimal_mark", mark) => self.decimal_mark = Some(mark.parse()?),
             ("date_order", order) => self.date_order = Some(order.parse()?),
@@ -108,28 +110,29 @@ impl FileMapping {
         Ok(())
     }
 
-    /// Replaces what was said about this heading, in any spelling.
+    /// Sets the meanings of headings, replacing earlier meanings under any spelling.
     ///
     /// # Errors
-    /// If it is no heading, or there are too many.
-    pub fn name_column(&mut self, heading: &str, meaning: ColumnMeaning) -> Result<(), String> {
-        if key_of(heading).is_empty() {
+    /// If a heading has no letter or digit, or the mapping now has too many headings.
+    pub fn name_columns(&mut self, columns: &[(&str, ColumnMeaning)]) -> Result<(), String> {
+        if let Some((heading, _)) = columns.iter().find(|(heading, _)| key_of(heading).is_empty()) {
             return Err(format!(
                 "{} is not a heading: refer to a column without a heading by its number, such as column_4",
                 quoted(heading)
             ));
         }
-        if self.columns.len() >= Self::COLUMNS_MAX {
+        self.replace_columns(columns.iter().copied());
+        if self.columns.len() > Self::COLUMNS_MAX {
             return Err(format!("has more than {} headings", Self::COLUMNS_MAX));
         }
-        self.replace_column(heading, meaning);
         Ok(())
     }
 
-    fn replace_column(&mut self, heading: &str, meaning: ColumnMeaning) {
-        let key = key_of(heading);
-        self.columns.retain(|known, _| key_of(known) != key);
-        self.columns.insert(heading.trim().to_owned(), meaning);
+    fn replace_columns<'a>(&mut self, columns: impl Iterator<Item = (&'a str, ColumnMeaning)>) {
+        let by_key: BTreeMap<_, _> =
+            columns.map(|(heading, meaning)| (key_of(heading), (heading.trim().to_owned(), meaning))).collect();
+        self.columns.retain(|known, _| !by_key.contains_key(&key_of(known)));
+        self.columns.extend(by_key.into_values());
     }
 
     /// These answers, and where there is none, those of `base`.
@@ -144,7 +147,7 @@ impl FileMapping {
             number_cells: self.number_cells.or(base.number_cells),
             ignores_titles: self.ignores_titles || base.ignores_titles,
         };
-        self.columns.iter().for_each(|(heading, meaning)| all.replace_column(heading, *meaning));
+        all.replace_columns(self.columns.iter().map(|(heading, meaning)| (heading.as_str(), *meaning)));
         all
     }
 

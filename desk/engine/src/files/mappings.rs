@@ -101,10 +101,11 @@ impl SavedMapping {
                 .try_for_each(|value| answers.answer(option, value))
                 .map_err(|why| Problem::bad_request(option, why))?;
         }
-        for (heading, meaning) in &self.columns {
-            let named = meaning.parse().and_then(|meaning| answers.name_column(heading, meaning));
-            named.map_err(|why| Problem::bad_request("columns", why))?;
-        }
+        let columns: Result<Vec<_>, String> =
+            self.columns.iter().map(|(heading, meaning)| Ok((heading.as_str(), meaning.parse()?))).collect();
+        columns
+            .and_then(|columns| answers.name_columns(&columns))
+            .map_err(|why| Problem::bad_request("columns", why))?;
         if answers.columns.len() < self.columns.len() {
             return Err(Problem::bad_request("columns", "lists the same heading twice with different spellings"));
         }

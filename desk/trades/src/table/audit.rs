@@ -15,7 +15,7 @@ use crate::fault::quoted;
 use crate::line::LineDue;
 
 /// More are asked once these are answered.
-const QUESTIONS_MAX: usize = 32;
+const QUESTIONS_MAX: usize = 100;
 /// A column of whole numbers that stays this close to the cash in every row is no column of codes. In per cent.
 const FOLLOWS_PERCENT: u128 = 25;
 const PRICE_FORMS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
@@ -84,7 +84,7 @@ impl<'a> ColumnAudit<'a> {
     }
 
     fn is_open(&self, index: usize) -> bool {
-        self.questions.iter().all(|(asked, _)| *asked != index)
+        self.questions.len() < QUESTIONS_MAX && self.questions.iter().all(|(asked, _)| *asked != index)
     }
 
     fn check_followers(&mut self, facts: &RowFacts<'_>) {
@@ -94,11 +94,12 @@ impl<'a> ColumnAudit<'a> {
             let Some(figure) = facts.figure(*index) else { return facts.row.value(*index).is_none() };
             let follows = |cash: Decimal| cash >= Decimal::whole(100) && figure.is_near(cash, FOLLOWS_PERCENT);
             let is_known = figure.is(row.cash) || row.is_net && figure.readings.iter().any(|it| row.is_gross(*it));
-            if asked.is_none() && !is_known {
+            let still_follows = follows(row.cash) || hundredth.is_some_and(follows);
+            if still_follows && asked.is_none() && !is_known {
                 let why = format!("is not read, and {}", OTHER_NUMBER.0);
                 *asked = Some(layout.question(facts.row, *index, &why, OTHER_NUMBER.1));
             }
-            follows(row.cash) || hundredth.is_some_and(follows)
+            still_follows
         });
     }
 

@@ -25,7 +25,7 @@ impl TableLayout {
         let names_currency = self.value(&row, Currency).is_some()
             || self.read.iter().filter_map(|it| it.unit.as_deref()).any(currency::is_well_known);
         for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.kinds).enumerate() {
-            let column = self.read.iter().find(|heading| heading.index == index).map(|heading| heading.column);
+            let column = self.read_at(index).map(|heading| heading.column);
             let has_numbers = column.is_some_and(|column| column.has_numbers());
             // a reference stays the stored text, under which it may have settled before
             if let Some(CellKind::FormattedText { shown }) = kind

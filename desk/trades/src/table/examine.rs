@@ -1,11 +1,12 @@
 //! The review of a table: which mapping and which sheet, the header, and then all rows.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
 
 use super::audit::ColumnAudit;
 use super::columns::ColumnMeaning;
 use super::columns::TableColumn::{Price, Quantity, Security, Side};
-use super::layout::{RowShape, TableLayout, find_in_first_rows};
+use super::layout::{RowShape, TableLayout, check_first_rows, find_in_first_rows};
 use super::results::result_columns;
 use super::rows::value_of;
 use super::survey::RowSurvey;
@@ -22,6 +23,8 @@ use crate::workbook::{MergedCells, UnpackedSheet};
 
 /// How many answers a question about a missing column offers.
 const READINGS_MAX: usize = 60;
+/// An answer is not offered if it would have to ignore more columns than this.
+const REPLACED_COLUMNS_MAX: usize = 16;
 /// With so many known headings, a sheet may be one of trades although it lacks a column.
 const LIKELY_HEADINGS: usize = 3;
 
@@ -145,14 +148,14 @@ fn examine_table(
     let no_header = "the file has no header: one of its first 100 rows must name the columns, such as reference, buyer, seller, \
          quantity, security, amount, currency, separated by commas, semicolons or tabs. Use the columns option to \
          map other headings, as in Deal:reference,Who:payee";
-    let layout =
-        TableLayout::find(&mut source, &form, &mapping.answers, options.is_kept)?.ok_or_else(|| {
-            match mapping.name {
-                Some(_) => mapping.misfit(no_header),
-                None => UnreadableFile::Content(no_header.to_owned()).into(),
-            }
-        })?;
-    let layout = TableLayout { names: options.names.clone(), ..layout };
+    let Some(mut layout) = TableLayout::find(&mut source, &form, &mapping.answers, options.is_kept)? else {
+        check_first_rows(&mut source, &form)?;
+        return Err(match mapping.name {
+            Some(_) => mapping.misfit(no_header),
+            None => UnreadableFile::Content(no_header.to_owned()).into(),
+        });
+    };
+    layout.names.clone_from(&options.names);
     mapping.check_fit(&layout)?;
     let reading = TableReading { mapping: mapping.name, ..layout.listed(reading) };
     layout.check_complete(&reading)?;
@@ -221,10 +224,8 @@ fn asked(question: FileQuestion, reading: Option<&TableReading>) -> ReviewFault 
 impl ChosenMapping {
     /// A column that is only ignored may be missing, unless the file has none of the mapping's.
     fn check_fit(&self, layout: &TableLayout) -> Result<(), ReviewFault> {
-        let is_there = |heading: &str| {
-            let key = key_of(heading);
-            layout.keys.contains(&key) || layout.header.iter().any(|cell| key_of(cell) == key)
-        };
+        let keys: BTreeSet<String> = layout.header.iter().map(|cell| key_of(cell)).chain(layout.keys.clone()).collect();
+        let is_there = |heading: &str| keys.contains(&key_of(heading));
         let columns = &self.answers.columns;
         let has_any = columns.keys().any(|heading| is_there(heading));
         let missing =
@@ -238,8 +239,8 @@ impl ChosenMapping {
             )));
         }
         // what a mapping says is never passed over
-        let is_mapped = |index: usize| columns.keys().any(|heading| key_of(heading) == layout.keys[index]);
-        let unused = layout.unread.iter().find(|column| is_mapped(column.index));
+        let mapped: BTreeSet<String> = columns.keys().map(|heading| key_of(heading)).collect();
+        let unused = layout.unread.iter().find(|column| mapped.contains(&layout.keys[column.index]));
         match unused.map(|column| quoted(&layout.title(column.index))) {
             Some(title) => Err(self.misfit(&format!(
                 "the meaning assigned to column {title} does not apply to this kind of row, or another column \
@@ -297,13 +298,12 @@ impl TableLayout {
             }
         }
         let replaces = !column.may_repeat() || matches!(meaning, "security" | "currency");
-        for rival in self.all(column).filter(|rival| rival.index != index && replaces) {
+        let mut rivals = self.all(column).take_while(|_| replaces).filter(|rival| rival.index != index);
+        for rival in rivals.by_ref().take(REPLACED_COLUMNS_MAX) {
             answer = format!("{answer},{}", self.naming(rival.index, "ignore"));
             words = format!("{words}, and ignore {}", quoted(&self.title(rival.index)));
         }
-        let mut changed = self.clone();
-        changed.headings.entry(column).or_insert(self.read.first()?.clone());
-        (changed.shape() == self.shape() && changed.uses(column)).then_some((answer, words))
+        (rivals.next().is_none() && self.would_use(column)).then_some((answer, words))
     }
 
     fn listed(&self, reading: TableReading) -> TableReading {
@@ -313,7 +313,7 @@ impl TableLayout {
         // empty headings at the end are padding
         let width = self.header.iter().rposition(|cell| !value_of(cell).is_empty()).map_or(0, |last| last + 1);
         let own = (0..width).filter(|index| !results.contains(index));
-        let not_read = own.clone().filter(|index| read.binary_search_by_key(index, |heading| heading.index).is_err());
+        let not_read = own.clone().filter(|index| self.read_at(*index).is_none());
         let header = own.map(|index| value_of(&self.header[index]).to_owned()).collect();
         TableReading {
             read: read.iter().map(|heading| (self.title(heading.index), heading.meaning())).collect(),

@@ -84,6 +84,7 @@ impl<'a> RowFigures<'a> {
             headings
                 .filter_map(|it| Figure::of(row, it.index, conventions))
                 .flat_map(|it| it.readings)
+                .take(CHARGES_MAX)
                 .collect::<Vec<_>>()
         };
         let price = layout.all(Price).next().and_then(|heading| Figure::of(row, heading.index, conventions));

@@ -9,7 +9,7 @@ use super::columns::TableColumn::{
     Deducted, Deliver, ExpiresIn, Factor, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive,
     Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
-use super::columns::{ColumnHeading, ColumnMeaning, KEPT_HEADINGS};
+use super::columns::{ColumnHeading, ColumnMeaning, KEPT_HEADINGS, ValueForm};
 use super::rows::{TableRow, TableRows, value_of};
 use super::unread::UnreadColumn;
 use super::words::{WordList, key_of, words_of};
@@ -32,7 +32,8 @@ pub(crate) enum RowShape {
     Payments,
 }
 
-#[derive(Debug, Clone)]
+/// A table can have thousands of columns, so code that runs for each column must not scan or clone the lists in here.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct TableLayout {
     pub(crate) delimiter: u8,
     pub(super) header_line: u64,
@@ -43,6 +44,11 @@ pub(crate) struct TableLayout {
     pub(super) headings: BTreeMap<TableColumn, ColumnHeading>,
     /// All that are read, those that count first.
     pub(super) read: Vec<ColumnHeading>,
+    /// The positions in `read` for each kind of column.
+    read_by_kind: BTreeMap<TableColumn, Vec<usize>>,
+    /// The position in `read` for each column index.
+    read_by_index: BTreeMap<usize, usize>,
+    /// In the order of the header.
     pub(super) unread: Vec<UnreadColumn>,
     /// The column of references without the mapping, if that is another one.
     pub(super) usual_reference: Option<usize>,
@@ -57,8 +63,7 @@ pub(super) fn find_in_first_rows<T>(
     form: &TextForm,
     mut visit: impl FnMut(u8, TableRow) -> Option<T>,
 ) -> Result<Option<T>, UnreadableFile> {
-    let stated = if form.is_sheet() { Some(b',') } else { stated_delimiter(source, form)? };
-    for delimiter in stated.map_or(DELIMITERS.to_vec(), |stated| vec![stated]) {
+    for delimiter in delimiters(source, form)? {
         let mut rows = TableRows::new(TextReader::new(&mut *source, form)?, delimiter, form);
         for _ in 0..TITLE_ROWS_MAX {
             match rows.next_row().map(|row| row.map(|row| visit(delimiter, row))) {
@@ -71,6 +76,20 @@ pub(super) fn find_in_first_rows<T>(
         }
     }
     Ok(None)
+}
+
+/// Fails if the search for a header ended at a row that has too many columns, or that is unreadable with every delimiter.
+pub(super) fn check_first_rows(source: &mut (impl Read + Seek), form: &TextForm) -> Result<(), UnreadableFile> {
+    let mut results = Vec::new();
+    for delimiter in delimiters(source, form)? {
+        let mut rows = TableRows::new(TextReader::new(&mut *source, form)?, delimiter, form);
+        let result = (0..TITLE_ROWS_MAX).try_for_each(|_| rows.next_row().map(drop));
+        if rows.has_too_many_columns {
+            return result;
+        }
+        results.push(result);
+    }
+    results.into_iter().reduce(Result::or).unwrap_or(Ok(()))
 }
 
 impl TableLayout {
@@ -104,10 +123,10 @@ impl TableLayout {
 
     fn with_header(delimiter: u8, row: TableRow, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
         let keys = keys_of(&row.cells);
+        let has_address = keys.iter().any(|key| ADDRESS.has(key));
         let heading = |(index, cell): (usize, &String)| match meaning_of(meanings, &keys[index], cell) {
             Some(meaning) => Some(ColumnHeading::mapped(index, value_of(cell), meaning.read_as?)),
-            // that of an address
-            None if keys[index] == "state" && keys.iter().any(|key| ADDRESS.has(key)) => None,
+            None if keys[index] == "state" && has_address => None,
             None => ColumnHeading::of(index, value_of(cell)),
         };
         let mut read: Vec<ColumnHeading> = row.cells.iter().enumerate().filter_map(heading).collect();
@@ -119,11 +138,7 @@ impl TableLayout {
             keys,
             headings: read.iter().rev().map(|heading| (heading.column, heading.clone())).collect(),
             read,
-            unread: Vec::new(),
-            usual_reference: None,
-            is_legacy: false,
-            mapping: FileMapping::default(),
-            names: None,
+            ..Self::default()
         }
     }
 
@@ -147,6 +162,10 @@ impl TableLayout {
             unread.collect(),
             self.read.iter().filter(|it| is_read(it)).cloned().collect(),
         );
+        for (position, heading) in self.read.iter().enumerate() {
+            self.read_by_kind.entry(heading.column).or_default().push(position);
+            self.read_by_index.insert(heading.index, position);
+        }
         self
     }
 
@@ -155,7 +174,24 @@ impl TableLayout {
     }
 
     pub(super) fn all(&self, column: TableColumn) -> impl Iterator<Item = &ColumnHeading> {
-        self.read.iter().filter(move |heading| heading.column == column)
+        self.read_by_kind.get(&column).into_iter().flatten().map(|position| &self.read[*position])
+    }
+
+    /// The heading of the column with this index, if the column is read.
+    pub(super) fn read_at(&self, index: usize) -> Option<&ColumnHeading> {
+        self.read_by_index.get(&index).map(|position| &self.read[*position])
+    }
+
+    pub(super) fn is_unread(&self, index: usize) -> bool {
+        self.unread.binary_search_by_key(&index, |column| column.index).is_ok()
+    }
+
+    /// Whether the rows would read an additional column of this kind, and keep their shape.
+    pub(super) fn would_use(&self, column: TableColumn) -> bool {
+        let placeholder = |column: &TableColumn| (*column, ColumnHeading::mapped(0, "", (*column, ValueForm::Usual)));
+        let changed =
+            Self { headings: self.headings.keys().chain([&column]).map(placeholder).collect(), ..Self::default() };
+        changed.shape() == self.shape() && changed.uses(column)
     }
 
     /// A heading for people, also if it is empty or repeated.
@@ -291,6 +327,12 @@ fn keys_of(header: &[String]) -> Vec<String> {
 
 fn meaning_of(meanings: &BTreeMap<String, ColumnMeaning>, key: &str, cell: &str) -> Option<ColumnMeaning> {
     meanings.get(key).or_else(|| meanings.get(&key_of(cell))).copied()
+}
+
+/// The delimiters that a file may have.
+fn delimiters(source: &mut (impl Read + Seek), form: &TextForm) -> Result<Vec<u8>, UnreadableFile> {
+    let stated = if form.is_sheet() { Some(b',') } else { stated_delimiter(source, form)? };
+    Ok(stated.map_or(DELIMITERS.to_vec(), |stated| vec![stated]))
 }
 
 /// The delimiter in Excel's first line `sep=;`.

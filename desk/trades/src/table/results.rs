@@ -16,7 +16,7 @@ impl TableLayout {
         let numbers: Vec<usize> = (0..row.kinds.len()).filter(|index| row.is_number(*index)).collect();
         let TableRow { line, mut cells, .. } = row;
         for index in numbers {
-            let is_name = self.read.iter().any(|heading| heading.index == index && !heading.column.has_numbers());
+            let is_name = self.read_at(index).is_some_and(|heading| !heading.column.has_numbers());
             if !is_name {
                 cells[index] = with_one_reading(&cells[index], decimal_mark);
             }

@@ -53,6 +53,8 @@ pub(crate) struct TableRows<R> {
     ends: Vec<usize>,
     /// How many rows of a sheet were read. `None` for CSV, which counts lines as an editor does.
     sheet_rows: Option<u64>,
+    /// Whether reading has failed because of the column limit.
+    pub(super) has_too_many_columns: bool,
 }
 
 impl<R: Read> TableRows<R> {
@@ -64,6 +66,7 @@ impl<R: Read> TableRows<R> {
             bytes: vec![0; ROW_BYTES_MAX],
             ends: vec![0; CELLS_MAX],
             sheet_rows: form.is_sheet().then_some(0),
+            has_too_many_columns: false,
         }
     }
 
@@ -103,10 +106,15 @@ impl<R: Read> TableRows<R> {
             match result {
                 ReadRecordResult::InputEmpty => {}
                 ReadRecordResult::Record | ReadRecordResult::End => break,
-                ReadRecordResult::OutputFull | ReadRecordResult::OutputEndsFull => {
+                ReadRecordResult::OutputEndsFull => {
+                    self.has_too_many_columns = true;
+                    let why = format!("the row has more than {CELLS_MAX} columns: remove the unused columns");
+                    return Err(UnreadableFile::at(line, why));
+                }
+                ReadRecordResult::OutputFull => {
                     return Err(UnreadableFile::at(
                         line,
-                        "the row exceeds 64 KiB, or a quotation mark is never closed",
+                        "the row exceeds 64 KiB, or a quotation mark is never closed: remove unused columns, or close it",
                     ));
                 }
             }

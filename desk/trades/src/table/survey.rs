@@ -84,7 +84,7 @@ impl<'a> RowSurvey<'a> {
             it.rows.start >= self.layout.header_line && (it.rows.start + 2..=it.rows.end).contains(&row.line)
         };
         for merged in self.merged.iter().filter(covers) {
-            if let Some(heading) = self.layout.read.iter().find(|it| u64::try_from(it.index) == Ok(merged.column)) {
+            if let Some(heading) = usize::try_from(merged.column).ok().and_then(|index| self.layout.read_at(index)) {
                 let why = format!(
                     "the cell in column {} is merged with the one above: unmerge the cells, and enter a value in \
                      each row",

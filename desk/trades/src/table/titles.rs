@@ -156,11 +156,11 @@ impl<'a> TitleSurvey<'a> {
         }
         let (layout, words) = (self.layout, words_of(title));
         let is_code = |word: &str| currency::is_well_known(&word.to_uppercase());
+        let has_currency = title.contains(currency::is_sign) || words.iter().any(|word| is_code(word));
         // such as EUR m, kEUR or k€
         let is_multiple = |word: &String| {
-            let has_currency = || title.contains(currency::is_sign) || words.iter().any(|word| is_code(word));
             let code = word.strip_prefix(['k', 'm']).or(word.strip_suffix(['k', 'm']));
-            code.is_some_and(|code| is_code(code) || (code.is_empty() && has_currency()))
+            code.is_some_and(|code| is_code(code) || (code.is_empty() && has_currency))
         };
         let is_of_price = WordList("price* *kurs* *preis* prix cours quot*").is_in(title);
         let has_bare_price = layout.all(Price).any(|price| price.form == ValueForm::Usual);

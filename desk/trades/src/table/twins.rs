@@ -44,9 +44,7 @@ impl<'a> TwinSurvey<'a> {
         let ids = layout.unread.iter().filter(is_id).map(|column| column.index);
         // a mapping may ignore a second reference, but that does not make two rows one
         let usual = layout.header.iter().enumerate().filter_map(|(index, name)| ColumnHeading::of(index, name));
-        let is_ignored = |index: &usize| {
-            layout.read.iter().all(|it| it.index != *index) && layout.unread.iter().all(|it| it.index != *index)
-        };
+        let is_ignored = |index: &usize| layout.read_at(*index).is_none() && !layout.is_unread(*index);
         let ignored = usual.filter(|it| it.column == Reference && key_of(&it.name) != "id").map(|it| it.index);
         let compared: Vec<usize> = dates.chain(ignored.filter(is_ignored)).chain(ids).take(COMPARED_MAX).collect();
         let seen = vec![SeenRow::default(); if compared.is_empty() { 0 } else { SLOTS }];
@@ -83,7 +81,7 @@ impl<'a> TwinSurvey<'a> {
             quoted(reference),
             quoted(&self.layout.title(index))
         );
-        if self.layout.unread.iter().all(|column| column.index != index) {
+        if !self.layout.is_unread(index) {
             return Err(UnreadableFile::at(row.line, format!("the row {why}")));
         }
         let why = format!("is not read, so its row {why}");

@@ -16,3 +16,4 @@ mod schema;
 mod answers;
 mod statements;
 mod memory;
+mod wide;
