@@ -11,6 +11,7 @@
 
 mod record;
 mod monitor;
+mod startup_files;
 mod scrubber;
 mod survey;
 mod scheduler;
@@ -36,6 +37,7 @@ pub(crate) use self::repair::open_state;
 pub(crate) use self::scheduler::schedule_repairs;
 pub use self::scrubber::ScrubOptions;
 pub(crate) use self::scrubber::Scrubber;
+pub(crate) use self::startup_files::StartupFiles;
 pub(crate) use self::survey::{MARK as SURVEY, SurveyRequest, answer_survey};
 
 /// Shortest time between two log lines about what a repair is waiting for.
@@ -67,6 +69,9 @@ struct IntegrityState {
     /// How often each kind of data was reported as corrupt, including repetitions.
     reports: BTreeMap<DataKind, u64>,
     scrub: ScrubProgress,
+    /// `None` in the simulator, which has no such files.
+    startup_files: Option<StartupFiles>,
+    startup_findings: Vec<String>,
     /// What the repair is doing or waiting for.
     activity: Option<String>,
     logged_activity: Option<(String, Instant)>,

@@ -32,6 +32,7 @@ const FORMAT: &str = "FORMAT";
 pub(crate) struct Directory {
     path: PathBuf,
     format: &'static str,
+    identity: Vec<u8>,
     fresh: bool,
     _lock: File,
 }
@@ -51,7 +52,7 @@ impl Directory {
             refuse_foreign(path, format)?;
         }
         check_identity(path, identity, fresh)?;
-        Ok(Self { path: path.to_path_buf(), format, fresh, _lock: lock })
+        Ok(Self { path: path.to_path_buf(), format, identity: identity.to_vec(), fresh, _lock: lock })
     }
 
     /// Marks a new directory as complete. From then on, a missing file is a fault.
@@ -61,6 +62,12 @@ impl Directory {
             self.fresh = false;
         }
         Ok(())
+    }
+
+    /// Checks the files that the next [`Self::claim`] requires. Describes each faulty file and its remedy.
+    pub(crate) fn verify(&self) -> Vec<String> {
+        let files = [(FORMAT, self.format.as_bytes()), (IDENTITY, self.identity.as_slice())];
+        files.into_iter().filter_map(|(name, expected)| verify_file(&self.path.join(name), expected)).collect()
     }
 
     /// Whether the directory has never been completed.
@@ -86,6 +93,21 @@ pub fn is_created(path: &Path) -> bool {
 /// If the directory cannot be read.
 pub fn stored_identity(path: &Path) -> Result<Option<Vec<u8>>, StorageFault> {
     read_optional(&path.join(IDENTITY))
+}
+
+/// Compares a small file on the disk with its expected content.
+pub(crate) fn verify_file(file: &Path, expected: &[u8]) -> Option<String> {
+    let cause = match crate::uncached::read(file, 0, expected.len() + 1) {
+        Ok(found) if found == expected => return None,
+        Ok(_) => "is corrupt".to_owned(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "is missing".to_owned(),
+        Err(error) => format!("cannot be read ({error})"),
+    };
+    Some(format!(
+        "{} {cause}: rewrite it with the exact content \"{}\"",
+        file.display(),
+        expected.escape_ascii()
+    ))
 }
 
 /// Whether files beside this one can be written with direct I/O, bypassing the page cache. Old systems and in-memory

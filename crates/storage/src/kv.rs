@@ -99,6 +99,11 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// Faults of the disk.
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault>;
 
+    /// Checks the small files that are read only when the store is opened. Describes each faulty file and its remedy.
+    fn verify_startup_files(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Bytes that the store and its snapshots occupy on disk.
     ///
     /// # Errors

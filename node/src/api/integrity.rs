@@ -47,6 +47,7 @@ impl Api {
     pub(super) fn check_integrity(&self, report: &mut HealthReport) {
         report.warning("corrupt_tables", self.integrity().and_then(Integrity::tables_warning));
         report.warning("corrupt_log", self.integrity().and_then(Integrity::log_warning));
+        report.warning("startup_files", self.integrity().and_then(Integrity::startup_files_warning));
         report.warning("suspect_disk", self.integrity().and_then(Integrity::suspect_disk_warning));
         report.warning("scrub_failed", self.integrity().and_then(Integrity::scrub_warning));
     }

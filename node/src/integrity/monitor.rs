@@ -92,6 +92,10 @@ impl KvStore for Monitored<Arc<dyn KvStore>> {
         }))
     }
 
+    fn verify_startup_files(&self) -> Vec<String> {
+        self.inner.verify_startup_files()
+    }
+
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
         self.observe(self.inner.scrub_items())
     }

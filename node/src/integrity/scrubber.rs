@@ -92,6 +92,7 @@ impl Scrubber {
             }
             (state.record.cursor.clone(), state.reports.clone())
         };
+        self.integrity.verify_startup_files(&*self.compute).await;
         let mut saved = Instant::now();
         for item in self.items_after(cursor.as_ref()).await? {
             let name = item.name.clone();

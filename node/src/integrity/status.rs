@@ -21,7 +21,7 @@ impl Integrity {
         let state = self.state();
         let (record, scrub) = (&state.record, &state.scrub);
         wire::IntegrityStatus {
-            findings: record.tables.iter().chain(&record.log).cloned().collect(),
+            findings: record.tables.iter().chain(&record.log).chain(&state.startup_findings).cloned().collect(),
             incidents: record.history.incidents,
             repairs: record.history.repairs,
             last_finding: record.history.last_finding.clone(),

@@ -126,7 +126,7 @@ impl Metrics for NodeMetrics {
 impl NodeMetrics {
     fn write_integrity(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let status = &self.integrity;
-        let help = "Unresolved corruption findings: at most one for the tables and one for the log";
+        let help = "Unresolved corruption findings: at most one each for the tables, the log and every startup file";
         writer.gauge("corruption_unresolved", help, count(status.findings.len()))?;
         writer.gauge(
             "corruption_findings",

@@ -30,7 +30,7 @@ use crate::backup::refuse_unfinished;
 use crate::config::NodeConfig;
 use crate::data_dir::{LEDGER, LOG, data_identity, volume};
 use crate::gateway::{Delays, GatewayOptions};
-use crate::integrity::Integrity;
+use crate::integrity::{Integrity, StartupFiles};
 use crate::leadership::SHUTDOWN_HANDOVER_TIMEOUT;
 use crate::network::{Channels, GrpcTransport, MESSAGE_BYTES_MAX};
 use crate::peers::PeerOptions;
@@ -271,6 +271,13 @@ impl NodeHost {
         }
         // otherwise a restarted member would briefly tell clients and peers that it has no cluster
         replica.sequencer().wait_for_stored_members().await;
+        let files = StartupFiles {
+            log: run.log.clone(),
+            key_file: Some(config.key_file.clone()).filter(|path| path.is_file() || !path.exists()),
+            public_key: self.key.party(),
+            tls: config.tls.clone(),
+        };
+        self.integrity.watch_startup_files(files, Arc::clone(&self.compute));
         api.track_formation(&replica);
         api.started(replica.clone());
         drop(seams::tasks::spawn(api.clone().evict_idle_clients()));

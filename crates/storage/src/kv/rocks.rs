@@ -244,6 +244,15 @@ impl KvStore for RocksKv {
         Ok(Box::new(RocksDetached::open(Arc::clone(&self.shared), content)?))
     }
 
+    fn verify_startup_files(&self) -> Vec<String> {
+        // the lock keeps a restore from switching generations during the check
+        let (content, root) = (self.shared.content(), &self.shared.directory);
+        let pointer = format!("{}\n", content.path.file_name().unwrap_or_default().display());
+        let mut findings = root.verify();
+        findings.extend(directory::verify_file(&root.path().join(POINTER), pointer.as_bytes()));
+        findings
+    }
+
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
         scrub::items(&self.shared)
     }

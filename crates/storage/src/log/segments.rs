@@ -144,6 +144,12 @@ impl SegmentLog {
             .map_err(|error| StorageFault::from_io(error, "starting the log's writer thread", path))?;
         Ok(Self { shared, queue: Some(queue), writer: Some(thread) })
     }
+
+    /// Checks the small files that are read only when the log is opened. Describes each faulty file and its remedy.
+    #[must_use]
+    pub fn verify_startup_files(&self) -> Vec<String> {
+        self.shared.directory.verify()
+    }
 }
 
 impl LogEngine for SegmentLog {

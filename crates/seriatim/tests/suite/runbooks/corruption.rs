@@ -111,3 +111,34 @@ async fn a_node_that_has_lost_its_tables_stays_live_until_a_source_returns() {
     commit_something(&stage.client("b")).await;
     assert_same_ledger(&stage, "abc").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scrub_reports_faulty_startup_files_and_starts_no_repair() {
+    let stage = Stage::new("");
+    let _nodes = stage.start_cluster(&["--scrub-interval", "off"]).await;
+    let scrub = ["admin", "scrub", "--node", "2", "--endpoint", stage.grpc('b')];
+    let names = ["log/FORMAT", "log/IDENTITY", "ledger/FORMAT", "ledger/IDENTITY", "ledger/CURRENT_LEDGER", "node.key"];
+    let files = names.map(|name| stage.hosts[&'b'].data.join(name));
+    let assert_all_reported = async || {
+        let output = run(&scrub).await;
+        let shown = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.code() == Some(1) && names.iter().all(|name| shown.contains(name)), "{shown}");
+        commit_something(&stage.client("b")).await;
+    };
+    for file in &files {
+        fs::copy(file, file.with_extension("copy")).unwrap();
+        let mut content = fs::read(file).unwrap();
+        // the key file still contains a valid key
+        content[0] = if content[0] == b'0' { b'1' } else { b'0' };
+        fs::write(file, content).unwrap();
+    }
+    assert_all_reported().await;
+    files.iter().for_each(|file| fs::remove_file(file).unwrap());
+    assert_all_reported().await;
+    wait_for_status(&stage, 'b', |status| status["warnings"].to_string().contains("do not restart")).await;
+
+    files.iter().for_each(|file| fs::rename(file.with_extension("copy"), file).unwrap());
+    wait_for_status(&stage, 'b', |status| !status["warnings"].to_string().contains("do not restart")).await;
+    assert!(run(&scrub).await.status.success());
+    assert_eq!(stage.own_status('b').await["integrity"]["repairs"], 0);
+}

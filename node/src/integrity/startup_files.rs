@@ -1,0 +1,77 @@
+//! Checks the small files that a node reads only at startup, so that an operator can restore them before the next restart.
+//!
+//! The running node does not need these files. A finding therefore starts no repair and no leadership transfer, and is not stored.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use ledger::Party;
+use ledger::signature::SigningKey;
+use seams::Compute;
+use storage::SegmentLog;
+
+use super::Integrity;
+
+/// How often faulty files are checked again. The next scrub pass may be a day away.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The startup files outside the directory of the tables.
+#[derive(Debug, Clone)]
+pub(crate) struct StartupFiles {
+    pub(crate) log: Weak<SegmentLog>,
+    /// `None` if the key came from a pipe, which cannot be read again.
+    pub(crate) key_file: Option<PathBuf>,
+    pub(crate) public_key: Party,
+    pub(crate) tls: Option<tls::Files>,
+}
+
+impl StartupFiles {
+    fn verify_key(&self) -> Option<String> {
+        let path = self.key_file.as_ref()?;
+        let cause = match tls::read_seed(path) {
+            Ok(seed) if SigningKey::from_seed(seed).party() == self.public_key => return None,
+            Ok(_) => format!("key file {} no longer contains this node's key", path.display()),
+            Err(fault @ tls::KeyFault::Exposed { .. }) => return Some(fault.to_string()),
+            Err(fault) => fault.to_string(),
+        };
+        Some(format!("{cause}: restore the original key file, or replace the node"))
+    }
+}
+
+impl Integrity {
+    /// Includes these files in every scrub pass, and spawns the task that withdraws a finding once its file is restored.
+    pub(crate) fn watch_startup_files(&self, files: StartupFiles, compute: Arc<dyn Compute>) {
+        self.state().startup_files = Some(files);
+        let integrity = self.clone();
+        drop(seams::tasks::spawn(async move {
+            loop {
+                if integrity.startup_files_warning().is_some() {
+                    integrity.verify_startup_files(&*compute).await;
+                }
+                tokio::time::sleep(RECHECK_INTERVAL).await;
+            }
+        }));
+    }
+
+    pub(super) async fn verify_startup_files(&self, compute: &dyn Compute) {
+        let Some(files) = self.state().startup_files.clone() else { return };
+        let verify = move |integrity: &Self| {
+            let tables = integrity.state().tables.as_ref().and_then(Weak::upgrade);
+            let mut findings = tables.map(|tables| tables.verify_startup_files()).unwrap_or_default();
+            findings.extend(files.log.upgrade().iter().flat_map(|log| log.verify_startup_files()));
+            findings.extend(files.verify_key());
+            let identity = files.tls.map(|files| tls::Identity::serving(files, tls::Role::Node(integrity.0.node)));
+            findings.extend(identity.and_then(Result::err).map(|fault| fault.to_string()));
+            integrity.state().startup_findings = findings;
+        };
+        self.offload(compute, verify).await;
+    }
+
+    pub(crate) fn startup_files_warning(&self) -> Option<String> {
+        let findings = self.state().startup_findings.join("; ");
+        (!findings.is_empty()).then(|| {
+            format!("do not restart this node until its startup files are restored (docs/runbooks/corruption.md): {findings}")
+        })
+    }
+}
