@@ -95,7 +95,7 @@ impl AddressBook {
     /// As [`Self::load`], or if an entry contradicts this book.
     pub fn extended_by(self, path: &Path) -> Result<Self, AddressBookFault> {
         let fault = |reason: String| AddressBookFault { path: path.to_owned(), reason };
-        let text = match std::fs::read_to_string(path) {
+        let text = match seams::files::read_text(path) {
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => String::new(),
             text => text.map_err(|other| fault(other.to_string()))?,
         };
@@ -112,9 +112,11 @@ impl AddressBook {
     pub fn save(&self, path: &Path) -> Result<(), AddressBookFault> {
         let is_source = self.source.path == path;
         let edit = |old: &[u8]| {
-            let text =
-                str::from_utf8(old).or_else(|fault| if is_source { Err(io::Error::other(fault)) } else { Ok("") })?;
-            self.written_into(text, is_source).map(String::into_bytes).map_err(io::Error::other)
+            // UTF-16 becomes UTF-8 with a byte order mark, so that the same editor recognises the encoding
+            let converted = |_not_utf8| seams::files::read_text(path).map(|text| format!("\u{feff}{text}"));
+            let text = String::from_utf8(old.to_vec()).or_else(converted);
+            let text = if is_source { text? } else { text.unwrap_or_default() };
+            self.written_into(&text, is_source).map(String::into_bytes).map_err(io::Error::other)
         };
         seams::files::edit(path, 0o666, edit)
             .map_err(|fault| AddressBookFault { path: path.to_owned(), reason: fault.to_string() })

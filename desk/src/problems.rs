@@ -1,9 +1,8 @@
 //! The one place where the engine's errors become problems with an HTTP status, also in the report on a line of a file.
 
 use desk_engine::{EngineError, FileFault, FileSumView, KeptView, LineReport, SettlementView, TableReading};
-use proto::Problem;
-use proto::problem::codes;
-use rest::{HttpFailure, ProblemDetails};
+use proto::problem::{REPORT_BYTES_MAX, abridged, codes};
+use rest::{HttpFailure, ProblemDetails, ViolationView};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -33,8 +32,9 @@ pub fn file_failure(fault: FileFault) -> HttpFailure {
         FileFault::Failed(error) => http_failure(error),
         FileFault::Questions(asked) => {
             let detail = asked.reading.iter().fold(detail, |detail, reading| format!("{detail}. {reading}"));
-            let violations = asked.questions.iter().flat_map(|question| {
-                ProblemDetails::from(&Problem::bad_request(question.option, question.to_string())).violations
+            let violations = asked.questions.iter().map(|question| ViolationView {
+                field: question.option.to_owned(),
+                description: abridged(question.to_string(), REPORT_BYTES_MAX),
             });
             ProblemDetails {
                 violations: violations.collect(),
@@ -64,6 +64,10 @@ pub struct LineReportView {
     /// The current state of the line's queued instruction.
     #[serde(skip_serializing_if = "Option::is_none")]
     instruction: Option<Box<KeptView>>,
+    /// True if the line's hold, cancellation or other change binds only this desk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    local_only: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     settlement: Option<SettlementView>,
     /// Warnings that the reference may already have settled.
@@ -116,7 +120,7 @@ impl From<TableReading> for ColumnsView {
 
 impl From<LineReport> for LineReportView {
     fn from(report: LineReport) -> Self {
-        let status = report.status_name();
+        let (status, local_only) = (report.status_name(), report.local_only);
         let LineReport { line, reference, understood, instruction, settlement, warnings, error, reading, sums, .. } =
             report;
         let columns = reading.map(|reading| (*reading).into());
@@ -126,6 +130,7 @@ impl From<LineReport> for LineReportView {
             understood,
             status,
             instruction,
+            local_only,
             settlement,
             warnings,
             problem: error.map(|error| http_failure(error).0),

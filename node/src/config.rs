@@ -70,6 +70,7 @@ service::settings! {
         key_file: PathBuf,
         /// Set to `key` for one start to replace a lost key file with a new key [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
+        #[serde(deserialize_with = "service::settings::list_in_file")]
         accept_lost: String,
         /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
         /// TLS on all connections. TLS is off by default
@@ -87,6 +88,7 @@ service::settings! {
         max_rtt_ms: u64,
         /// Preferred leaders, highest priority first. Use the same list on every node [default: any node may lead]
         #[arg(long, env = "SERIATIM_PREFERRED_LEADERS", value_name = "ID,…")]
+        #[serde(deserialize_with = "service::settings::list_in_file")]
         preferred_leaders: String,
         /// Time without leader contact before a follower starts an election, randomised up to 1.23 times this value.
         /// Overrides --max-rtt-ms [default: 650]
@@ -186,6 +188,7 @@ service::settings! {
         key_file: PathBuf,
         /// Set to `key` for one start to replace a lost key file with a new key [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
+        #[serde(deserialize_with = "service::settings::list_in_file")]
         accept_lost: String,
         /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
         /// TLS on all connections. TLS is off by default

@@ -3,9 +3,11 @@
 //!
 //! A problem is never the fault of the transaction itself: that is a [`ledger::Rejection`].
 
+mod abridge;
 mod status;
 mod wallet;
 
+pub use abridge::{MESSAGE_BYTES_MAX, REPORT_BYTES_MAX, abridged};
 pub use status::ERROR_DOMAIN;
 pub use wallet::codes;
 
@@ -210,9 +212,9 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// A problem of this kind.
+    /// A problem of this kind. An oversized message is shortened.
     pub fn new(kind: ProblemKind, message: impl Into<String>) -> Self {
-        let message = message.into();
+        let message = abridged(message.into(), MESSAGE_BYTES_MAX);
         Self { kind, message, retry_after: None, earliest_batch: None, violations: Vec::new(), resource: None }
     }
 
@@ -224,14 +226,15 @@ impl Problem {
 
     /// A field is wrong.
     pub fn bad_request(field: impl Into<String>, description: impl Into<String>) -> Self {
-        let violation = Violation { field: field.into(), description: description.into() };
+        let [field, description] = [field.into(), description.into()].map(|text| abridged(text, MESSAGE_BYTES_MAX));
+        let violation = Violation { field, description };
         let message = format!("{}: {}", violation.field, violation.description);
         Self { violations: vec![violation], ..Self::new(ProblemKind::BadRequest, message) }
     }
 
     /// There is no `kind` called `name`.
     pub fn not_found(kind: impl Into<String>, name: impl Into<String>) -> Self {
-        let (kind, name) = (kind.into(), name.into());
+        let (kind, name) = (kind.into(), abridged(name.into(), MESSAGE_BYTES_MAX));
         let message = format!("no {kind} {name}");
         Self { resource: Some((kind, name)), ..Self::new(ProblemKind::NotFound, message) }
     }

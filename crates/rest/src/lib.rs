@@ -19,6 +19,8 @@ pub use document::described;
 pub use idempotency::{IDEMPOTENCY_KEY, IdempotencyKeys, KeyUse};
 pub use json::{json_body, json_items, null_as_default};
 pub use names::folded;
-pub use problem::{HttpFailure, ProblemDetails, Transient, effect_name, no_such_method, no_such_path, retry_name};
+pub use problem::{
+    HttpFailure, ProblemDetails, Transient, ViolationView, effect_name, no_such_method, no_such_path, retry_name,
+};
 pub use request::{ClientAddress, PathParameter, QueryParameters, parsed};
 pub use time::parsed_time;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use ledger::Rejection;
-use proto::problem::{Effect, Retry, explain};
+use proto::problem::{Effect, REPORT_BYTES_MAX, Retry, abridged, explain};
 use proto::{Problem, ProblemKind};
 use serde::Serialize;
 use serde_json::Value;
@@ -96,7 +96,7 @@ impl ProblemDetails {
             kind: format!("/v1/errors/{code}"),
             title: entry.meaning,
             status: entry.http,
-            detail: detail.into(),
+            detail: abridged(detail.into(), REPORT_BYTES_MAX),
             code,
             name: entry.name,
             advice: entry.advice,

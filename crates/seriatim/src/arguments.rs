@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use clap::error::ErrorKind;
 use clap::{Arg, Command, Parser};
+use proto::problem::{MESSAGE_BYTES_MAX, abridged};
 
 use crate::environment::tidy_list;
 
@@ -12,7 +14,19 @@ use crate::environment::tidy_list;
 pub fn parse_arguments<T: Parser>() -> T {
     let given: Vec<OsString> = std::env::args_os().collect();
     let is_plain = |argument: &OsString| argument.to_str().is_none_or(|text| !text.contains([',', '\r', '\u{feff}']));
-    T::parse_from(if given.iter().all(is_plain) { given } else { tidied(&T::command(), given) })
+    let arguments = if given.iter().all(is_plain) { given } else { tidied(&T::command(), given) };
+    T::try_parse_from(arguments).unwrap_or_else(|error| exit_with(&error))
+}
+
+/// Exits as clap does, but does not repeat an oversized argument in full.
+fn exit_with(error: &clap::Error) -> ! {
+    let is_help = !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
+    let message = abridged(error.to_string(), MESSAGE_BYTES_MAX);
+    if is_help || message == error.to_string() {
+        error.exit();
+    }
+    eprint!("{message}");
+    std::process::exit(error.exit_code())
 }
 
 fn tidied(program: &Command, given: Vec<OsString>) -> Vec<OsString> {

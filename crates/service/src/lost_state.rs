@@ -108,8 +108,8 @@ impl Inventory {
         if changed(current.clone()) == current {
             return Ok(());
         }
-        let rewrite = |old: &[u8]| {
-            let entries = changed(parse(&String::from_utf8_lossy(old)));
+        let rewrite = |_: &[u8]| {
+            let entries = changed(parse(&seams::files::read_text(&self.0)?));
             Ok(entries.iter().fold(INVENTORY_HEADER.to_owned(), |text, entry| text + entry + "\n").into_bytes())
         };
         let created = self.0.parent().map_or(Ok(()), std::fs::create_dir_all);

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tls::{Files, OwnFiles};
 
-pub use lists::{AddressList, MemberList, list_items};
+pub use lists::{AddressList, MemberList, list_in_file, list_items};
 pub use sizes::{byte_count, byte_count_in_file};
 
 const CLUSTER_DEFAULT: &str = "local";

@@ -66,7 +66,7 @@ impl DeskLocations {
 
     /// Those that are not in their usual place: as they are named here, or else as the desk has noted them.
     fn elsewhere(self, data_dir: &Path) -> Result<Vec<(&'static str, PathBuf)>, DeskFault> {
-        let noted = match fs::read_to_string(data_dir.join(LOCATIONS)) {
+        let noted = match seams::files::read_text(&data_dir.join(LOCATIONS)) {
             Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
             noted => noted.map_err(|fault| DeskFault::file(&data_dir.join(LOCATIONS), fault))?,
         };

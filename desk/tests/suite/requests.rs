@@ -7,7 +7,7 @@ use axum::http::Request;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::fixture::{answer, changed, pay, propose, with_desk};
+use crate::fixture::{TestDesk, answer, changed, pay, propose, with_desk};
 
 #[test]
 fn every_operation_of_the_document_refuses_what_it_does_not_declare() {
@@ -96,5 +96,46 @@ fn a_request_that_is_too_large_is_refused_while_it_is_read() {
         let response = desk.send("POST", "settlements", &[("content-type", "application/x-ndjson")], endless).await;
         let result: Value = serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap();
         assert_eq!(result["problem"]["name"], "MessageTooLarge");
+    });
+}
+
+#[test]
+fn errors_shorten_oversized_input() {
+    with_desk(async |desk, _, _| {
+        for long in ["z", "z ", "€", "\u{1}"].map(|part| part.repeat(50_000)) {
+            for field in ["action", "party", "counterparty", "deliver", "reference", "expires_in", &long] {
+                let problem = desk.post("settlements", changed(&propose("P"), json!({ field: long }))).await;
+                let bytes = problem.to_string().len();
+                assert!(problem["status"] == 400 && bytes < 32_768, "{field:.20}: {bytes} bytes");
+            }
+        }
+        let detail = desk.get(&format!("{}end", "z".repeat(50_000))).await["detail"].to_string();
+        assert!(detail.len() < 500 && detail.contains("z[...]z") && detail.contains("zend"), "{detail}");
+    });
+}
+
+#[test]
+fn the_longest_party_names_get_keys_that_another_desk_loads() {
+    with_desk(async |desk, ledger, folder| {
+        for name in ["n/".repeat(70), "n/:*\"".repeat(28), "é".repeat(70), "n/".repeat(63), "n/".repeat(62) + "nnn"] {
+            desk.post_ok("parties", json!({ "name": name })).await;
+        }
+        assert_eq!(TestDesk::open(ledger, folder, "second").await.get("parties").await, desk.get("parties").await);
+    });
+}
+
+#[test]
+fn files_saved_as_utf16_are_read_and_updated() {
+    with_desk(async |desk, _, folder| {
+        let book = folder.join("address-book.toml");
+        let entries = std::fs::read_to_string(&book).unwrap();
+        for (file, text) in [(&book, &*entries), (&folder.join("first/mappings.toml"), "[broker]\nsheet = 'März'\n")] {
+            let text = format!("\u{feff}# Zürich\n{text}");
+            std::fs::write(file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+        }
+        assert_eq!(desk.get("mappings").await[0]["sheet"], "März");
+        desk.post_ok("parties", json!({ "name": "alias", "address": desk.get("parties").await[0]["address"] })).await;
+        let saved = std::fs::read_to_string(book).unwrap();
+        assert!(["# Zürich", "USD", "alias"].iter().all(|part| saved.contains(part)), "{saved}");
     });
 }

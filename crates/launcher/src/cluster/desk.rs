@@ -89,5 +89,5 @@ fn token(data: &Path, file: &Path) -> std::io::Result<String> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data)?;
         seams::files::replace_with_mode(file, format!("{}\n", hex::encode(random)).as_bytes(), 0o600)?;
     }
-    Ok(std::fs::read_to_string(file)?.trim().to_owned())
+    Ok(seams::files::read_text(file)?.trim().to_owned())
 }

@@ -104,12 +104,14 @@ service::settings! {
         /// Start even though this state was lost: any of `keys`, `instructions` and `tokens`. Set it for one start only
         /// [default: refuse to start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE,…")]
+        #[serde(deserialize_with = "service::settings::list_in_file")]
         accept_lost: String,
         /// The contention strategy of each party [default: shards:4:200]
         #[arg(long, env = "SERIATIM_STRATEGY", value_name = "STRATEGY")]
         strategy: String,
         /// Per-asset overrides of the contention strategy, such as USD@bank=shards:16:50,BOND=serial
         #[arg(long, env = "SERIATIM_ASSET_STRATEGIES", value_name = "ASSET=STRATEGY,…")]
+        #[serde(deserialize_with = "service::settings::list_in_file")]
         asset_strategies: String,
         /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
         /// TLS on every connection. If none of the three is set, connections are unencrypted

@@ -7,7 +7,7 @@ use clap::Args;
 use client::{AccountFault, Shortage};
 use ledger::Rejection;
 use proto::Problem;
-use proto::problem::{CatalogueEntry, Effect, Family, Retry, catalogue, explain};
+use proto::problem::{CatalogueEntry, Effect, Family, REPORT_BYTES_MAX, Retry, abridged, catalogue, explain};
 use serde_json::Value;
 
 use super::{limits, settings};
@@ -98,6 +98,7 @@ pub(crate) fn with_causes(error: &anyhow::Error) -> String {
     let messages = error.chain().map(ToString::to_string);
     messages
         .reduce(|text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
+        .map(|text| abridged(text, REPORT_BYTES_MAX))
         .unwrap_or_default()
 }
 

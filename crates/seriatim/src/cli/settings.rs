@@ -87,8 +87,12 @@ Some environment variables have no flag: `SERIATIM_LOG` selects what is logged, 
 their `--help` lists them.
 
 White space, a byte order mark and quotes around an environment variable's value are ignored, as are empty list items.
-Quotes are preserved in two cases: in `SERIATIM_CLUSTER`, and in a path that exists with the quotes in its name. The
-TOML file, keys, certificates and tokens may be encoded in UTF-8 or UTF-16.
+Quotes are preserved in two cases: in `SERIATIM_CLUSTER`, and in a path that exists with the quotes in its name.
+
+In the TOML file, a list is either an array, such as `preferred-leaders = [1, 2]`, or a comma-separated string.
+
+Every file that you edit, including the TOML file, address books, mappings, trust files, keys, certificates and tokens,
+may be encoded in UTF-8, or in UTF-16 with a byte order mark. When Seriatim updates such a file, it writes UTF-8.
 
 Settings that all replicas must share are not on this page. The [fixed limits](limits.md) are part of the ledger's
 version. Validators, provers, the required number of validator certificates and retention periods are stored in the

@@ -109,7 +109,7 @@ pub(super) fn print_fault(fault: &anyhow::Error, as_json: bool) {
     if !as_json {
         return;
     }
-    let mut view = json!({ "valid": false, "fault": format!("{fault:#}") });
+    let mut view = json!({ "valid": false, "fault": super::explain::with_causes(fault) });
     if let Some(TrustFault::Unapproved { differences, found, .. }) = fault.downcast_ref() {
         (view["differences"], view["found_fingerprint"]) = (json!(differences), json!(found.to_string()));
     }

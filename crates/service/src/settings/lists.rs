@@ -1,22 +1,23 @@
-//! Lists written as one string: `1=host:port,2=host:port` and `host:port,host:port`.
+//! Lists written as one string: `1=host:port,2=host:port` and `host:port,host:port`. A configuration file may also use arrays.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use seams::Address;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use toml::Value;
 
 use super::unquoted;
 
 /// Node addresses by node number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[serde(try_from = "Value", into = "String")]
 pub struct MemberList(BTreeMap<u64, Address>);
 
 /// A list of addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[serde(try_from = "Value", into = "String")]
 pub struct AddressList(Vec<Address>);
 
 impl MemberList {
@@ -75,6 +76,21 @@ pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
     unquoted(text).split([',', '\n']).map(unquoted).filter(|item| !item.is_empty())
 }
 
+/// Reads a list from a configuration file into the comma-separated form that its flag takes.
+///
+/// # Errors
+/// If the value is not a string, an integer or an array of those.
+pub fn list_in_file<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    comma_separated(&Value::deserialize(input)?).map(Some).map_err(de::Error::custom)
+}
+
+fn comma_separated(list: &Value) -> Result<String, String> {
+    let text = |item: &Value| item.as_str().map(str::to_owned).or_else(|| Some(item.as_integer()?.to_string()));
+    let items = list.as_array().map_or(std::slice::from_ref(list), Vec::as_slice);
+    let items: Option<Vec<String>> = items.iter().map(text).collect();
+    Ok(items.ok_or("expected a list: write an array of strings, or one comma-separated string")?.join(","))
+}
+
 /// Accepts `host:port` with a port above 0.
 fn address(text: &str) -> Result<Address, String> {
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
@@ -129,11 +145,11 @@ impl fmt::Display for AddressList {
 
 macro_rules! as_text {
     ($($name:ident),+) => {$(
-        impl TryFrom<String> for $name {
+        impl TryFrom<Value> for $name {
             type Error = String;
 
-            fn try_from(text: String) -> Result<Self, String> {
-                text.parse()
+            fn try_from(list: Value) -> Result<Self, String> {
+                comma_separated(&list)?.parse()
             }
         }
 

@@ -8,7 +8,7 @@ use client::strategy::Unsettled;
 use client::{BuildFault, Shortage, SignatureFault, visible_text};
 use flaws::{Flaw, is_planted};
 use ledger::{LogTime, Rejection};
-use proto::problem::{Effect, Family, codes, explain};
+use proto::problem::{Effect, Family, MESSAGE_BYTES_MAX, abridged, codes, explain};
 use proto::{Problem, ProblemKind};
 
 /// The kind of a problem's `resource` if an amount was refused because it needs an approval.
@@ -91,7 +91,7 @@ impl EngineError {
             | Self::FileUnreadable(detail)
             | Self::TradeMismatch(detail) => detail.clone(),
         };
-        text.lines().map(visible_text).collect::<Vec<_>>().join("\n")
+        abridged(text.lines().map(visible_text).collect::<Vec<_>>().join("\n"), MESSAGE_BYTES_MAX)
     }
 
     /// Whether the instruction may have happened.

@@ -33,7 +33,7 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
 pub(super) async fn add(cluster: &LocalCluster, desk: Option<&LocalDesk>) -> anyhow::Result<()> {
     let (desk, access) = (desk.context("the desk is not running")?, cluster.access());
     let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
-    let token = std::fs::read_to_string(&desk.token_file)?;
+    let token = seams::files::read_text(&desk.token_file)?;
     let request = Request::post("/example").header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
     let (status, _screen) = send(trust, &desk.http, request.body(Full::default())?).await?;
     anyhow::ensure!(

@@ -33,6 +33,7 @@ service::settings! {
         /// Set to `key` for one start to create a new key after the previous key file was lost [default: refuse to
         /// start]
         #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
+        #[serde(deserialize_with = "service::settings::list_in_file")]
         accept_lost: String,
         /// PEM file with the cluster's CA certificate. Set it together with --tls-certificate and --tls-key to enable
         /// TLS on every connection. If none of the three is set, connections are unencrypted

@@ -48,7 +48,7 @@ pub(super) fn run(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
     let mut view = json!({ "valid": false, "verdict": "invalid", "events": [] });
     checked(arguments, &mut view).unwrap_or_else(|fault| {
         if arguments.json {
-            view["fault"] = format!("{fault:#}").into();
+            view["fault"] = crate::cli::explain::with_causes(&fault).into();
             println!("{view:#}");
         }
         Err(fault)

@@ -45,7 +45,10 @@ pub(crate) struct SettlementProofArguments {
 pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCode> {
     checked(arguments).unwrap_or_else(|fault| {
         if arguments.json {
-            println!("{:#}", json!({ "valid": false, "verdict": "invalid", "fault": format!("{fault:#}") }));
+            println!(
+                "{:#}",
+                json!({ "valid": false, "verdict": "invalid", "fault": crate::cli::explain::with_causes(&fault) })
+            );
         }
         Err(fault)
     })

@@ -68,3 +68,32 @@ fn two_development_clusters_start_at_the_same_moment() {
     found.sort_unstable();
     assert_eq!(found, [[false; 2], [true; 2]], "{clusters:?}");
 }
+
+#[test]
+fn list_settings_accept_arrays_in_every_role() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let addresses = "['a:1', 'b:2']";
+    for (roles, key, array, joined) in [
+        ("node", "members", "['1=a:1', '2=b:2']", "1=a:1,2=b:2"),
+        ("node", "validators", "[]", ""),
+        ("node", "preferred-leaders", "[2, '1']", "2,1"),
+        ("validator prover", "nodes", addresses, "a:1,b:2"),
+        ("desk", "endpoints", addresses, "a:1,b:2"),
+        ("desk", "asset-strategies", "['A=serial', 'B=serial']", "A=serial,B=serial"),
+        ("node validator prover desk", "accept-lost", "['key']", "key"),
+    ] {
+        fs::write(&file, format!("{key} = {array}")).unwrap();
+        for role in roles.split(' ') {
+            let output = seriatim(&[role, "--print-config", "--config"]).arg(file.path()).output().unwrap();
+            assert!(String::from_utf8_lossy(&output.stdout).contains(&format!("{key} = {joined:?}")), "{output:?}");
+        }
+    }
+}
+
+#[test]
+fn errors_shorten_oversized_arguments() {
+    for (option, code) in [("--id", 2), ("--config", 1)] {
+        let output = seriatim(&["node", option, &"z".repeat(100_000)]).output().unwrap();
+        assert!(output.status.code() == Some(code) && output.stderr.len() < 2_000, "{option}");
+    }
+}

@@ -15,8 +15,11 @@ use super::local::LocalDisk;
 use crate::base::error::DeskFault;
 use crate::base::keys::KeyService;
 
-/// The signs that a name may have, and a file's name on some file system may not.
-const ESCAPES: [(&str, &str); 4] = [("/", "%2F"), (":", "%3A"), ("*", "%2A"), ("\"", "%22")];
+/// The characters that are valid in a name but not on every file system, each with its escape and its one-byte substitute. No name
+/// contains `%` or a substitute.
+const ESCAPES: [(&str, &str, &str); 4] = [("/", "%2F", "~"), (":", "%3A", "="), ("*", "%2A", "@"), ("\"", "%22", "^")];
+/// File systems limit a file name to 255 bytes.
+const STEM_BYTES_MAX: usize = 255 - ".key".len();
 
 /// A folder of files as `seriatim wallet keygen` writes them. `alice.key` holds the key of the party `alice`, and `A%2FS.key` that
 /// of `A/S`.
@@ -29,10 +32,22 @@ impl KeyFolder {
     /// # Errors
     /// If it cannot be a name.
     pub fn name_of(stem: &str) -> Result<String, client::NameFault> {
-        let unescape = |text: String, (sign, escape): &(&str, &str)| {
+        let restored =
+            ESCAPES.iter().fold(stem.to_owned(), |text, (sign, _, substitute)| text.replace(substitute, sign));
+        let stem = if Self::stem_of(&restored) == stem { restored.as_str() } else { stem };
+        let unescape = |text: String, (sign, escape, _): &(&str, &str, &str)| {
             text.replace(escape, sign).replace(&escape.to_ascii_lowercase(), sign)
         };
         AddressBook::valid_name(&ESCAPES.iter().fold(stem.to_owned(), unescape))
+    }
+
+    /// Uses the substitutes only if the escapes would make the file name too long.
+    fn stem_of(name: &str) -> String {
+        let escaped = ESCAPES.iter().fold(name.to_owned(), |text, (sign, escape, _)| text.replace(sign, escape));
+        if escaped.len() <= STEM_BYTES_MAX {
+            return escaped;
+        }
+        ESCAPES.iter().fold(name.to_owned(), |text, (sign, _, substitute)| text.replace(sign, substitute))
     }
 
     /// Keeps other desks from reading a key that is half written, or making a second one. Not every file system can.
@@ -89,7 +104,7 @@ impl KeyService for KeyFolder {
         if let Some((_, path)) = self.files()?.into_iter().find(|(other, _)| AddressBook::is_same_name(other, &name)) {
             return Err(DeskFault::InUse(path));
         }
-        let stem = ESCAPES.iter().fold(name, |text, (sign, escape)| text.replace(sign, escape));
+        let stem = Self::stem_of(&name);
         let (path, key) = (self.0.join(format!("{stem}.key")), Key::generate(&OsEntropy));
         key.save(&path).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
         for made in [&path, &self.0] {

@@ -51,7 +51,7 @@ impl DeskDisk for LocalDisk {
     }
 
     fn read_text(&self, path: &Path) -> io::Result<String> {
-        fs::read_to_string(path)
+        seams::files::read_text(path)
     }
 
     fn write_text(&self, path: &Path, text: &str) -> io::Result<()> {

@@ -23,7 +23,7 @@ pub(super) struct DeskClient {
 
 impl DeskClient {
     pub(super) fn of(desk: &LocalDesk) -> anyhow::Result<Self> {
-        let token = std::fs::read_to_string(&desk.token_file).context("reading the desk's token")?;
+        let token = seams::files::read_text(&desk.token_file).context("reading the desk's token")?;
         Ok(Self { address: desk.http.clone(), token: token.trim().to_owned() })
     }
 

@@ -1,0 +1,31 @@
+//! Limits the size of error messages, which may quote input of any length.
+
+/// The size limit of an error message, in bytes. This is several times the longest explanation.
+pub const MESSAGE_BYTES_MAX: usize = 2_048;
+/// The size limit of a message that lists many problems, such as the questions about a file.
+pub const REPORT_BYTES_MAX: usize = 16 * 1_024;
+/// The size limit of text without white space. Keys, signatures and usual paths are shorter.
+const WORD_BYTES_MAX: usize = 400;
+const OMISSION: &str = "[...]";
+
+/// Omits the middle of each oversized word, and then of the message if it still exceeds `bytes_max`. The start and the end are kept,
+/// because they usually state the cause and the remedy.
+#[must_use]
+pub fn abridged(message: String, bytes_max: usize) -> String {
+    if message.len() <= WORD_BYTES_MAX.min(bytes_max) {
+        return message;
+    }
+    let words = message.split_inclusive(char::is_whitespace);
+    let message: String = words.flat_map(|word| without_middle(word, WORD_BYTES_MAX)).collect();
+    without_middle(&message, bytes_max).concat()
+}
+
+fn without_middle(text: &str, bytes_max: usize) -> [&str; 3] {
+    if text.len() <= bytes_max {
+        return [text, "", ""];
+    }
+    let half = bytes_max.saturating_sub(OMISSION.len()) / 2;
+    let start = (0..=half).rev().find_map(|bytes| text.get(..bytes));
+    let end = (0..=half).rev().find_map(|bytes| text.get(text.len() - bytes..));
+    [start.unwrap_or_default(), OMISSION, end.unwrap_or_default()]
+}
