@@ -111,6 +111,18 @@ fn a_hold_in_a_file_is_shared_or_says_that_it_is_local() {
 }
 
 #[test]
+fn a_resubmission_on_hold_adds_its_own_hold_unless_the_instruction_is_released() {
+    with_desk(async |desk, _, _| {
+        let (firm, payment) = (member(&desk, "firm").await, changed(&held("P-1"), json!({ "deliver": "2000 USD" })));
+        firm.keep(payment.clone()).await;
+        desk.keep(payment.clone()).await;
+        assert_eq!(firm.change("P-1/release").await["state"], "on_hold");
+        desk.change("P-1/release").await;
+        assert_eq!(desk.keep(payment).await["hold"], false);
+    });
+}
+
+#[test]
 fn each_hold_has_an_owner() {
     with_desk(async |desk, ledger, directory| {
         let (first, second) = (member(&desk, "first").await, member(&desk, "second").await);

@@ -179,7 +179,7 @@ fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, Exit
             ScrubResult::Corrupt(findings) => {
                 entry["findings"] = json!(findings);
                 notes += &format!(
-                    "\n\nWARNING: node {node}: {}. Run `seriatim admin status` to follow the recovery",
+                    "\n\nWARNING: node {node}: {}. Run `seriatim admin status` for the next step",
                     findings.join("; ")
                 );
                 if clear_warning {

@@ -136,7 +136,9 @@ fn status_text(
         table.push(match status {
             Ok(status) => node_row(member, status),
             Err(problem) => {
-                let mut row = vec![member.node.to_string(), "?".to_owned(), problem.kind.name().to_lowercase()];
+                let is_timeout = problem.kind == proto::ProblemKind::OutcomeUnknown;
+                let health = if is_timeout { "unreachable".to_owned() } else { problem.kind.name().to_lowercase() };
+                let mut row = vec![member.node.to_string(), "?".to_owned(), health];
                 row.resize(11, String::new());
                 row.push(member.address.clone());
                 row

@@ -81,13 +81,9 @@ impl QueuedInstruction {
         }
     }
 
-    /// Handles a repeated submission on hold. It does not undo a release, but a response that shows a hold acknowledges one.
+    /// Handles a repeated submission on hold. A released instruction stays released, but a response that shows a hold acknowledges one.
     pub(in crate::instructions) fn repeat_hold(&mut self, actor: Actor<'_>, now: LogTime) {
-        if let Some((level, Hold { by, source })) = self.control().holds.pop_first() {
-            let own = self.hold.take();
-            self.place_hold(Actor { name: &by, level, source }, now);
-            self.hold = own;
-        } else if self.hold.is_some() || self.stop() == Some(Stop::OtherTerms) {
+        if !self.holds().is_empty() || self.stop() == Some(Stop::OtherTerms) {
             self.place_hold(actor, now);
         }
     }
