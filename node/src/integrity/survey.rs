@@ -55,6 +55,21 @@ pub(super) struct PeerReport {
     addresses: Vec<(NodeId, String)>,
 }
 
+impl PeerReport {
+    /// Before the cluster has an incarnation, the registered keys identify it.
+    fn shares_history(&self, reporter: NodeId, peers: &Peers) -> bool {
+        match (peers.incarnation().zip(self.incarnation), self.keys.get(&peers.id())) {
+            (Some((own, other)), _) => own == other,
+            (None, Some(key)) => *key == peers.key(),
+            // this node joined, but failed before it had registered its key
+            (None, None) => {
+                self.addresses.iter().any(|(member, _)| *member == peers.id())
+                    && peers.applied().keys.get(&reporter).is_some_and(|key| self.keys.get(&reporter) == Some(key))
+            }
+        }
+    }
+}
+
 /// The reports of the peers that share this node's history.
 #[derive(Debug, Default)]
 pub(super) struct Survey(pub(super) BTreeMap<NodeId, (Address, PeerReport)>);
@@ -77,12 +92,9 @@ impl Survey {
             calls.push(peers.call_node(*node, at, Method::Status, MARK.encode(&request), ANSWER_TIMEOUT));
         }
         let answers = join_all(calls).await;
-        let shares_history = |report: &PeerReport| match peers.incarnation().zip(report.incarnation) {
-            Some((own, other)) => own == other,
-            None => report.keys.get(&peers.id()) == Some(&peers.key()),
-        };
         for ((node, at), answer) in members.iter().zip(answers) {
-            if let Some(report) = answer.ok().and_then(|answer| MARK.decode(&answer)).filter(shares_history) {
+            let report = answer.ok().and_then(|answer| MARK.decode::<PeerReport>(&answer));
+            if let Some(report) = report.filter(|report| report.shares_history(*node, peers)) {
                 self.0.insert(*node, (at.clone(), report));
             }
         }
