@@ -18,6 +18,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// The same envelope, valid no longer than `limit`.
+    pub(crate) fn not_after(self, limit: Option<LogTime>) -> Self {
+        Self { valid_until: limit.map_or(self.valid_until, |limit| limit.min(self.valid_until)), ..self }
+    }
+
     pub(crate) fn body(&self, seen_head: Option<SeenHead>, signers: Vec<Party>, intent: Intent) -> Body {
         Body {
             cluster: self.identity.cluster,

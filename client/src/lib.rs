@@ -41,6 +41,7 @@ mod endpoint_table;
 mod client;
 mod submitter;
 mod wallet;
+pub mod idempotency;
 mod account;
 mod receipts;
 mod heads;

@@ -171,6 +171,8 @@ impl TransactionSender {
     async fn build_and_sign(&self, draft: &Draft) -> Result<(SignedTransaction, Body), Unsettled> {
         let party = self.party();
         let mut transaction = self.client.begin().await.map_err(Unsettled::Refused)?;
+        let not_after = draft.items.iter().filter_map(|item| item.not_after).min();
+        transaction.renew(transaction.context().not_after(not_after));
         transaction.spend_all(&draft.claim);
         for grant in &draft.grants {
             transaction.under_grant(grant);

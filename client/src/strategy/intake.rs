@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ledger::{AssetType, SettlementReference};
+use ledger::{AssetType, LogTime, SettlementReference};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::attempt::TransactionSender;
@@ -38,11 +38,17 @@ impl RequestIntake {
         (Self { sender, funds, requests, permits: options.permits(), pacing }, arrivals)
     }
 
-    fn begin(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
+    fn begin(
+        &self,
+        request: Request,
+        [reference, second]: [Option<SettlementReference>; 2],
+        not_after: Option<LogTime>,
+    ) -> Settlement {
         let (item, settlement) = Item::new(request, reference, &self.sender.party(), &self.permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
             item.second_reference = second;
+            item.not_after = not_after;
             // if the task is gone, dropping the item ends its future with an error
             let _sent = self.requests.send(item);
         }
@@ -52,15 +58,19 @@ impl RequestIntake {
 
 impl Strategy for RequestIntake {
     fn settle(&self, request: Request) -> Settlement {
-        self.begin(request, [None, None])
+        self.begin(request, [None, None], None)
     }
 
     fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
-        self.begin(request, [Some(reference), None])
+        self.begin(request, [Some(reference), None], None)
     }
 
     fn settle_as_pair(&self, request: Request, references: ReferencePair) -> Settlement {
-        self.begin(request, [Some(references.first), Some(references.second)])
+        self.begin(request, [Some(references.first), Some(references.second)], None)
+    }
+
+    fn settle_until(&self, request: Request, reference: SettlementReference, not_after: LogTime) -> Settlement {
+        self.begin(request, [Some(reference), None], Some(not_after))
     }
 
     fn swapper(&self) -> Result<Swapper, Unsettled> {

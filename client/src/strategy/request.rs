@@ -349,6 +349,8 @@ pub(super) struct Item {
     pub(super) request: Request,
     pub(super) reference: Option<SettlementReference>,
     pub(super) second_reference: Option<SettlementReference>,
+    /// Limits the validity of every transaction with this request.
+    pub(super) not_after: Option<LogTime>,
     pub(super) legs: Vec<u16>,
     pub(super) needs: Vec<(AssetType, Quantity)>,
     pub(super) arrived: tokio::time::Instant,
@@ -396,6 +398,7 @@ impl Item {
                         request,
                         reference,
                         second_reference: None,
+                        not_after: None,
                         legs,
                         needs,
                         arrived,
@@ -420,6 +423,7 @@ impl Item {
             request: Request::Settle(Proposal { terms, allocations: Vec::new() }),
             reference: None,
             second_reference: None,
+            not_after: None,
             legs: Vec::new(),
             needs: loan.swaps.first().cloned().unwrap_or_default(),
             arrived,
@@ -443,6 +447,12 @@ impl Item {
         if let Requester::Borrower(request, _) = self.requester {
             drop(request.reply.send(Ok(loan)));
         }
+    }
+
+    /// Whether this failure shows that the request's `not_after` has passed.
+    pub(super) fn is_overdue(&self, fault: &Unsettled) -> bool {
+        let Unsettled::Rejected(Rejection::Expired { log_time }) = fault else { return false };
+        self.not_after.is_some_and(|not_after| not_after <= *log_time)
     }
 
     pub(super) fn references(&self) -> impl Iterator<Item = &SettlementReference> {

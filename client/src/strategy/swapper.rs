@@ -39,11 +39,13 @@ pub struct SwapOptions {
     /// How long the party's funds may be claimed. An offer is valid for this long, and one that is valid for over five seconds
     /// longer is not accepted. Default: 20 s.
     pub validity: Duration,
+    /// The swap must not be valid beyond this log time.
+    pub(crate) not_after: Option<LogTime>,
 }
 
 impl Default for SwapOptions {
     fn default() -> Self {
-        Self { references: Vec::new(), validity: VALIDITY }
+        Self { references: Vec::new(), validity: VALIDITY, not_after: None }
     }
 }
 
@@ -113,7 +115,9 @@ impl Swapper {
         let context = self.sender.client.context().await?;
         // half of the ledger's maximum, as for any transaction
         let validity = millis(options.validity).min(context.limits.validity_ms_max / 2);
-        let context = Context { valid_until: self.sender.client.now().plus_millis(validity), ..context };
+        let now = self.sender.client.now();
+        let context = Context { valid_until: now.plus_millis(validity), ..context }.not_after(options.not_after);
+        let validity = context.valid_until.unix_millis().saturating_sub(now.unix_millis());
         let offer = SwapOffer::new(&context, terms, self.share(&loan, options))?;
         let ((accepted, acceptance), (end, ended)) = (oneshot::channel(), oneshot::channel());
         let expires_at = Instant::now() + Duration::from_millis(validity);
@@ -141,6 +145,7 @@ impl Swapper {
         let context = client.context().await?;
         offer.check_for(&context, agreed, &party)?;
         let latest = client.now().plus_millis(millis(options.validity).saturating_add(CLOCK_SKEW_MS_MAX));
+        let latest = options.not_after.map_or(latest, |not_after| not_after.min(latest));
         if valid_until > latest {
             return Err(SwapFault::ValidTooLong { valid_until, latest });
         }

@@ -194,6 +194,16 @@ flaws! {
     FileHoldStaysLocal;
     /// A desk stops reading an instruction's markers at the first pruned one.
     MarkersEndAtPruned;
+    /// The SDK reports a failed write without checking whether an earlier call has used its reference.
+    RepeatNotLookedUp;
+    /// The SDK treats a used reference as a repeat, whatever it was used for.
+    RepeatContentUnchecked;
+    /// The SDK signs transactions that are valid beyond the caller's `not_after`.
+    NotAfterIgnored;
+    /// An event stream that resumes within a batch skips the rest of that batch.
+    CursorSkipsRestOfBatch;
+    /// The SDK leaves the reference out of a payment.
+    PaymentWithoutReference;
     /// An instruction is queued and stopped while an immediate one with its reference is in flight.
     InFlightPaymentIgnored;
     /// An approval without a version covers an amendment that the approver has not seen.

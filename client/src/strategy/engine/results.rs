@@ -166,7 +166,7 @@ impl Engine {
         let mut left = Vec::with_capacity(items.len());
         let mut most = 0;
         for mut item in items {
-            if item.retries >= self.options.retries_max {
+            if item.retries >= self.options.retries_max || item.is_overdue(fault) {
                 self.fail(item, fault.clone());
                 continue;
             }
