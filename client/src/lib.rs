@@ -46,12 +46,16 @@ pub mod idempotency;
 mod account;
 mod receipts;
 mod heads;
+pub mod continuity;
 mod proof;
 pub mod verdict;
 mod audit;
 pub mod trust;
 pub mod strategy;
+pub mod settle;
 pub mod testkit;
+#[doc(hidden)]
+pub mod example;
 
 pub use access::Access;
 pub use account::{Account, AccountFault};

@@ -16,8 +16,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::transaction::{ReceivedTransaction, SIGNATURE_BYTES};
 use ledger::view::{LiveOutput, Place};
 use ledger::{
-    AssetType, Body, ClusterId, Contract, LogTime, Origin, Party, Quantity, Sequence, SettlementReference, Signature,
-    Terms, Transaction, TransactionId,
+    AssetType, Body, ClusterId, Contract, Intent, LogTime, Origin, Party, Quantity, Sequence, SettlementReference,
+    Signature, Terms, Transaction, TransactionId,
 };
 
 use crate::build_fault::BuildFault;
@@ -28,6 +28,9 @@ use crate::prepared::{Prepared, SignatureFault};
 
 pub(crate) use check::{check_net_change, check_terms, require};
 pub use fault::SwapFault;
+
+/// The most positions that a party accepts as its change when it has lost its offer. Strategies ask for fewer.
+const PIECES_MAX: usize = 128;
 
 /// What one party puts into a swap.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -199,6 +202,32 @@ impl SwapAcceptance {
     pub fn new(signed: &Prepared, party: &Party) -> Result<Self, SignatureFault> {
         let signature = signed.signature_of(party).ok_or_else(|| SignatureFault::Missing(vec![*party]))?;
         Ok(Self { body: signed.body().clone(), signature })
+    }
+
+    /// As [`SwapOffer::verify`], for an offering party that has lost its offer in a restart. The party cannot tell which of its
+    /// positions it offered, but all other checks apply. In particular, its balances change only as the terms specify.
+    pub(crate) fn verify_without_offer(
+        &self,
+        context: &Context,
+        terms: &Terms,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<Prepared, SwapFault> {
+        let Intent::Movements(movements) = &self.body.intent else {
+            return Err(SwapFault::NotAsAgreed("the transaction is a command"));
+        };
+        let inputs = movements.inputs.iter().map(|input| (input.origin, input.contract));
+        let grants = movements.references.iter().map(|grant| (grant.origin, grant.contract));
+        let funds = inputs.chain(grants).filter(|(_, contract)| contract.holder() == party).collect();
+        let created = movements.outputs.iter().filter(|output| output.holder() == party);
+        let mut pieces: Vec<_> = created.filter_map(Contract::value).take(PIECES_MAX + 1).collect();
+        if pieces.len() > PIECES_MAX || pieces.iter().any(|(_, quantity)| !quantity.is_positive()) {
+            // allow only one position per asset, so that neither dust nor a debt can be added
+            pieces.clear();
+        }
+        let share = SwapShare { party, funds, pieces, references: vec![reference.clone()] };
+        let context = Context { valid_until: self.body.valid_until, ..*context };
+        SwapOffer::new(&context, terms.clone(), share)?.verify(&context, self)
     }
 
     /// The transaction in which the swap happens, if it does.

@@ -51,7 +51,7 @@ impl Client {
 
     /// Log time stands still on an idle ledger. This has a transaction ordered that can only be rejected, and returns whether log
     /// time has reached `time` by that.
-    async fn advance_log_time(&self, time: LogTime, deadline: Instant) -> bool {
+    pub(crate) async fn advance_log_time(&self, time: LogTime, deadline: Instant) -> bool {
         let Ok(context) = self.context().await else { return false };
         let Some(probe) = probe(Context { valid_until: time, ..context }) else { return false };
         let outcomes = self.submit_until(&SignedSubmission::of(&[probe]), deadline).await;

@@ -1,8 +1,9 @@
 //! Whether the ledger continues the history that the journal has. What cannot be checked is never taken for that.
 
+use client::continuity::contains_log;
 use client::{Client, Consistency, Update, Watch};
 use futures::StreamExt;
-use ledger::{Head, Sequence};
+use ledger::Head;
 use proto::{Problem, ProblemKind};
 
 use crate::history::journal::{ClusterLife, HistoryPoint};
@@ -53,7 +54,7 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
             return Ok(LedgerContinuity::Other);
         }
         // also within one life, because all disks of a cluster may have been put back
-        match has_log_of(client, known, newest).await? {
+        match contains_log(client, newest, known.size, &known.log_root).await? {
             Some(false) => return Ok(LedgerContinuity::Other),
             Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(LedgerContinuity::Head),
             Some(true) if has_batch_of(client, known, newest).await? => return Ok(LedgerContinuity::Head),
@@ -72,18 +73,6 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
         },
         None => LedgerContinuity::Unchecked,
     })
-}
-
-/// Whether the ledger's log begins with that of a head; `None` if the proof is pruned.
-async fn has_log_of(client: &Client, known: &Head, newest: &Head) -> Result<Option<bool>, Problem> {
-    if known.size == Sequence::default() {
-        return Ok(Some(true));
-    }
-    match client.consistency(known.size, newest.size).await {
-        Ok(proof) => Ok(Some(proof.old_root == known.log_root)),
-        Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(None),
-        Err(problem) => Err(problem),
-    }
 }
 
 async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bool, Problem> {

@@ -1,0 +1,65 @@
+//! The hidden setup of the examples in [`crate::settle`].
+
+use futures::future::LocalBoxFuture;
+
+use crate::Key;
+use crate::settle::{Account, Asset, Error, Ledger, Trade};
+use crate::testkit::LocalLedger;
+
+/// An in-memory ledger on which Alice holds 1,000 USD and Bob holds 50 BOND.
+#[derive(Debug)]
+#[expect(missing_docs, reason = "the names of the examples' variables")]
+pub struct Example {
+    pub local: LocalLedger,
+    pub ledger: Ledger,
+    pub alice: Account,
+    pub bob: Account,
+    pub usd: Asset,
+    pub bond: Asset,
+    pub purchase: Trade,
+    pub sale: Trade,
+}
+
+type Body = LocalBoxFuture<'static, Result<(), Box<dyn std::error::Error>>>;
+
+impl Example {
+    /// Runs an example.
+    ///
+    /// # Panics
+    /// If the example fails.
+    pub fn run(body: fn(Self) -> Body) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime starts");
+        runtime.block_on(async { body(Self::new().await?).await }).expect("the example succeeds");
+    }
+
+    async fn new() -> Result<Self, Error> {
+        let local = LocalLedger::new("venue");
+        let ledger = Ledger::builder("venue").local(&local).connect().await?;
+        let alice = ledger.account(Key::from_seed([1; 32])).await?;
+        let bob = ledger.account(Key::from_seed([2; 32])).await?;
+        let usd = alice.define_asset("USD", "US dollar", 2).await?;
+        let bond = bob.define_asset("BOND", "Bond 2030", 0).await?;
+        alice.issue("opening", alice.party(), usd.amount("1000")?).await?;
+        bob.issue("opening", bob.party(), bond.amount("50")?).await?;
+        let purchase = Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?);
+        let sale = Trade::new(alice.party(), bond.amount("5")?, usd.amount("100")?);
+        Ok(Self { local, ledger, alice, bob, usd, bond, purchase, sale })
+    }
+}
+
+/// Runs a block with the named fields of [`Example`] as variables.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! example {
+    ($($name:ident),* => $body:block) => {{
+        use std::time::Duration;
+        use $crate::{Key, TlsFiles, settle::*};
+        $crate::example::Example::run(|example| {
+            Box::pin(async move {
+                let $crate::example::Example { $($name,)* .. } = example;
+                $body;
+                Ok(())
+            })
+        })
+    }};
+}

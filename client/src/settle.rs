@@ -1,0 +1,60 @@
+//! The recommended API: payments and trades that cannot settle twice.
+//!
+//! Connect to a [`Ledger`], open an [`Account`], and give every write a *reference*, your own unique name for it.
+//!
+//! ```
+//! # client::example!(alice, bob, usd => {
+//! let paid = alice.pay("P-1", bob.party(), usd.amount("100.50")?).await?;
+//!
+//! // After a timeout, a crash or any other failure, repeat the call.
+//! let again = alice.pay("P-1", bob.party(), usd.amount("100.50")?).await?;
+//! assert_eq!(again.transaction(), paid.transaction());
+//! # });
+//! ```
+//!
+//! # Guarantees
+//!
+//! * **A reference settles at most once.** A repeat returns the original [`Settlement`]. The same reference with different
+//!   content fails with [`ErrorKind::ReferenceConflict`]. This holds across processes, desks and wallets for as long as the
+//!   ledger retains references, which is for ever by default. [`Account::not_after`] makes later repeats safe, too.
+//! * **`Ok` means that the write is on the ledger.** A rejection is an [`Error`], and its [`ErrorKind`] says what to do.
+//! * **Cancelling a call only stops the wait.** The write continues in the background. Repeat the call to learn its outcome.
+//! * **Concurrent calls need no coordination**, even in different processes. The account retries conflicts over its funds.
+
+mod error;
+mod amount;
+mod settlement;
+mod connection;
+mod account;
+mod signing;
+mod write;
+mod payments;
+mod trade;
+mod proposals;
+mod swaps;
+mod reads;
+mod cursor;
+mod events;
+mod proof;
+
+pub use account::Account;
+pub use amount::{Amount, Asset, Balance};
+pub use connection::{Ledger, LedgerBuilder};
+pub use cursor::Cursor;
+pub use error::{Error, ErrorKind};
+pub use events::{Event, Events};
+pub use proof::verify_proof;
+pub use settlement::{Settlement, State, Transfer};
+pub use swaps::SwapStep;
+pub use trade::Trade;
+
+/// The most lookups that one call has in flight: a page of proposals.
+const LOOKUPS_MAX: usize = 1_000;
+
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+fn millis(time: std::time::Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,132 @@
+//! An account's state and options. Its operations are in the sibling modules.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use flaws::{Flaw, is_planted};
+use ledger::{LogTime, Party};
+
+use super::connection::TIMEOUT_MAX;
+use super::signing::CheckedSigner;
+use super::swaps::OpenSwaps;
+use super::write::ReferenceLocks;
+use super::{Error, Ledger, lock, millis};
+use crate::strategy::{self, AssetScope, OpenFault, Strategy, StrategyOptions, StrategyOwner};
+use crate::{Client, Signer};
+
+/// A party with a signer. Clones share their state, and any number of calls can run concurrently.
+///
+/// Every write takes a reference of 1 to 140 bytes, which must be unique for the party. References that look the same, for
+/// example because they differ only in Unicode normalisation, count as one. See the [guarantees](super#guarantees), and
+/// [`super::ErrorKind`] for the errors that all writes share.
+///
+/// In the examples, Alice holds 1,000 USD and Bob holds 50 BOND. `purchase` and `sale` are their sides of a [`super::Trade`].
+#[derive(Clone)]
+pub struct Account {
+    pub(super) state: Arc<AccountState>,
+    pub(super) timeout: Duration,
+    pub(super) not_after: Option<LogTime>,
+}
+
+pub(super) struct AccountState {
+    pub(super) ledger: Ledger,
+    party: Party,
+    pub(super) signer: Arc<dyn Signer>,
+    /// Reads with this party's credential only.
+    client: Client,
+    /// `None` once the connection is closed.
+    strategy: Mutex<Option<Arc<dyn Strategy>>>,
+    pub(super) locks: ReferenceLocks,
+    pub(super) swaps: Mutex<OpenSwaps>,
+}
+
+impl Account {
+    /// The party's id, to which others send payments.
+    ///
+    /// ```
+    /// # client::example!(alice => {
+    /// println!("pay to {}", alice.party().address());
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn party(&self) -> Party {
+        self.state.party
+    }
+
+    /// Returns a handle whose writes cannot commit at or after `time`, by the ledger's clock.
+    ///
+    /// Store the time with the reference, and pass it in every repeat. Once it has passed, a repeat returns either the original
+    /// settlement or error 200, which proves that no attempt will ever commit. If the ledger may have pruned the reference, the
+    /// repeat fails with [`super::ErrorKind::Pruned`] instead of paying again.
+    ///
+    /// The time must be at most 30 days ahead, and should be within the ledger's retention period for references. It limits
+    /// when a proposal is made, not when it is accepted.
+    ///
+    /// ```
+    /// # client::example!(local, ledger, alice, bob, usd => {
+    /// let limited = alice.not_after(ledger.now() + Duration::from_secs(60));
+    /// local.clock().advance(Duration::from_secs(61));
+    /// let error = limited.pay("P-1", bob.party(), usd.amount("1")?).await.unwrap_err();
+    /// assert_eq!((error.kind(), error.code()), (ErrorKind::Rejected, 200));
+    /// # });
+    /// ```
+    #[must_use = "the limit applies only to the returned handle"]
+    pub fn not_after(&self, time: SystemTime) -> Self {
+        let time = LogTime::from_unix_millis(millis(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()));
+        Self { not_after: (!is_planted(Flaw::NotAfterIgnored)).then_some(time), ..self.clone() }
+    }
+
+    /// Returns a handle with another timeout. A write that times out can still commit.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// alice.timeout(Duration::from_secs(60)).pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// # });
+    /// ```
+    #[must_use = "the timeout applies only to the returned handle"]
+    pub fn timeout(&self, timeout: Duration) -> Self {
+        Self { timeout: timeout.min(TIMEOUT_MAX), ..self.clone() }
+    }
+
+    pub(super) async fn open(ledger: &Ledger, party: Party, signer: Arc<dyn Signer>) -> Result<Self, Error> {
+        let (client, timeout) = (ledger.client().reading_as([party]), ledger.0.timeout);
+        let signer: Arc<dyn Signer> = Arc::new(CheckedSigner { signer, timeout });
+        let owner = StrategyOwner { signer: Arc::clone(&signer), assets: AssetScope::ALL };
+        let options = StrategyOptions { submitter: Some(ledger.0.submitter.clone()), ..StrategyOptions::default() };
+        let strategy = match strategy::open_for(&client, owner, &ledger.0.strategy, &options).await {
+            Ok(strategy) => Mutex::new(Some(strategy)),
+            Err(OpenFault::Problem(problem)) => return Err(problem.into()),
+            Err(fault) => return Err(Error::invalid(fault)),
+        };
+        let (locks, swaps) = Default::default();
+        let state = AccountState { ledger: ledger.clone(), party, signer, client, strategy, locks, swaps };
+        Ok(Self { state: Arc::new(state), timeout, not_after: None })
+    }
+
+    pub(super) fn ledger(&self) -> &Ledger {
+        &self.state.ledger
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.state.client
+    }
+
+    pub(super) fn strategy(&self) -> Result<Arc<dyn Strategy>, Error> {
+        lock(&self.state.strategy).clone().ok_or_else(Error::closed)
+    }
+}
+
+impl AccountState {
+    /// Releases open offers, and lets the strategy's task end.
+    pub(super) fn stop(&self) {
+        *lock(&self.swaps) = OpenSwaps::default();
+        *lock(&self.strategy) = None;
+    }
+}
+
+impl fmt::Debug for Account {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "Account({})", self.party().address())
+    }
+}

@@ -1,0 +1,262 @@
+//! Assets, and exact amounts of them.
+
+use std::fmt::{self, Display};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use ledger::{AssetDescription, AssetType, Leg, Party, Quantity};
+
+use super::{Error, ErrorKind};
+use crate::strategy::Unsettled;
+use crate::{AmountFault, DecimalAmount, Shortage, Total, with_decimals};
+
+/// An issuer's symbol, with its name and decimals. Displays as `SYMBOL@ISSUER`, which [`super::Ledger::asset`] accepts.
+#[derive(Debug, Clone)]
+pub struct Asset(Arc<(AssetType, Option<AssetDescription>)>);
+
+/// An exact amount of an asset.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Amount {
+    asset: Asset,
+    units: Units,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum Units {
+    Payable(Quantity),
+    /// The digits of a balance that exceeds the range of a quantity.
+    Huge(String),
+}
+
+/// A party's holdings of one asset.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Balance {
+    available: Amount,
+    locked: Amount,
+}
+
+impl Asset {
+    /// The issuer and the symbol.
+    ///
+    /// ```
+    /// # client::example!(alice, usd => {
+    /// assert_eq!(usd.id().issuer, alice.party());
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn id(&self) -> AssetType {
+        self.0.0
+    }
+
+    /// The number of decimal places, or `None` if the issuer has not defined the asset.
+    ///
+    /// ```
+    /// # client::example!(usd => {
+    /// assert_eq!(usd.decimals(), Some(2));
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn decimals(&self) -> Option<u8> {
+        self.0.1.as_ref().map(|description| description.decimals)
+    }
+
+    /// The name that the issuer chose. Any issuer can choose any name, so identify assets by [`Self::id`].
+    ///
+    /// ```
+    /// # client::example!(usd => {
+    /// assert_eq!(usd.name(), Some("US dollar"));
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.0.1.as_ref().map(|description| description.name.as_str())
+    }
+
+    /// Parses a decimal amount in whole units. Nothing is rounded.
+    ///
+    /// ```
+    /// # client::example!(usd => {
+    /// assert_eq!(usd.amount("100.5")?.to_string(), "100.50 USD");
+    /// assert!(usd.amount("0.001").is_err());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the text is not a positive decimal number, is too precise or too large, or the asset has no defined decimals.
+    pub fn amount(&self, decimal: &str) -> Result<Amount, Error> {
+        if self.decimals().is_none() {
+            return Err(Error::invalid(format_args!(
+                "the issuer has not defined the decimals of {self}: check the symbol and the issuer, or use `minor_units`"
+            )));
+        }
+        let quantity = decimal.parse::<DecimalAmount>().and_then(|amount| amount.quantity(self.decimals()));
+        quantity.map(|quantity| self.of(quantity)).map_err(|fault| self.invalid(fault))
+    }
+
+    /// An amount in the asset's smallest unit, such as cents.
+    ///
+    /// ```
+    /// # client::example!(usd => {
+    /// assert_eq!(usd.minor_units(150)?, usd.amount("1.50")?);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the number is not positive.
+    pub fn minor_units(&self, units: i128) -> Result<Amount, Error> {
+        if units > 0 { Ok(self.of(Quantity::new(units))) } else { Err(self.invalid(AmountFault::NotPositive)) }
+    }
+
+    pub(super) fn new(id: AssetType, description: Option<AssetDescription>) -> Self {
+        Self(Arc::new((id, description)))
+    }
+
+    pub(super) fn of(&self, quantity: Quantity) -> Amount {
+        Amount { asset: self.clone(), units: Units::Payable(quantity) }
+    }
+
+    /// The error for a request that pays this asset. A shortage is stated in decimals.
+    pub(super) fn explain(&self, fault: Unsettled) -> Error {
+        let Unsettled::Shortage(shortage) = &fault else { return Error::unsettled(fault) };
+        let (name, wanted, free, claimed, remedy) = match *shortage {
+            Shortage::Insufficient { wanted, free, claimed } => {
+                ("Insufficient", wanted, free, claimed, "Fund the party")
+            }
+            Shortage::Locked { wanted, free, claimed, .. } => {
+                ("Locked", wanted, free, claimed, "Open proposals lock the rest: withdraw one")
+            }
+            Shortage::Fragmented { .. } => return Error::unsettled(fault),
+        };
+        let Some(held) = free.checked_add(claimed).filter(|held| *held < wanted) else {
+            return Error::unsettled(fault);
+        };
+        let (wanted, held) = (self.of(wanted), self.of(held));
+        let message = format!("{wanted} needed, but only {held} available. {remedy} and repeat the call");
+        Error::coded(ErrorKind::Rejected, (shortage.code(), name), message)
+    }
+
+    fn invalid(&self, fault: AmountFault) -> Error {
+        Error::invalid(format_args!("invalid amount of {}: {fault}", self.id().symbol))
+    }
+}
+
+impl Amount {
+    /// The asset that the amount counts.
+    ///
+    /// ```
+    /// # client::example!(usd => {
+    /// assert_eq!(usd.amount("1")?.asset(), &usd);
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn asset(&self) -> &Asset {
+        &self.asset
+    }
+
+    /// The amount in whole units, or `None` if the asset has no defined decimals.
+    ///
+    /// ```
+    /// # client::example!(usd => {
+    /// assert_eq!(usd.minor_units(150)?.decimal().as_deref(), Some("1.50"));
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn decimal(&self) -> Option<String> {
+        self.asset.decimals().map(|decimals| with_decimals(&self.minor_units(), decimals))
+    }
+
+    /// The amount in minor units. It is text because a balance can exceed 128 bits.
+    ///
+    /// ```
+    /// # client::example!(usd => {
+    /// assert_eq!(usd.amount("1.50")?.minor_units(), "150");
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn minor_units(&self) -> String {
+        match &self.units {
+            Units::Payable(quantity) => quantity.to_string(),
+            Units::Huge(digits) => digits.clone(),
+        }
+    }
+
+    /// The payment of this amount. An amount that comes from a balance may not be payable.
+    pub(super) fn leg(&self, payer: Party, receiver: Party) -> Result<Leg, Error> {
+        match self.units {
+            Units::Payable(quantity) if quantity.is_positive() => {
+                Ok(Leg { payer, receiver, asset: self.asset.id(), quantity })
+            }
+            Units::Payable(_) => Err(self.asset.invalid(AmountFault::NotPositive)),
+            Units::Huge(_) => Err(self.asset.invalid(AmountFault::TooLarge)),
+        }
+    }
+}
+
+impl Balance {
+    /// The amount that the party can spend, including the funds of expired proposals.
+    ///
+    /// ```
+    /// # client::example!(alice, usd => {
+    /// assert_eq!(alice.balance(&usd).await?.available().to_string(), "1000.00 USD");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn available(&self) -> &Amount {
+        &self.available
+    }
+
+    /// The amount that the party's open proposals lock.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd, bond => {
+    /// alice.propose("T-1", &Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?)).await?;
+    /// assert_eq!(alice.balance(&usd).await?.locked().to_string(), "100.00 USD");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn locked(&self) -> &Amount {
+        &self.locked
+    }
+
+    pub(super) fn new(asset: &Asset, (available, locked): (Total, Total)) -> Self {
+        let amount = |total: Total| {
+            let digits = total.to_string();
+            let units = digits.parse().map_or(Units::Huge(digits), |units| Units::Payable(Quantity::new(units)));
+            Amount { asset: asset.clone(), units }
+        };
+        Self { available: amount(available), locked: amount(locked) }
+    }
+}
+
+impl PartialEq for Asset {
+    fn eq(&self, other: &Self) -> bool {
+        self.id() == other.id()
+    }
+}
+
+impl Eq for Asset {}
+
+impl Hash for Asset {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.id().hash(state);
+    }
+}
+
+impl Display for Asset {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.id().fmt(formatter)
+    }
+}
+
+impl Display for Amount {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let number = self.decimal().unwrap_or_else(|| format!("{} minor units of", self.minor_units()));
+        write!(formatter, "{number} {}", self.asset.id().symbol)
+    }
+}
+
+impl fmt::Debug for Amount {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{self}@{}", self.asset.id().issuer)
+    }
+}

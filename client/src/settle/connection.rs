@@ -1,0 +1,363 @@
+//! The connection that accounts share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, SystemTime};
+
+use ledger::{AssetType, ClusterId, Party};
+use proto::ProblemKind;
+use proto::convert::Consistency;
+use seams::{Clock, SystemClock, compiled_once};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::account::AccountState;
+use super::settlement::system_time;
+use super::{Account, Asset, Error, ErrorKind, lock};
+use crate::strategy::StrategyConfig;
+use crate::testkit::LocalLedger;
+use crate::{Client, ClientBuilder, Signer, Submitter, SubmitterOptions, TlsFiles, TlsIdentity, holdings};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer timeouts are shortened to ten years, so that deadlines cannot overflow.
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// With less time left than this, a call reports why the cluster is unavailable instead of timing out in another attempt.
+pub(super) const REATTEMPT_MIN: Duration = Duration::from_secs(2);
+/// Bounds the cache, because anyone can send a party new assets.
+const ASSETS_MAX: usize = 100_000;
+const STRATEGY: StrategyConfig = StrategyConfig::Shards { target: 4, batch: 200, linger: Duration::from_millis(10) };
+
+/// A connection to a cluster, which fails over between nodes. Clones share the connection.
+#[derive(Debug, Clone)]
+pub struct Ledger(pub(super) Arc<Connection>);
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    client: Client,
+    pub(super) submitter: Submitter,
+    pub(super) strategy: StrategyConfig,
+    pub(super) timeout: Duration,
+    /// Only assets with a description, which never changes.
+    assets: Mutex<BTreeMap<AssetType, Asset>>,
+    accounts: Mutex<Vec<Weak<AccountState>>>,
+    pub(super) is_closed: watch::Sender<bool>,
+    /// Each write in flight holds a receiver.
+    pub(super) writes: watch::Sender<()>,
+}
+
+/// The settings of a [`Ledger`].
+#[derive(Debug)]
+#[must_use]
+pub struct LedgerBuilder {
+    client: ClientBuilder,
+    tls: Option<TlsFiles>,
+    timeout: Duration,
+    strategy: StrategyConfig,
+}
+
+impl LedgerBuilder {
+    /// Adds the gRPC addresses of nodes. List all of them, so that calls can fail over.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// let builder = Ledger::builder("venue").endpoints(["a.example:7400", "b.example:7400", "c.example:7400"]);
+    /// # });
+    /// ```
+    pub fn endpoints<A: Into<String>>(self, addresses: impl IntoIterator<Item = A>) -> Self {
+        self.client(|client| client.endpoints(addresses))
+    }
+
+    /// Enables TLS. For mutual TLS, also set [`TlsFiles::own`].
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// let builder = Ledger::builder("venue").tls(TlsFiles { authority: "ca.crt".into(), own: None });
+    /// # });
+    /// ```
+    pub fn tls(self, files: TlsFiles) -> Self {
+        Self { tls: Some(files), ..self }
+    }
+
+    /// Sets how long a call, or an external signer, may take. The default is 30 seconds.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// let builder = Ledger::builder("venue").timeout(Duration::from_secs(10));
+    /// # });
+    /// ```
+    pub fn timeout(self, timeout: Duration) -> Self {
+        let timeout = timeout.min(TIMEOUT_MAX);
+        Self { timeout, client: self.client.deadline(timeout), ..self }
+    }
+
+    /// Selects the accounts' [contention strategy](crate::strategy). The default is `shards:4:200`.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// let builder = Ledger::builder("venue").strategy("shards:16:50".parse()?);
+    /// # });
+    /// ```
+    pub fn strategy(self, strategy: StrategyConfig) -> Self {
+        Self { strategy, ..self }
+    }
+
+    /// Changes the settings of the underlying client. [`ClientBuilder::sign_observed_head`] is on by default.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// let builder = Ledger::builder("venue").client(|client| client.ping_interval(Duration::from_secs(300)));
+    /// # });
+    /// ```
+    pub fn client(self, configure: impl FnOnce(ClientBuilder) -> ClientBuilder) -> Self {
+        Self { client: configure(self.client), ..self }
+    }
+
+    /// Uses an in-memory ledger and its clock, which a test controls.
+    ///
+    /// ```
+    /// # client::example!(local => {
+    /// let ledger = Ledger::builder("venue").local(&local).connect().await?;
+    /// local.clock().advance(Duration::from_secs(60));
+    /// # });
+    /// ```
+    pub fn local(self, ledger: &LocalLedger) -> Self {
+        self.client(|client| client.node(ledger.node()).clock(ledger.clock()))
+    }
+
+    /// Connects, and checks that the nodes serve the named ledger.
+    ///
+    /// ```
+    /// # client::example!(local => {
+    /// assert!(Ledger::builder("venue").local(&local).connect().await.is_ok());
+    /// assert!(Ledger::builder("staging").local(&local).connect().await.is_err());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If a setting is invalid, or no node of the ledger responds within the timeout.
+    #[compiled_once]
+    pub async fn connect(self) -> Result<Ledger, Error> {
+        let Self { mut client, tls, timeout, strategy } = self;
+        if matches!(strategy, StrategyConfig::Naive | StrategyConfig::Split { .. } | StrategyConfig::Command) {
+            return Err(Error::invalid(format_args!(
+                "accounts do not support the strategy `{strategy}`: use `shards`"
+            )));
+        }
+        if let Some(files) = tls {
+            client = client.tls(TlsIdentity::calling(files).map_err(Error::invalid)?);
+        }
+        let client = client.connect().map_err(Error::invalid)?;
+        client.cluster().await?;
+        Ok(Ledger(Arc::new(Connection {
+            submitter: Submitter::start(&client, SubmitterOptions::default()),
+            client,
+            strategy,
+            timeout,
+            assets: Mutex::default(),
+            accounts: Mutex::default(),
+            is_closed: watch::Sender::new(false),
+            writes: watch::Sender::new(()),
+        })))
+    }
+}
+
+impl Ledger {
+    /// Starts to configure a connection to the ledger with this name.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// let builder = Ledger::builder("venue").endpoints(["127.0.0.1:7401"]);
+    /// # });
+    /// ```
+    pub fn builder(name: &str) -> LedgerBuilder {
+        let client = Client::builder().ledger(ClusterId::of_name(name)).sign_observed_head(true);
+        LedgerBuilder { client, tls: None, timeout: TIMEOUT, strategy: STRATEGY }
+    }
+
+    /// Creates an empty ledger for tests, which applies the production rules. Its clock is stopped at the current time. To
+    /// advance the clock or inject faults, use [`LedgerBuilder::local`].
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// let ledger = Ledger::in_memory().await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`LedgerBuilder::connect`].
+    #[compiled_once]
+    pub async fn in_memory() -> Result<Self, Error> {
+        let local = LocalLedger::new("in-memory");
+        let behind = SystemClock.unix_millis().saturating_sub(local.clock().unix_millis());
+        local.clock().advance(Duration::from_millis(behind));
+        Self::builder("in-memory").local(&local).connect().await
+    }
+
+    /// Opens the account of the party that `signer` signs for: a [`crate::Key`], or your own [`Signer`]. Open it once and clone
+    /// it, so that concurrent calls can share transactions.
+    ///
+    /// ```
+    /// # client::example!(ledger => {
+    /// let carol = ledger.account(Key::from_seed([3; 32])).await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the party's holdings cannot be read.
+    pub async fn account(&self, signer: impl Signer) -> Result<Account, Error> {
+        self.account_for(signer.party(), Arc::new(signer)).await
+    }
+
+    /// Opens the account of a given party, and checks that the signer acts for that party.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// let wrong_key = std::sync::Arc::new(Key::from_seed([3; 32]));
+    /// assert!(ledger.account_for(alice.party(), wrong_key).await.is_err());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the signer acts for another party, or the party's holdings cannot be read.
+    #[compiled_once]
+    pub async fn account_for(&self, party: Party, signer: Arc<dyn Signer>) -> Result<Account, Error> {
+        if signer.party() != party {
+            let (actual, party) = (signer.party().address(), party.address());
+            return Err(Error::invalid(format_args!("the signer acts for {actual}, not for {party}: check the key")));
+        }
+        let account = self.read(self.0.timeout, || Account::open(self, party, Arc::clone(&signer))).await?;
+        let mut accounts = lock(&self.0.accounts);
+        if accounts.len() == accounts.capacity() {
+            accounts.retain(|account| account.strong_count() > 0);
+        }
+        accounts.push(Arc::downgrade(&account.state));
+        Ok(account)
+    }
+
+    /// Looks up the asset `SYMBOL@ISSUER`.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// let found = ledger.asset(&format!("USD@{}", alice.party())).await?;
+    /// assert_eq!(found.decimals(), Some(2));
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the text is not of that form, or the cluster is unavailable.
+    #[compiled_once]
+    pub async fn asset(&self, id: &str) -> Result<Asset, Error> {
+        let unqualified = || Error::invalid("write an asset as SYMBOL@ISSUER, because issuers can share a symbol");
+        let (symbol, issuer) = id.split_once('@').ok_or_else(unqualified)?;
+        let symbol = symbol.trim().parse().map_err(Error::invalid)?;
+        let issuer = issuer.parse().map_err(|fault| Error::invalid(format_args!("invalid issuer: {fault}")))?;
+        self.read(self.0.timeout, || self.find_asset(AssetType { issuer, symbol })).await
+    }
+
+    /// The current time: the local clock, corrected if the ledger's clock is known to be ahead.
+    ///
+    /// ```
+    /// # client::example!(ledger => {
+    /// let in_an_hour = ledger.now() + Duration::from_secs(3_600);
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn now(&self) -> SystemTime {
+        system_time(self.client().now())
+    }
+
+    /// The underlying client, for the low-level API.
+    ///
+    /// ```
+    /// # client::example!(ledger => {
+    /// assert_eq!(ledger.client().cluster().await?.name, "venue");
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.0.client
+    }
+
+    /// Refuses new calls, ends event streams, and waits up to the timeout for writes in flight. Exiting without this is safe.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// ledger.close().await;
+    /// assert!(alice.balances().await.is_err());
+    /// # });
+    /// ```
+    #[compiled_once]
+    pub async fn close(&self) {
+        self.0.is_closed.send_replace(true);
+        let _finished = timeout(self.0.timeout, self.0.writes.closed()).await;
+        lock(&self.0.accounts).drain(..).filter_map(|account| account.upgrade()).for_each(|account| account.stop());
+    }
+
+    pub(super) fn expect_open(&self) -> Result<(), Error> {
+        if *self.0.is_closed.borrow() { Err(Error::closed()) } else { Ok(()) }
+    }
+
+    /// Runs an application's read.
+    pub(super) async fn read<T, F>(&self, limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        self.expect_open()?;
+        self.retry(limit, attempt).await
+    }
+
+    /// Repeats a read after transient failures, within a time limit.
+    pub(super) async fn retry<T, F>(&self, limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (started, mut rounds) = (Instant::now(), 0);
+        let attempts = async {
+            loop {
+                match attempt().await {
+                    Err(error) if error.is_transient() && started.elapsed() + REATTEMPT_MIN < limit => rounds += 1,
+                    result => return result,
+                }
+                sleep(self.client().jittered_pause(rounds)).await;
+            }
+        };
+        let timed_out = |_elapsed| Err(Error::of(ErrorKind::Unavailable, ProblemKind::Timeout, no_result(limit)));
+        timeout(limit, attempts).await.unwrap_or_else(timed_out)
+    }
+
+    pub(super) async fn find_asset(&self, id: AssetType) -> Result<Asset, Error> {
+        if let Some(known) = lock(&self.0.assets).get(&id) {
+            return Ok(known.clone());
+        }
+        let asset = Asset::new(id, self.client().description(&id, Consistency::Linearizable).await?);
+        self.cache(&asset);
+        Ok(asset)
+    }
+
+    pub(super) async fn find_assets(&self, mut ids: BTreeSet<AssetType>) -> Result<BTreeMap<AssetType, Asset>, Error> {
+        let cached = |id: &AssetType| Some((*id, lock(&self.0.assets).get(id)?.clone()));
+        let mut assets: BTreeMap<_, _> = ids.iter().filter_map(cached).collect();
+        ids.retain(|id| !assets.contains_key(id));
+        if !ids.is_empty() {
+            let mut descriptions = holdings::descriptions(self.client(), ids.clone()).await?;
+            for id in ids {
+                self.cache(assets.entry(id).or_insert(Asset::new(id, descriptions.remove(&id))));
+            }
+        }
+        Ok(assets)
+    }
+
+    fn cache(&self, asset: &Asset) {
+        let mut assets = lock(&self.0.assets);
+        if assets.len() >= ASSETS_MAX {
+            assets.clear();
+        }
+        if asset.decimals().is_some() {
+            assets.insert(asset.id(), asset.clone());
+        }
+    }
+}
+
+pub(super) fn no_result(limit: Duration) -> String {
+    format!("no result within {limit:?}. If this persists, check the endpoints, the cluster's health and the signer")
+}

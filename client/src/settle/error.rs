@@ -1,0 +1,283 @@
+//! The one error type, and how the failures of lower layers map to it.
+
+use std::fmt::{self, Display};
+
+use ledger::Rejection;
+use proto::addressee::LedgerMismatch;
+use proto::problem::Retry;
+use proto::{Problem, ProblemKind};
+use tls::KeyFault;
+
+use super::{Settlement, signing};
+use crate::outcome::lost_input;
+use crate::strategy::Unsettled;
+use crate::text::quoted_text;
+use crate::{Shortage, SwapFault};
+
+/// Why a call failed. [`Self::kind`] says what to do next.
+#[derive(Clone)]
+pub struct Error(Box<Details>);
+
+#[derive(Clone)]
+struct Details {
+    kind: ErrorKind,
+    code: u16,
+    message: String,
+    reference: Option<String>,
+    original: Option<Settlement>,
+    /// Whether the call should make another attempt by itself.
+    is_transient: bool,
+}
+
+/// The classes of errors that an application handles differently. Repeating the call is safe after all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// An argument is invalid, and this call sent nothing. Correct the argument.
+    Invalid,
+    /// This call had no effect, for example because the funds are insufficient. It leaves its reference unused.
+    Rejected,
+    /// The reference was already used for something else: see [`Error::original`]. This call had no effect.
+    ReferenceConflict,
+    /// The cluster or the signer could not serve the call, which had no effect. Repeat it later.
+    Unavailable,
+    /// The write may have committed, or may still commit. Repeat the call **with the same reference**.
+    OutcomeUnknown,
+    /// The ledger no longer retains the history that the call needs. Reconcile from your records and balances.
+    Pruned,
+    /// The ledger was restored from a backup, and may have lost settlements. Connect again and reconcile.
+    Restored,
+}
+
+impl ErrorKind {
+    /// The kind's name for logs and metrics.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// assert_eq!(ErrorKind::OutcomeUnknown.name(), "outcome_unknown");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Invalid => "invalid",
+            Self::Rejected => "rejected",
+            Self::ReferenceConflict => "reference_conflict",
+            Self::Unavailable => "unavailable",
+            Self::OutcomeUnknown => "outcome_unknown",
+            Self::Pruned => "pruned",
+            Self::Restored => "restored",
+        }
+    }
+}
+
+impl Error {
+    /// The class of the error.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let error = alice.pay("P-1", bob.party(), usd.amount("5000")?).await.unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::Rejected);
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        self.0.kind
+    }
+
+    /// The stable error code, which `seriatim explain` describes.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let error = alice.pay("P-1", bob.party(), usd.amount("5000")?).await.unwrap_err();
+    /// assert_eq!(error.code(), 400); // insufficient funds
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn code(&self) -> u16 {
+        self.0.code
+    }
+
+    /// The reference of the write that failed.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let error = alice.pay("P-1", bob.party(), usd.amount("5000")?).await.unwrap_err();
+    /// assert_eq!(error.reference(), Some("P-1"));
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn reference(&self) -> Option<&str> {
+        self.0.reference.as_deref()
+    }
+
+    /// After a [conflict](ErrorKind::ReferenceConflict), the settlement that has the reference.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// let error = alice.pay("P-1", bob.party(), usd.amount("2")?).await.unwrap_err();
+    /// assert_eq!(error.original(), Some(&paid));
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn original(&self) -> Option<&Settlement> {
+        self.0.original.as_ref()
+    }
+
+    /// Whether the kind is [`ErrorKind::OutcomeUnknown`].
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = loop {
+    ///     match alice.pay("P-1", bob.party(), usd.amount("1")?).await {
+    ///         Err(error) if error.is_outcome_unknown() => tokio::time::sleep(Duration::from_secs(1)).await,
+    ///         result => break result?,
+    ///     }
+    /// };
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn is_outcome_unknown(&self) -> bool {
+        self.kind() == ErrorKind::OutcomeUnknown
+    }
+
+    pub(super) fn new(kind: ErrorKind, code: u16, message: impl Display) -> Self {
+        let message = message.to_string();
+        Self(Box::new(Details { kind, code, message, reference: None, original: None, is_transient: false }))
+    }
+
+    /// An error with a code and name from the error reference.
+    pub(super) fn coded(kind: ErrorKind, (code, name): (u16, &str), message: impl Display) -> Self {
+        Self::new(kind, code, format_args!("{code} {name}: {message}"))
+    }
+
+    pub(super) fn of(kind: ErrorKind, problem: ProblemKind, message: impl Display) -> Self {
+        Self::coded(kind, (problem.code(), problem.name()), message)
+    }
+
+    pub(super) fn invalid(message: impl Display) -> Self {
+        Self::of(ErrorKind::Invalid, ProblemKind::BadRequest, message)
+    }
+
+    pub(super) fn unknown(cause: impl Display) -> Self {
+        let message =
+            format!("the outcome is not known yet, so repeat the call with the same reference. Cause: {cause}");
+        Self::of(ErrorKind::OutcomeUnknown, ProblemKind::OutcomeUnknown, message)
+    }
+
+    pub(super) fn closed() -> Self {
+        Self::of(ErrorKind::Unavailable, ProblemKind::ShuttingDown, "the connection is closed: connect again")
+    }
+
+    pub(super) fn restored(cause: impl Display) -> Self {
+        let message = format!(
+            "the ledger was restored or recreated, so connect again and reconcile your records. Cause: {cause}"
+        );
+        Self::of(ErrorKind::Restored, ProblemKind::DoubtfulAnswer, message)
+    }
+
+    pub(super) fn conflict(original: Settlement) -> Self {
+        let message = format!("the reference is already used for something else ({original}): use a new reference");
+        let mut error = Self::coded(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message);
+        error.0.original = Some(original);
+        error
+    }
+
+    pub(super) fn rejection(rejection: &Rejection) -> Self {
+        let is_outdated = matches!(rejection, Rejection::Expired { .. } | Rejection::HeadUnknown { .. });
+        Self::new(ErrorKind::Rejected, rejection.code(), rejection)
+            .transient(is_outdated || lost_input(rejection).is_some())
+    }
+
+    pub(super) fn unsettled(fault: impl Into<Unsettled>) -> Self {
+        let fault = fault.into();
+        let plain = |kind| Self::new(kind, fault.code(), &fault);
+        match &fault {
+            Unsettled::Rejected(rejection) => Self::rejection(rejection),
+            Unsettled::Refused(problem) => problem.clone().into(),
+            Unsettled::Unknown { problem, .. } => Self::unknown(&problem.message),
+            Unsettled::Stopped => Self::unknown("the account was stopped"),
+            Unsettled::Shortage(Shortage::Locked { wanted, free, claimed, .. }) => {
+                // transactions in flight release their funds soon, but proposals may not
+                plain(ErrorKind::Rejected).transient(free.checked_add(*claimed).is_none_or(|sum| sum >= *wanted))
+            }
+            Unsettled::Shortage(Shortage::Fragmented { .. }) => plain(ErrorKind::Rejected).transient(true),
+            Unsettled::TooManyOpen => plain(ErrorKind::Unavailable).transient(true),
+            Unsettled::Shortage(Shortage::Insufficient { .. })
+            | Unsettled::Build(_)
+            | Unsettled::Signature(_)
+            | Unsettled::Unfunded { .. }
+            | Unsettled::NothingToFund
+            | Unsettled::Unsupported(_) => plain(ErrorKind::Rejected),
+        }
+    }
+
+    pub(super) fn swap(fault: SwapFault) -> Self {
+        if let SwapFault::Unsettled(fault) = fault {
+            return Self::unsettled(fault);
+        }
+        let kind = if matches!(fault, SwapFault::Unreadable(_)) { ErrorKind::Invalid } else { ErrorKind::Rejected };
+        Self::new(kind, fault.code(), fault)
+    }
+
+    /// The error of a write that could not establish whether an earlier call has committed.
+    pub(super) fn unchecked(self) -> Self {
+        if self.kind() == ErrorKind::Unavailable { Self::unknown(self) } else { self }
+    }
+
+    pub(super) fn with_reference(mut self, reference: &str) -> Self {
+        self.0.reference = Some(reference.to_owned());
+        self
+    }
+
+    pub(super) fn transient(mut self, is_transient: bool) -> Self {
+        self.0.is_transient = is_transient;
+        self
+    }
+
+    pub(super) fn is_transient(&self) -> bool {
+        self.0.is_transient
+    }
+}
+
+impl From<Problem> for Error {
+    fn from(problem: Problem) -> Self {
+        let plain = |kind| Self::new(kind, problem.kind.code(), &problem);
+        match LedgerMismatch::of(&problem) {
+            Some(LedgerMismatch::OtherIncarnation) => Self::restored(&problem.message),
+            Some(_) => plain(ErrorKind::Unavailable),
+            None if signing::has_failed(&problem) => plain(ErrorKind::Unavailable),
+            None if problem.kind == ProblemKind::PositionUnavailable => plain(ErrorKind::Pruned),
+            None => {
+                let is_misconfigured =
+                    matches!(problem.kind, ProblemKind::Unsupported | ProblemKind::CertificateRefused);
+                plain(ErrorKind::Unavailable).transient(problem.retry() != Retry::Never && !is_misconfigured)
+            }
+        }
+    }
+}
+
+impl From<KeyFault> for Error {
+    fn from(fault: KeyFault) -> Self {
+        Self::invalid(fault)
+    }
+}
+
+impl Display for Error {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(reference) = self.reference() {
+            write!(formatter, "reference {}: ", quoted_text(reference))?;
+        }
+        formatter.write_str(&self.0.message)
+    }
+}
+
+// `main` prints a returned error in this form.
+impl fmt::Debug for Error {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?}({self})", self.kind())
+    }
+}
+
+impl std::error::Error for Error {}

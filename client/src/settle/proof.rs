@@ -1,0 +1,164 @@
+//! Proofs of settlements, and the provers' attestations.
+
+use std::collections::BTreeSet;
+
+use checker::Verdict;
+use ledger::{EventKind, Leg};
+use proto::ProblemKind;
+use proto::convert::Consistency;
+use seams::compiled_once;
+use tokio::time::{sleep, timeout};
+
+use super::reads::poll_intervals;
+use super::write::parse_reference;
+use super::{Account, Asset, Error, ErrorKind, Ledger, Settlement, State, Transfer};
+use crate::verdict::{self, KeySource, ProofVerdict};
+
+/// Verifies a proof offline, and returns the settlement that it proves. **Compare the result's transfers and references with
+/// the ones that you expect**, because the sender chooses which settlement to prove.
+///
+/// `trusted` is a [`crate::trust::TrustFile`] or [`verdict::FixedKeys`]. Get the keys from the operator, never from the sender.
+///
+/// ```
+/// # client::example!(local, alice, bob, usd => {
+/// # use client::verdict::FixedKeys;
+/// # alice.pay("P-1", bob.party(), usd.amount("100")?).await?;
+/// # let proof = alice.proof("P-1").await?;
+/// let paid = verify_proof(proof.as_bytes(), &mut FixedKeys::new(local.trusted()))?;
+/// assert_eq!(paid.reference_of(alice.party()), Some("P-1"));
+/// assert_eq!(paid.transfers()[0].receiver(), bob.party());
+/// assert_eq!(paid.transfers()[0].amount(), &usd.amount("100")?);
+/// # });
+/// ```
+///
+/// # Errors
+/// [`ErrorKind::Invalid`] unless the file is valid and proves that exactly one settlement has settled.
+pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlement, Error> {
+    let file = verdict::verify_proof(proof, trusted)
+        .map_err(|fault| Error::invalid(format_args!("the proof is not valid: {fault}")))?;
+    let about = file.about();
+    let [proved] = about[..] else {
+        return Err(Error::invalid(format_args!(
+            "the proof is about {} settlements: ask for the proof of one reference",
+            about.len()
+        )));
+    };
+    if proved.state != ProofVerdict::Settled {
+        let state = proved.state.name();
+        return Err(Error::invalid(format_args!(
+            "the proof shows the state `{state}`: ask for a new proof once the trade has settled"
+        )));
+    }
+    let transfer = |leg: &Leg| {
+        let signed = file.decimals(proved, &leg.asset).and_then(|_| file.description(&leg.asset));
+        Transfer::new(leg, &Asset::new(leg.asset, signed.ok().map(|first| first.description.clone())))
+    };
+    Ok(Settlement {
+        terms: proved.terms.filter(|_| proved.event == EventKind::Settled),
+        references: proved.references.clone(),
+        ..Settlement::new(State::Settled, proved.transaction, proved.legs.iter().map(transfer).collect())
+    })
+}
+
+impl Account {
+    /// Exports the proof of this party's settlement as JSON, for [`verify_proof`] or `seriatim verify proof`. Fetch it before
+    /// the transaction is pruned. It includes the attestations so far, and reveals any other settlements in the transaction.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// let json = alice.proof("P-1").await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 306 if the reference is unused, or [`ErrorKind::Pruned`].
+    #[compiled_once]
+    pub async fn proof(&self, reference: &str) -> Result<String, Error> {
+        let forms: Vec<_> = parse_reference(reference)?.all().cloned().collect();
+        let read = || async {
+            for form in &forms {
+                match self.client().reference_proof(&self.party(), form).await {
+                    Ok(Some(proof)) => return Ok(proof.to_json()),
+                    Ok(None) => {}
+                    Err(problem) if problem.kind == ProblemKind::NotFound => {
+                        let message = "the transaction was pruned: fetch proofs within the ledger's retention period";
+                        return Err(Error::of(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message));
+                    }
+                    Err(problem) => return Err(problem.into()),
+                }
+            }
+            Err(Error::of(
+                ErrorKind::Invalid,
+                ProblemKind::NotFound,
+                "this party has no such settlement: check the reference",
+            ))
+        };
+        self.ledger().read(self.timeout, read).await.map_err(|error| error.with_reference(reference))
+    }
+}
+
+impl Ledger {
+    /// Waits until the required number of provers have attested the settlement's batch. A settlement is final without this.
+    /// The call relies on a node's list of provers: for an independent check, verify a proof with a trust file.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// match ledger.wait_for_attestation(&paid).await {
+    ///     Ok(()) => println!("{}", alice.proof("P-1").await?),
+    ///     Err(error) => assert_eq!(error.code(), 318), // the in-memory ledger has no provers
+    /// }
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 318 if the ledger has no provers, 321 if a prover has refuted the batch, or 303 after the timeout.
+    #[compiled_once]
+    pub async fn wait_for_attestation(&self, settlement: &Settlement) -> Result<(), Error> {
+        let (limit, mut pause) = (self.0.timeout, poll_intervals());
+        let batch = settlement.batch.ok_or_else(|| {
+            Error::invalid("the settlement's batch is unknown: pass the result of a write or a lookup")
+        })?;
+        let polling = async {
+            while !self.read(limit, || self.is_attested(batch)).await? {
+                sleep(pause()).await;
+            }
+            Ok(())
+        };
+        timeout(limit, polling).await.unwrap_or_else(|_elapsed| {
+            let message = format!(
+                "batch {batch} was not attested within {limit:?}: repeat the call, or check `seriatim proof status`"
+            );
+            Err(Error::of(ErrorKind::Unavailable, ProblemKind::Timeout, message))
+        })
+    }
+
+    async fn is_attested(&self, batch: u64) -> Result<bool, Error> {
+        let status = match self.client().proof_status(Consistency::Linearizable).await {
+            Ok(status) if !status.provers.is_empty() => status,
+            Err(problem) if problem.kind != ProblemKind::Unsupported => return Err(problem.into()),
+            Ok(_) | Err(_) => {
+                let message = "the ledger has no provers: ask the operator to add one";
+                return Err(Error::of(ErrorKind::Unavailable, ProblemKind::Unsupported, message));
+            }
+        };
+        let found = match self.client().attestations_of(batch).await {
+            Err(problem) if problem.kind == ProblemKind::NotFound => return Ok(false),
+            found => found?,
+        };
+        let mut provers = BTreeSet::new();
+        for attestation in found.into_iter().map(|numbered| numbered.attestation) {
+            match attestation.findings.verdict {
+                Verdict::Proved => _ = provers.insert(attestation.prover),
+                Verdict::Refuted(_) if status.prover(&attestation.prover).is_some() => {
+                    let message =
+                        format!("prover {} has refuted batch {batch}: alert the operator", attestation.prover);
+                    return Err(Error::of(ErrorKind::Unavailable, ProblemKind::DoubtfulAnswer, message));
+                }
+                Verdict::Refuted(_) | Verdict::Inconclusive(_) => {}
+            }
+        }
+        Ok(provers.len() >= usize::from(status.required.max(1)))
+    }
+}

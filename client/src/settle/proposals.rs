@@ -1,0 +1,240 @@
+//! Trades in two steps: one party locks its funds on the ledger, and the other accepts later.
+
+use std::time::Duration;
+
+use ledger::view::LiveOutput;
+use ledger::{Contract, EventKind, Party, Rejection, TermsId};
+use proto::convert::{Consistency, Proposal, TermsStatus};
+use seams::compiled_once;
+
+use super::trade::Side;
+use super::write::{Call, Write};
+use super::{Account, Error, ErrorKind, Settlement, State, Trade, Transfer, millis};
+use crate::idempotency::{self, has_content, same_legs};
+use crate::strategy::Request;
+use crate::{ReferenceForms, quoted_text};
+
+const EXPIRY: Duration = Duration::from_secs(600);
+
+impl Account {
+    /// Proposes a trade, which locks the amount to deliver until the proposal ends. A repeat returns the proposal's current
+    /// [state](Settlement::state). To renew a proposal that has ended, use a new reference.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd, bond => {
+    /// let purchase = Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?);
+    /// assert_eq!(alice.propose("T-1", &purchase).await?.state(), State::Proposed);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::pay`].
+    #[compiled_once]
+    pub async fn propose(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
+        self.write(reference, Propose(trade.side_of(self.party(), reference)?)).await
+    }
+
+    /// Accepts the counterparty's proposal, which settles the trade. The proposal must have the same reference, unless you set
+    /// [`Trade::their_reference`].
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd, bond, purchase => {
+    /// alice.propose("T-1", &purchase).await?;
+    /// let sale = Trade::new(alice.party(), bond.amount("5")?, usd.amount("100")?);
+    /// assert_eq!(bob.accept("T-1", &sale).await?.state(), State::Settled);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 420 if the proposal does not exist yet, 432 if its amounts differ, 422 if it has ended, or 213 if it was accepted
+    /// under another reference. Otherwise as [`Self::pay`].
+    #[compiled_once]
+    pub async fn accept(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
+        self.write(reference, Accept(trade.side_of(self.party(), reference)?)).await
+    }
+
+    /// Rejects a proposal, named by the proposer's reference or its terms id, and unlocks the proposer's funds. If the proposal
+    /// has already ended without settling, returns that state.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, purchase => {
+    /// alice.propose("T-1", &purchase).await?;
+    /// assert_eq!(bob.reject("T-1", alice.party()).await?.state(), State::Rejected);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 420 if the proposal does not exist, or 213 if it has settled.
+    #[compiled_once]
+    pub async fn reject(&self, their_reference: &str, proposer: Party) -> Result<Settlement, Error> {
+        self.write(their_reference, Cancel { proposer }).await
+    }
+
+    /// Withdraws this party's proposal and unlocks its funds. If the proposal has already ended without settling, returns that
+    /// state.
+    ///
+    /// ```
+    /// # client::example!(alice, purchase => {
+    /// alice.propose("T-1", &purchase).await?;
+    /// assert_eq!(alice.withdraw("T-1").await?.state(), State::Withdrawn);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::reject`].
+    #[compiled_once]
+    pub async fn withdraw(&self, reference: &str) -> Result<Settlement, Error> {
+        self.write(reference, Cancel { proposer: self.party() }).await
+    }
+
+    /// The terms that a proposer's reference names. An unused reference may be a terms id.
+    async fn terms_named(&self, proposer: Party, name: &ReferenceForms) -> Result<Option<TermsId>, Error> {
+        Ok(match idempotency::find(self.client(), &proposer, name).await?.found {
+            Some((event, _)) => event.terms.filter(|_| event.parties().any(|party| party == self.party())),
+            None => name.plain().as_str().parse().ok(),
+        })
+    }
+
+    /// The proposal with this name, if funds are locked to it.
+    async fn funded_proposal(&self, proposer: Party, name: &ReferenceForms) -> Result<Proposal, Error> {
+        let missing = || {
+            let (proposer, name) = (proposer.address(), quoted_text(name.plain().as_str()));
+            let message = format!(
+                "{proposer} has no proposal {name} that involves this party: check the reference, or repeat the call later"
+            );
+            Error::coded(ErrorKind::Rejected, (420, "NotProposed"), message)
+        };
+        let terms = self.terms_named(proposer, name).await?.ok_or_else(missing)?;
+        if let Some(open) = self.client().proposal(&terms, Consistency::Linearizable).await? {
+            return (open.terms.names(&self.party()) && open.terms.names(&proposer))
+                .then_some(open)
+                .ok_or_else(missing);
+        }
+        Err(match self.client().terms_status(&terms, Consistency::Linearizable).await? {
+            TermsStatus::Settled(winner) => Error::rejection(&Rejection::TermsSettled { terms, winner }),
+            TermsStatus::Open => missing().transient(true),
+            TermsStatus::Unknown if name.plain().as_str().parse::<TermsId>().is_ok() => missing(),
+            TermsStatus::Unknown => ended("has ended"),
+            TermsStatus::Expired(_) => ended("has expired"),
+            TermsStatus::Withdrawn(_) => ended("was withdrawn"),
+            TermsStatus::Rejected(_) => ended("was rejected"),
+        })
+    }
+}
+
+fn ended(how: &str) -> Error {
+    let message = format!("the proposal {how}: ask the counterparty to propose again with a new reference");
+    Error::coded(ErrorKind::Rejected, (422, "ProposalEnded"), message)
+}
+
+struct Propose(Side);
+
+impl Write for Propose {
+    type Output = Settlement;
+
+    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+        let (terms, trade) = (self.0.terms(call), &self.0.trade);
+        let expires_at = call.account.client().now().plus_millis(millis(trade.expires_in.unwrap_or(EXPIRY)));
+        let committed = call.fund(Request::Propose { terms: terms.clone(), expires_at }, trade.deliver.asset()).await?;
+        Ok(Settlement {
+            state: State::Proposed,
+            expires_at: Some(expires_at),
+            ..self.0.settlement(call, committed, &terms)
+        })
+    }
+
+    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        // a desk may have settled the same trade without a proposal
+        call.original(call.status().await?, |event| same_legs(&event.legs, &self.0.legs)).await
+    }
+}
+
+struct Accept(Side);
+
+impl Write for Accept {
+    type Output = Settlement;
+
+    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+        let (account, Side { trade, legs, theirs }) = (&call.account, &self.0);
+        let proposal = account.funded_proposal(trade.counterparty, theirs).await?;
+        let terms = proposal.terms.clone();
+        if !same_legs(&terms.legs, legs) {
+            let assets = account.ledger().find_assets(terms.legs.iter().map(|leg| leg.asset).collect()).await?;
+            let describe =
+                |transfer: &Transfer| format!("{:?} to {}", transfer.amount(), transfer.receiver().address());
+            let proposed: Vec<_> = Transfer::all(&terms.legs, &assets).iter().map(describe).collect();
+            let message = format!(
+                "the counterparty proposed {}: correct the trade, or reject the proposal",
+                proposed.join(" and ")
+            );
+            return Err(Error::coded(ErrorKind::Rejected, (432, "TradeMismatch"), message));
+        }
+        match call.fund(Request::Settle(proposal), trade.deliver.asset()).await {
+            Ok(committed) => Ok(self.0.settlement(call, committed, &terms)),
+            // AllocationExpired
+            Err(error) if error.code() == 204 => Err(ended("has expired")),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        let (status, Side { trade, legs, theirs }) = (call.status().await?, &self.0);
+        if status.found.is_none() {
+            return Ok(None);
+        }
+        // Two proposals can have equal amounts. The proposer's reference is older, so it is pruned first.
+        let named = call.account.terms_named(trade.counterparty, theirs).await?;
+        let is_named = |event: &ledger::SettlementEvent| match named {
+            Some(terms) => event.terms == Some(terms),
+            None => event.nonce == ledger::Terms::referenced(Vec::new(), &trade.counterparty, theirs.plain()).nonce,
+        };
+        call.original(status, |event| has_content(event, EventKind::Settled, legs) && is_named(event)).await
+    }
+}
+
+/// Rejects or withdraws the proposal that has the call's reference.
+struct Cancel {
+    proposer: Party,
+}
+
+impl Write for Cancel {
+    type Output = Settlement;
+    const READS_FIRST: bool = true;
+
+    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+        let (account, party) = (&call.account, call.account.party());
+        let Proposal { terms, allocations } = account.funded_proposal(self.proposer, &call.forms).await?;
+        let is_own =
+            |output: &LiveOutput| matches!(output.contract, Contract::Allocation(locked) if locked.payer == party);
+        // anyone can lock further funds to the terms, and only a rejection returns those
+        let withdraws = self.proposer == party && allocations.iter().all(is_own);
+        let inputs_max = account.client().cluster().await?.limits.inputs_max;
+        for (number, chunk) in allocations.chunks(inputs_max).enumerate() {
+            let sent = call.send(|transaction| match withdraws {
+                true => chunk.iter().for_each(|allocation| _ = transaction.withdraw(allocation)),
+                false => _ = transaction.reject(&terms, chunk, party),
+            });
+            sent.await.map_err(|error| if number > 0 { error.transient(true) } else { error })?;
+        }
+        let ended = self.find(call).await.map_err(Error::unchecked)?;
+        let ended = ended.ok_or_else(|| Error::unknown("further funds were locked to the proposal").transient(true))?;
+        Ok(Settlement { is_repeat: false, ..ended })
+    }
+
+    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        let (account, client) = (&call.account, call.account.client());
+        let status = idempotency::find(client, &self.proposer, &call.forms).await?;
+        let found = match (&status.found, call.forms.plain().as_str().parse()) {
+            (Some((event, _)), _) if !event.parties().any(|party| party == account.party()) => None,
+            (None, Ok(terms)) => account.end_of(terms).await?,
+            (Some(_), _) | (None, Err(_)) => account.settlement_of(status).await?,
+        };
+        match found {
+            Some(Settlement { state: State::Settled, terms: Some(terms), transaction: winner, .. }) => {
+                Err(Error::rejection(&Rejection::TermsSettled { terms, winner }))
+            }
+            Some(Settlement { state: State::Proposed | State::Settled, .. }) | None => Ok(None),
+            Some(ended) => Ok(Some(Settlement { is_repeat: true, ..ended })),
+        }
+    }
+}

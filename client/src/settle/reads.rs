@@ -1,0 +1,243 @@
+//! An account's linearizable reads.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ledger::memory::ReferenceStatus;
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Contract, LogTime, TermsId};
+use proto::convert::{Consistency, Proposal, TermsStatus};
+use seams::compiled_once;
+use tokio::time::{sleep, timeout};
+
+use super::settlement::inherit;
+use super::write::parse_reference;
+use super::{Account, Asset, Balance, Error, LOOKUPS_MAX, Settlement, State, Transfer, lock};
+use crate::{ReferenceForms, Total, holdings, idempotency};
+
+/// The pauses between polls, which grow from about one commit's latency.
+pub(super) fn poll_intervals() -> impl FnMut() -> Duration {
+    let mut pause = Duration::from_millis(2);
+    move || {
+        pause = (pause * 3 / 2).min(Duration::from_millis(500));
+        pause
+    }
+}
+
+impl Account {
+    /// The current state of the settlement with this party's reference. `None` does not prove that a write has failed: it may
+    /// be in flight, or its reference may have been pruned. To get a definite result, repeat the write.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(alice.lookup("P-1").await?, Some(paid));
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the reference is invalid, or the cluster is unavailable.
+    #[compiled_once]
+    pub async fn lookup(&self, reference: &str) -> Result<Option<Settlement>, Error> {
+        let forms = parse_reference(reference)?;
+        self.ledger().read(self.timeout, || self.find(&forms)).await
+    }
+
+    /// Waits until this party's proposal has ended, or its countersigned swap has settled. Check the result's
+    /// [state](Settlement::state), because a proposal can end without settling. To follow many trades, use [`Self::events`].
+    ///
+    /// ```
+    /// # client::example!(alice, bob, purchase, sale => {
+    /// alice.propose("T-1", &purchase).await?;
+    /// bob.accept("T-1", &sale).await?;
+    /// assert_eq!(alice.wait("T-1").await?.state(), State::Settled);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 442 if this account's countersignature can no longer be used, or 200 if the reference is unused at
+    /// [`Self::not_after`]. [`super::ErrorKind::OutcomeUnknown`] after the timeout.
+    #[compiled_once]
+    pub async fn wait(&self, reference: &str) -> Result<Settlement, Error> {
+        let (forms, mut pause) = (parse_reference(reference)?, poll_intervals());
+        let polling = async {
+            loop {
+                if let Some(ended) = self.ledger().read(self.timeout, || self.find_ended(&forms)).await? {
+                    return Ok(ended);
+                }
+                sleep(pause()).await;
+            }
+        };
+        let pending =
+            |_elapsed| Err(Error::unknown(format_args!("the settlement did not finish within {:?}", self.timeout)));
+        timeout(self.timeout, polling)
+            .await
+            .unwrap_or_else(pending)
+            .map_err(|error| error.unchecked().with_reference(reference))
+    }
+
+    /// The party's balance of one asset.
+    ///
+    /// ```
+    /// # client::example!(alice, usd => {
+    /// assert_eq!(alice.balance(&usd).await?.available(), &usd.amount("1000")?);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the cluster is unavailable.
+    #[compiled_once]
+    pub async fn balance(&self, asset: &Asset) -> Result<Balance, Error> {
+        let mut totals = self.ledger().read(self.timeout, || self.totals()).await?;
+        Ok(Balance::new(asset, totals.remove(&asset.id()).unwrap_or_default()))
+    }
+
+    /// All of the party's balances at one point in the log. They include any assets that others have sent unasked.
+    ///
+    /// ```
+    /// # client::example!(alice => {
+    /// for balance in alice.balances().await? {
+    ///     println!("{} ({} locked)", balance.available(), balance.locked());
+    /// }
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the cluster is unavailable.
+    #[compiled_once]
+    pub async fn balances(&self) -> Result<Vec<Balance>, Error> {
+        let read = || async {
+            let totals = self.totals().await?;
+            let assets = self.ledger().find_assets(totals.keys().copied().collect()).await?;
+            Ok(assets.values().zip(totals.into_values()).map(|(asset, totals)| Balance::new(asset, totals)).collect())
+        };
+        self.ledger().read(self.timeout, read).await
+    }
+
+    /// The unexpired proposals from and to this party.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, purchase => {
+    /// alice.propose("T-1", &purchase).await?;
+    /// assert_eq!(bob.proposals().await?[0].reference_of(alice.party()), Some("T-1"));
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the cluster is unavailable.
+    #[compiled_once]
+    pub async fn proposals(&self) -> Result<Vec<Settlement>, Error> {
+        self.ledger().read(self.timeout, || self.list_proposals()).await
+    }
+
+    async fn find(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
+        self.settlement_of(idempotency::find(self.client(), &self.party(), forms).await?).await
+    }
+
+    async fn find_ended(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
+        // both before the read, so that the read shows anything that has committed instead
+        let failure = lock(&self.state.swaps).failure(forms.plain());
+        let passed = self.passed_limit().await?;
+        match (self.find(forms).await?, passed, failure) {
+            (None, Some(time), _) => Err(self.overdue(time).await),
+            (None, None, Some(failure)) => Err(failure),
+            (found, ..) => Ok(found.filter(|found| found.state != State::Proposed)),
+        }
+    }
+
+    /// The current state of a reference's settlement.
+    #[compiled_once]
+    pub(super) async fn settlement_of(&self, status: ReferenceStatus) -> Result<Option<Settlement>, Error> {
+        let Some((first, head)) = status.found else { return Ok(None) };
+        let assets = self.ledger().find_assets(first.legs.iter().map(|leg| leg.asset).collect()).await?;
+        if let Some((mut end, head)) = status.ended {
+            inherit(&mut end, &first);
+            return Ok(Some(Settlement::of_event(&end, head.batch, &assets)));
+        }
+        let mut found = Settlement::of_event(&first, head.batch, &assets);
+        // an expiry has no event until the funds are returned
+        if let Some((terms, expires_at)) = found.terms.zip(found.expires_at)
+            && self.has_passed(expires_at).await?
+        {
+            let open = self.client().proposal(&terms, Consistency::Linearizable).await?;
+            if let Some(end) = self.end_of(terms).await? {
+                (found.state, found.transaction, found.batch) = (end.state, end.transaction, end.batch);
+            } else if open.is_some_and(|open| expiry(&open) <= Some(expires_at.max(status.head.log_time))) {
+                found.state = State::Expired;
+            }
+        }
+        Ok(Some(found))
+    }
+
+    /// The state of terms that a transaction has ended, without their transfers.
+    pub(super) async fn end_of(&self, terms: TermsId) -> Result<Option<Settlement>, Error> {
+        let (state, transaction) = match self.client().terms_status(&terms, Consistency::Linearizable).await? {
+            TermsStatus::Settled(transaction) => (State::Settled, transaction),
+            TermsStatus::Rejected(transaction) => (State::Rejected, transaction),
+            TermsStatus::Withdrawn(transaction) => (State::Withdrawn, transaction),
+            TermsStatus::Expired(Some(transaction)) => (State::Expired, transaction),
+            TermsStatus::Expired(None) | TermsStatus::Open | TermsStatus::Unknown => return Ok(None),
+        };
+        let sequenced = self.client().transaction(&transaction, Consistency::Linearizable, false).await?.sequenced;
+        let batch = sequenced.map(|(_, batch)| batch);
+        Ok(Some(Settlement { terms: Some(terms), batch, ..Settlement::new(state, transaction, Vec::new()) }))
+    }
+
+    /// The available and the locked total of each asset.
+    async fn totals(&self) -> Result<BTreeMap<AssetType, (Total, Total)>, Error> {
+        let (outputs, _) = holdings::snapshot(self.client(), &self.party()).await?;
+        let (mut totals, now) = (BTreeMap::<_, (Total, Total)>::new(), self.client().now());
+        for LiveOutput { contract, .. } in outputs {
+            let Some((asset, quantity)) = contract.value() else { continue };
+            let (available, locked) = totals.entry(asset).or_default();
+            match contract {
+                Contract::Allocation(funds) if funds.expires_at > now || funds.return_to != self.party() => {
+                    locked.add(quantity)
+                }
+                Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => available.add(quantity),
+            }
+        }
+        Ok(totals)
+    }
+
+    async fn list_proposals(&self) -> Result<Vec<Settlement>, Error> {
+        let (client, mut all, mut after) = (self.client(), Vec::new(), None);
+        loop {
+            let mut page = client.proposals(&self.party(), after.as_ref(), Consistency::Linearizable).await?;
+            page.proposals.retain(|open| expiry(open) > Some(client.now().max(page.head.log_time)));
+            let ids = page.proposals.iter().flat_map(|open| &open.terms.legs).map(|leg| leg.asset).collect();
+            let (assets, consistency) = (&self.ledger().find_assets(ids).await?, Consistency::AtLeast(page.head.size));
+            let describe = |open: Proposal| async move {
+                let terms = open.terms.id();
+                let found = match client.referenced_proposal(&terms, consistency).await? {
+                    Some((event, head)) => Some(Settlement::of_event(&event, head.batch, assets)),
+                    None => open.allocations.first().map(|first| {
+                        Settlement::new(
+                            State::Proposed,
+                            first.origin.transaction,
+                            Transfer::all(&open.terms.legs, assets),
+                        )
+                    }),
+                };
+                Ok::<_, Error>(found.map(|found| Settlement { terms: Some(terms), expires_at: expiry(&open), ..found }))
+            };
+            let described: Vec<_> =
+                stream::iter(page.proposals).map(describe).buffered(LOOKUPS_MAX).try_collect().await?;
+            all.extend(described.into_iter().flatten());
+            after = page.next;
+            if after.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+}
+
+/// When the last of a proposal's allocations expires.
+fn expiry(proposal: &Proposal) -> Option<LogTime> {
+    let expiry = |output: &LiveOutput| match output.contract {
+        Contract::Allocation(locked) => Some(locked.expires_at),
+        Contract::Position(_) | Contract::Grant(_) => None,
+    };
+    proposal.allocations.iter().filter_map(expiry).max()
+}

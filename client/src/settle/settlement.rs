@@ -1,0 +1,295 @@
+//! A payment or trade as the ledger records it.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::time::{Duration, SystemTime};
+
+use ledger::{AssetType, EventKind, Leg, LogTime, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
+
+use super::{Amount, Asset};
+use crate::as_netted_payment;
+
+/// A payment, issue or trade that is on the ledger. Two values are equal if they show the same settlement in the same state.
+#[derive(Debug, Clone)]
+pub struct Settlement {
+    pub(super) state: State,
+    pub(super) transaction: TransactionId,
+    pub(super) batch: Option<u64>,
+    pub(super) terms: Option<TermsId>,
+    pub(super) transfers: Vec<Transfer>,
+    pub(super) references: Vec<(Party, SettlementReference)>,
+    pub(super) expires_at: Option<LogTime>,
+    pub(super) is_repeat: bool,
+}
+
+/// The state of a settlement. Funds change hands only in [`Self::Settled`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum State {
+    /// The proposer's funds are locked, and the counterparty can accept.
+    Proposed,
+    /// All transfers were made. This is final.
+    Settled,
+    /// A party rejected the proposal.
+    Rejected,
+    /// The proposer withdrew the proposal.
+    Withdrawn,
+    /// The proposal was not accepted in time.
+    Expired,
+}
+
+/// One movement of funds within a settlement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transfer {
+    payer: Party,
+    receiver: Party,
+    amount: Amount,
+}
+
+impl Settlement {
+    /// The state when the settlement was read.
+    ///
+    /// ```
+    /// # client::example!(alice, purchase => {
+    /// assert_eq!(alice.propose("T-1", &purchase).await?.state(), State::Proposed);
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn state(&self) -> State {
+        self.state
+    }
+
+    /// The settlement's latest transaction. Many settlements can share a transaction, so identify them by reference.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// println!("paid in {}", paid.transaction());
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn transaction(&self) -> TransactionId {
+        self.transaction
+    }
+
+    /// The batch that contains the transaction. It is unknown for a verified proof, and for a proposal without a reference.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// assert!(alice.pay("P-1", bob.party(), usd.amount("1")?).await?.batch().is_some());
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn batch(&self) -> Option<u64> {
+        self.batch
+    }
+
+    /// The id of a trade, which is the same for both parties and in every state. A payment has none.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, purchase, sale => {
+    /// let proposed = alice.propose("T-1", &purchase).await?;
+    /// assert_eq!(bob.accept("T-1", &sale).await?.terms(), proposed.terms());
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn terms(&self) -> Option<TermsId> {
+        self.terms
+    }
+
+    /// The transfers that were made or proposed. Empty in the event for a withdrawal or expiry if the proposal was pruned.
+    ///
+    /// ```
+    /// # client::example!(alice, purchase => {
+    /// assert_eq!(alice.propose("T-1", &purchase).await?.transfers().len(), 2);
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn transfers(&self) -> &[Transfer] {
+        &self.transfers
+    }
+
+    /// The known references, each with the party that chose it.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(paid.references(), [(alice.party(), "P-1".parse()?)]);
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn references(&self) -> &[(Party, SettlementReference)] {
+        &self.references
+    }
+
+    /// One party's reference for the settlement.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(paid.reference_of(alice.party()), Some("P-1"));
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn reference_of(&self, party: Party) -> Option<&str> {
+        self.references.iter().find(|(owner, _)| *owner == party).map(|(_, reference)| reference.as_str())
+    }
+
+    /// When an open proposal expires.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice, purchase => {
+    /// assert!(alice.propose("T-1", &purchase).await?.expires_at() > Some(ledger.now()));
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        self.expires_at.filter(|_| self.state == State::Proposed).map(system_time)
+    }
+
+    /// Whether a write found that its work was already done. Use this only for diagnostics: after a crash, every result that
+    /// your application sees may be a repeat.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert!(alice.pay("P-1", bob.party(), usd.amount("1")?).await?.is_repeat());
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn is_repeat(&self) -> bool {
+        self.is_repeat
+    }
+
+    pub(super) const fn new(state: State, transaction: TransactionId, transfers: Vec<Transfer>) -> Self {
+        Self {
+            state,
+            transaction,
+            batch: None,
+            terms: None,
+            transfers,
+            references: Vec::new(),
+            expires_at: None,
+            is_repeat: false,
+        }
+    }
+
+    pub(super) fn of_event(event: &SettlementEvent, batch: u64, assets: &BTreeMap<AssetType, Asset>) -> Self {
+        let netted = as_netted_payment(event);
+        let event = netted.as_ref().unwrap_or(event);
+        let state = match event.kind {
+            EventKind::Paid | EventKind::Issued | EventKind::Settled => State::Settled,
+            EventKind::Proposed => State::Proposed,
+            EventKind::Rejected => State::Rejected,
+            EventKind::Withdrawn => State::Withdrawn,
+            EventKind::Expired => State::Expired,
+        };
+        Self {
+            batch: Some(batch),
+            terms: event.terms.filter(|_| netted.is_none()),
+            references: event.references.clone(),
+            expires_at: event.allocations.iter().map(|(_, locked)| locked.expires_at).min(),
+            ..Self::new(state, event.transaction, Transfer::all(&event.legs, assets))
+        }
+    }
+}
+
+/// Adds a proposal's legs and references to the event that ended the proposal.
+pub(super) fn inherit(end: &mut SettlementEvent, proposed: &SettlementEvent) {
+    end.legs.clone_from(&proposed.legs);
+    end.nonce = proposed.nonce;
+    end.references.retain(|reference| !proposed.references.contains(reference));
+    end.references.splice(..0, proposed.references.iter().cloned());
+}
+
+pub(super) fn system_time(time: LogTime) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(time.unix_millis())
+}
+
+impl State {
+    /// The state's name for logs and databases.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// assert_eq!(State::Settled.name(), "settled");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Proposed => "proposed",
+            Self::Settled => "settled",
+            Self::Rejected => "rejected",
+            Self::Withdrawn => "withdrawn",
+            Self::Expired => "expired",
+        }
+    }
+}
+
+impl Transfer {
+    /// The party that pays or issues.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(paid.transfers()[0].payer(), alice.party());
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn payer(&self) -> Party {
+        self.payer
+    }
+
+    /// The party that receives.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(paid.transfers()[0].receiver(), bob.party());
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn receiver(&self) -> Party {
+        self.receiver
+    }
+
+    /// The amount, which is positive.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(paid.transfers()[0].amount().to_string(), "1.00 USD");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn amount(&self) -> &Amount {
+        &self.amount
+    }
+
+    pub(super) fn new(leg: &Leg, asset: &Asset) -> Self {
+        Self { payer: leg.payer, receiver: leg.receiver, amount: asset.of(leg.quantity) }
+    }
+
+    pub(super) fn all(legs: &[Leg], assets: &BTreeMap<AssetType, Asset>) -> Vec<Self> {
+        let asset = |id| assets.get(&id).cloned().unwrap_or_else(|| Asset::new(id, None));
+        legs.iter().map(|leg| Self::new(leg, &asset(leg.asset))).collect()
+    }
+}
+
+impl PartialEq for Settlement {
+    fn eq(&self, other: &Self) -> bool {
+        (self.state, self.transaction, self.terms) == (other.state, other.transaction, other.terms)
+            && (self.terms.is_some() || self.references == other.references)
+    }
+}
+
+impl Eq for Settlement {}
+
+impl Display for Settlement {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for Transfer { receiver, amount, .. } in &self.transfers {
+            write!(formatter, "{amount} to {}, ", receiver.address())?;
+        }
+        write!(formatter, "{} in transaction {}", self.state.name(), self.transaction)
+    }
+}

@@ -1,0 +1,302 @@
+//! Trades in one transaction that both parties sign. The application delivers the two messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledger::{EventKind, LogTime, Note, SettlementReference, TransactionId};
+use seams::compiled_once;
+use tokio::time::sleep;
+
+use super::trade::Side;
+use super::write::{Call, Write};
+use super::{Account, Error, ErrorKind, Settlement, Trade, lock};
+use crate::idempotency::{has_content, same_legs};
+use crate::strategy::{OpenOffer, SwapOptions, Swapper};
+use crate::{SwapAcceptance, SwapFault, SwapOffer, look_alike};
+
+/// How long [`Account::wait`] can still report why a countersigned swap failed.
+const FAILURE_RETENTION: Duration = Duration::from_secs(600);
+
+/// The result of [`Account::offer`] and [`Account::countersign`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use = "the swap settles only if the message reaches the counterparty"]
+pub enum SwapStep {
+    /// Deliver this message to the counterparty over an authenticated channel.
+    Send(Vec<u8>),
+    /// The call is a repeat, and the swap has already settled.
+    Settled(Settlement),
+}
+
+/// The swaps for which an account has reserved funds.
+#[derive(Default)]
+pub(super) struct OpenSwaps {
+    offers: BTreeMap<SettlementReference, OpenOffer>,
+    /// A counterparty may renew its offer while an earlier countersignature is still valid.
+    countersigned: BTreeMap<SettlementReference, BTreeMap<TransactionId, Countersigned>>,
+}
+
+struct Countersigned {
+    offer: SwapOffer,
+    acceptance: Vec<u8>,
+    failure: Option<Error>,
+}
+
+impl OpenSwaps {
+    /// Why the swap failed, if all of this account's countersignatures with the reference are void.
+    pub(super) fn failure(&self, reference: &SettlementReference) -> Option<Error> {
+        let failures = self.countersigned.get(reference)?.values().map(|signed| signed.failure.clone());
+        failures.collect::<Option<Vec<_>>>()?.into_iter().max_by_key(Error::is_outcome_unknown)
+    }
+}
+
+impl Account {
+    /// Starts a swap: reserves the funds in this process, and returns an unsigned offer for [`Self::countersign`]. A repeat
+    /// returns the same offer while it is valid, and a new one afterwards.
+    ///
+    /// ```
+    /// # client::example!(alice, purchase => {
+    /// if let SwapStep::Send(offer) = alice.offer("S-1", &purchase).await? {
+    ///     // deliver `offer` to Bob
+    /// }
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::pay`].
+    #[compiled_once]
+    pub async fn offer(&self, reference: &str, trade: &Trade) -> Result<SwapStep, Error> {
+        self.write(reference, Offer(trade.side_of(self.party(), reference)?)).await
+    }
+
+    /// Checks an offer against the trade, signs it, and returns the acceptance for [`Self::complete`]. The counterparty can then
+    /// settle the swap until the offer expires. [`Self::wait`] returns the outcome.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, purchase, sale => {
+    /// # let SwapStep::Send(offer) = alice.offer("S-1", &purchase).await? else { unreachable!() };
+    /// if let SwapStep::Send(acceptance) = bob.countersign("S-1", &sale, &offer).await? {
+    ///     // deliver `acceptance` to Alice
+    /// }
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 441 if the offer differs from the trade, 442 if it has expired, or 443 if it is valid beyond
+    /// [`Trade::expires_in`] or [`Self::not_after`]. Otherwise as [`Self::pay`].
+    #[compiled_once]
+    pub async fn countersign(&self, reference: &str, trade: &Trade, offer: &[u8]) -> Result<SwapStep, Error> {
+        let offer = SwapOffer::decode(offer).map_err(Error::swap)?;
+        self.write(reference, Countersign(trade.side_of(self.party(), reference)?, offer)).await
+    }
+
+    /// Checks the acceptance against the trade, adds the last signature and settles the swap. This also works after a restart.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, purchase, sale => {
+    /// # let SwapStep::Send(offer) = alice.offer("S-1", &purchase).await? else { unreachable!() };
+    /// # let SwapStep::Send(acceptance) = bob.countersign("S-1", &sale, &offer).await? else { unreachable!() };
+    /// let settled = alice.complete("S-1", &purchase, &acceptance).await?;
+    /// assert_eq!(bob.wait("S-1").await?, settled);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 441 if the acceptance differs from the trade. Code 442 if the offer has expired, or another process has spent the
+    /// reserved funds: start again at [`Self::offer`] with the same reference.
+    #[compiled_once]
+    pub async fn complete(&self, reference: &str, trade: &Trade, acceptance: &[u8]) -> Result<Settlement, Error> {
+        let acceptance = SwapAcceptance::decode(acceptance).map_err(Error::swap)?;
+        self.write(reference, Complete(trade.side_of(self.party(), reference)?, acceptance)).await
+    }
+}
+
+impl Side {
+    fn swapper(&self, call: &Call) -> Result<(Swapper, SwapOptions), Error> {
+        let mut options = SwapOptions::default().with_reference(call.reference()?);
+        options.validity = self.trade.expires_in.unwrap_or(options.validity);
+        options.not_after = call.account.not_after;
+        Ok((call.account.strategy()?.swapper().map_err(Error::unsettled)?, options))
+    }
+
+    fn explain(&self, fault: SwapFault) -> Error {
+        if let SwapFault::Unsettled(fault) = fault {
+            self.trade.deliver.asset().explain(fault)
+        } else {
+            Error::swap(fault)
+        }
+    }
+
+    /// The swap that the caller offered, if it has settled.
+    async fn find_offered(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        let status = call.status().await?;
+        if status.found.is_some() {
+            lock(&call.account.state.swaps).offers.remove(call.forms.plain());
+        }
+        call.original(status, |event| has_content(event, EventKind::Settled, &self.legs)).await
+    }
+}
+
+/// A transaction with both parties' inputs cannot be rebuilt without a new exchange of messages.
+fn needs_new_offer(error: Error) -> Error {
+    if error.kind() != ErrorKind::Rejected || !error.is_transient() {
+        return error;
+    }
+    let message =
+        format!("the offer is no longer valid, so start again at `offer` with the same reference. Cause: {error}");
+    Error::coded(ErrorKind::Rejected, (442, "OfferExpired"), message)
+}
+
+fn other_swap_is_open() -> Error {
+    let message = "the reference belongs to an open swap with different terms: use a new reference";
+    Error::coded(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message)
+}
+
+fn check_validity(call: &Call, valid_until: LogTime) -> Result<(), Error> {
+    match call.account.not_after {
+        Some(latest) if valid_until > latest => Err(Error::swap(SwapFault::ValidTooLong { valid_until, latest })),
+        Some(_) | None => Ok(()),
+    }
+}
+
+struct Offer(Side);
+
+impl Write for Offer {
+    type Output = SwapStep;
+    const READS_FIRST: bool = true;
+
+    async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
+        let (swaps, terms) = (&call.account.state.swaps, self.0.terms(call));
+        {
+            let (offers, now) = (&mut lock(swaps).offers, call.account.client().now());
+            offers.retain(|_, open| open.offer().valid_until() > now);
+            if let Some(offer) = offers.get(call.forms.plain()).map(OpenOffer::offer) {
+                return (*offer.terms() == terms)
+                    .then(|| SwapStep::Send(offer.encode()))
+                    .ok_or_else(other_swap_is_open);
+            }
+        }
+        let (swapper, options) = self.0.swapper(call)?;
+        let open = swapper.offer(terms, &options).await.map_err(|fault| self.0.explain(fault))?;
+        let message = open.offer().encode();
+        lock(swaps).offers.insert(call.forms.plain().clone(), open);
+        Ok(SwapStep::Send(message))
+    }
+
+    async fn find(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
+        Ok(self.0.find_offered(call).await?.map(SwapStep::Settled))
+    }
+}
+
+struct Countersign(Side, SwapOffer);
+
+impl Write for Countersign {
+    type Output = SwapStep;
+    const READS_FIRST: bool = true;
+
+    async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
+        let (Self(side, offer), state, reference) = (self, &call.account.state, call.reference()?);
+        self.check().map_err(Error::swap)?;
+        check_validity(call, offer.valid_until())?;
+        for earlier in lock(&state.swaps).countersigned.get(&reference).into_iter().flat_map(BTreeMap::values) {
+            match earlier.failure {
+                None if earlier.offer == *offer => return Ok(SwapStep::Send(earlier.acceptance.clone())),
+                None if !same_legs(&earlier.offer.terms().legs, &side.legs) => return Err(other_swap_is_open()),
+                None | Some(_) => {}
+            }
+        }
+        let (swapper, options) = side.swapper(call)?;
+        let (acceptance, outcome) =
+            swapper.accept(offer, offer.terms(), &options).await.map_err(|fault| side.explain(fault))?;
+        let (transaction, acceptance) = (acceptance.transaction(), acceptance.encode());
+        let signed = Countersigned { offer: offer.clone(), acceptance: acceptance.clone(), failure: None };
+        lock(&state.swaps).countersigned.entry(reference.clone()).or_default().insert(transaction, signed);
+
+        let state = Arc::downgrade(state);
+        let record = move |failure: Option<Error>| {
+            let state = state.upgrade()?;
+            let all = &mut lock(&state.swaps).countersigned;
+            let signed = all.get_mut(&reference)?;
+            match failure {
+                Some(_) => signed.get_mut(&transaction)?.failure = failure,
+                None if signed.len() > 1 => drop(signed.remove(&transaction)),
+                None => drop(all.remove(&reference)),
+            }
+            Some(())
+        };
+        drop(seams::tasks::spawn(async move {
+            if let Err(fault) = outcome.await {
+                record(Some(needs_new_offer(Error::unsettled(fault))));
+                sleep(FAILURE_RETENTION).await;
+            }
+            record(None);
+        }));
+        Ok(SwapStep::Send(acceptance))
+    }
+
+    async fn find(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
+        let terms = Some(self.1.terms().id());
+        let found = call.original(call.status().await?, |event| {
+            event.terms == terms && has_content(event, EventKind::Settled, &self.0.legs)
+        });
+        Ok(found.await?.map(SwapStep::Settled))
+    }
+}
+
+impl Countersign {
+    fn check(&self) -> Result<(), SwapFault> {
+        let Self(Side { trade, legs, theirs }, offer) = self;
+        crate::swap::require(
+            same_legs(&offer.terms().legs, legs),
+            "the offer's parties or amounts differ from the trade",
+        )?;
+        let is_named = offer.references().iter().any(|given| look_alike(given.as_str(), theirs.plain().as_str()));
+        let is_anonymous = offer.references().is_empty() && trade.their_reference.is_none();
+        crate::swap::require(
+            is_named || is_anonymous,
+            "the offer has another reference: if that is expected, set `their_reference`",
+        )
+    }
+}
+
+struct Complete(Side, SwapAcceptance);
+
+impl Write for Complete {
+    type Output = Settlement;
+    // the ledger answers the same transaction with its first outcome, which would not show as a repeat
+    const READS_FIRST: bool = true;
+
+    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+        let (Self(side, acceptance), account, reference) = (self, &call.account, call.reference()?);
+        let (terms, context) = (side.terms(call), account.client().context().await?);
+        check_validity(call, acceptance.body().valid_until)?;
+        let open = {
+            let offers = &mut lock(&account.state.swaps).offers;
+            let offer = offers.get(&reference).map(OpenOffer::offer);
+            let is_accepted =
+                offer.is_some_and(|offer| *offer.terms() == terms && offer.verify(&context, acceptance).is_ok());
+            is_accepted.then(|| offers.remove(&reference)).flatten()
+        };
+        let committed = match open {
+            Some(open) => {
+                let settled = open.settle(acceptance).map_err(Error::swap)?.await;
+                settled.map(|settled| (settled.transaction, settled.batch)).map_err(Error::unsettled)
+            }
+            None => {
+                let prepared = acceptance.verify_without_offer(&context, &terms, account.party(), &reference);
+                call.sign_and_submit(prepared.map_err(Error::swap)?).await
+            }
+        };
+        let committed = committed.map_err(needs_new_offer)?;
+        lock(&account.state.swaps).offers.remove(&reference);
+        let references = acceptance.body().notes.iter().filter_map(|note| match note {
+            Note::Reference { party, reference, .. } => Some((*party, reference.clone())),
+            Note::Description(_) => None,
+        });
+        Ok(Settlement { references: references.collect(), ..side.settlement(call, committed, &terms) })
+    }
+
+    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        self.0.find_offered(call).await
+    }
+}

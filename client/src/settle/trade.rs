@@ -1,0 +1,95 @@
+//! One party's view of an exchange of two assets.
+
+use std::time::Duration;
+
+use ledger::{Leg, Party, Terms};
+
+use super::write::{Call, Committed, parse_reference};
+use super::{Amount, Error, Settlement, Transfer};
+use crate::ReferenceForms;
+
+/// An exchange with a counterparty, in which both transfers happen or neither does. Each party states its own side, and the
+/// trade settles only if the two sides match.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct Trade {
+    pub(super) counterparty: Party,
+    pub(super) deliver: Amount,
+    receive: Amount,
+    pub(super) expires_in: Option<Duration>,
+    pub(super) their_reference: Option<String>,
+}
+
+impl Trade {
+    /// A trade in which the caller delivers one amount and receives the other.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd, bond => {
+    /// let purchase = Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?); // Alice's side
+    /// let sale = Trade::new(alice.party(), bond.amount("5")?, usd.amount("100")?); // Bob's side
+    /// # });
+    /// ```
+    pub const fn new(counterparty: Party, deliver: Amount, receive: Amount) -> Self {
+        Self { counterparty, deliver, receive, expires_in: None, their_reference: None }
+    }
+
+    /// Sets how long the caller's funds may be tied up. The default is 10 minutes for a proposal and 20 seconds for a swap.
+    /// A repeat does not extend the time.
+    ///
+    /// ```
+    /// # client::example!(alice, purchase => {
+    /// alice.propose("T-1", &purchase.expires_in(Duration::from_secs(3_600))).await?;
+    /// # });
+    /// ```
+    pub fn expires_in(self, time: Duration) -> Self {
+        Self { expires_in: Some(time), ..self }
+    }
+
+    /// Names the counterparty's proposal or offer, if its reference differs from the caller's. For a proposal without a
+    /// reference, pass its [terms id](Settlement::terms) as text.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, purchase, sale => {
+    /// alice.propose("A-1", &purchase).await?;
+    /// bob.accept("B-7", &sale.their_reference("A-1")).await?;
+    /// # });
+    /// ```
+    pub fn their_reference(self, reference: &str) -> Self {
+        Self { their_reference: Some(reference.to_owned()), ..self }
+    }
+
+    pub(super) fn side_of(&self, party: Party, reference: &str) -> Result<Side, Error> {
+        if self.counterparty == party {
+            return Err(Error::invalid("a party cannot trade with itself: check the counterparty"));
+        }
+        if self.expires_in.is_some_and(|time| time.as_millis() == 0) {
+            return Err(Error::invalid("the trade would expire at once: increase `expires_in`"));
+        }
+        let legs = vec![self.deliver.leg(party, self.counterparty)?, self.receive.leg(self.counterparty, party)?];
+        let theirs = parse_reference(self.their_reference.as_deref().unwrap_or(reference))?;
+        Ok(Side { trade: self.clone(), legs, theirs })
+    }
+}
+
+/// A validated trade.
+pub(super) struct Side {
+    pub(super) trade: Trade,
+    /// The caller's leg, then the counterparty's.
+    pub(super) legs: Vec<Leg>,
+    /// The counterparty's reference.
+    pub(super) theirs: ReferenceForms,
+}
+
+impl Side {
+    /// The terms that the caller proposes or offers. Desks and wallets derive the same terms from the reference.
+    pub(super) fn terms(&self, call: &Call) -> Terms {
+        Terms::referenced(self.legs.clone(), &call.account.party(), call.forms.plain())
+    }
+
+    pub(super) fn settlement(&self, call: &Call, committed: Committed, terms: &Terms) -> Settlement {
+        let Trade { counterparty, deliver, receive, .. } = &self.trade;
+        let transfer =
+            |leg: &Leg| Transfer::new(leg, if leg.payer == *counterparty { receive } else { deliver }.asset());
+        Settlement { terms: Some(terms.id()), ..call.settlement(committed, terms.legs.iter().map(transfer).collect()) }
+    }
+}

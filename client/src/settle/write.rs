@@ -1,0 +1,256 @@
+//! The loop that makes every write safe to repeat.
+//!
+//! ```text
+//! attempt ── committed ──► result
+//!    ▲  └─── failed ──► read the ledger ── already done ──► original result, or a conflict
+//!    └─── transient ────────┴── otherwise ──► error
+//! ```
+//! The ledger refuses a used reference, so a new write needs no read. Invariants:
+//! 1. A failure is reported as definite only after a later linearizable read has shown that the write is not on the ledger.
+//! 2. An account's writes with one reference run one at a time, so none is rejected while an earlier one is in flight.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use flaws::{Flaw, is_planted};
+use ledger::memory::ReferenceStatus;
+use ledger::{LogTime, SettlementEvent, SettlementReference, TransactionId};
+use proto::ProblemKind;
+use proto::convert::Consistency;
+use seams::compiled_once;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::connection::{REATTEMPT_MIN, no_result};
+use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer, lock};
+use crate::strategy::Request;
+use crate::{Outcome, Prepared, ReferenceForms, TransactionBuilder, idempotency};
+
+/// How far ahead `not_after` may be: 30 days. This bounds how early an attempt can have committed, and so shows whether its
+/// reference can have been pruned.
+const NOT_AFTER_LEAD_MS_MAX: u64 = 30 * 86_400_000;
+
+/// A committed transaction and its batch.
+pub(super) type Committed = (TransactionId, u64);
+
+/// One kind of write.
+pub(super) trait Write: Send + Sync + 'static {
+    type Output: Send;
+    /// Set if an attempt can succeed without the ledger checking it for repetition.
+    const READS_FIRST: bool = false;
+
+    fn attempt(&self, call: &Call) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+
+    /// The result, if the ledger shows that the write is done.
+    fn find(&self, call: &Call) -> impl Future<Output = Result<Option<Self::Output>, Error>> + Send;
+}
+
+/// One call of a write.
+pub(super) struct Call {
+    pub(super) account: Account,
+    pub(super) forms: ReferenceForms,
+    deadline: Instant,
+}
+
+/// A lock for each reference that has a write in flight.
+pub(super) type ReferenceLocks = Mutex<HashMap<SettlementReference, Arc<tokio::sync::Mutex<()>>>>;
+
+pub(super) fn parse_reference(text: &str) -> Result<ReferenceForms, Error> {
+    text.parse().map_err(|fault| Error::invalid(format_args!("the reference {fault}")))
+}
+
+impl Account {
+    /// Runs a write in its own task, and waits for it until the timeout.
+    pub(super) async fn write<W: Write>(&self, reference: &str, write: W) -> Result<W::Output, Error> {
+        let deadline = Instant::now() + self.timeout;
+        let call = Call { account: self.clone(), forms: parse_reference(reference)?, deadline };
+        let in_flight = self.ledger().0.writes.subscribe();
+        self.ledger().expect_open().map_err(|error| error.with_reference(reference))?;
+        let task = seams::tasks::spawn(async move {
+            let _in_flight = in_flight;
+            call.run_exclusively(&write).await
+        });
+        let result = match timeout_at(deadline, task).await {
+            Ok(result) => result.unwrap_or_else(|stopped| Err(Error::unknown(stopped))),
+            Err(_elapsed) => Err(Error::unknown(no_result(self.timeout))),
+        };
+        result.map_err(|error| error.with_reference(reference))
+    }
+
+    /// Whether the ledger's clock has reached `time`. It stands still on an idle ledger, so this advances it if necessary.
+    #[compiled_once]
+    pub(super) async fn has_passed(&self, time: LogTime) -> Result<bool, Error> {
+        let client = self.client();
+        Ok(client.now() >= time
+            && (client.forgotten_references(Consistency::Linearizable).await?.head.log_time >= time
+                || client.advance_log_time(time, client.deadline()).await))
+    }
+
+    /// This handle's `not_after`, if the ledger's clock has reached it.
+    pub(super) async fn passed_limit(&self) -> Result<Option<LogTime>, Error> {
+        let Some(time) = self.not_after else { return Ok(None) };
+        Ok(self.has_passed(time).await?.then_some(time))
+    }
+
+    /// The error for a write that a read did not find after its `not_after` had passed.
+    #[compiled_once]
+    pub(super) async fn overdue(&self, not_after: LogTime) -> Error {
+        match self.client().forgotten_references(Consistency::Linearizable).await.map(|status| status.forgotten) {
+            Ok(Some(pruned)) if pruned.until.plus_millis(NOT_AFTER_LEAD_MS_MAX) >= not_after => {
+                let message = format!(
+                    "`not_after` has passed, and the ledger has pruned the references used until {}. An earlier call may \
+                     have committed: check your records",
+                    pruned.until
+                );
+                Error::of(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message)
+            }
+            Ok(_) => {
+                let message =
+                    format!("`not_after` ({not_after}) has passed, so no call with this limit can commit any more");
+                Error::coded(ErrorKind::Rejected, (200, "Expired"), message)
+            }
+            Err(problem) => problem.into(),
+        }
+    }
+}
+
+impl Call {
+    async fn run_exclusively<W: Write>(&self, write: &W) -> Result<W::Output, Error> {
+        let (locks, reference) = (&self.account.state.locks, self.forms.plain());
+        let mutex = Arc::clone(lock(locks).entry(reference.clone()).or_default());
+        let result = match timeout_at(self.deadline, mutex.lock()).await {
+            Ok(_guard) => self.run(write).await,
+            Err(_elapsed) => Err(Error::unknown("an earlier call with this reference is still in flight")),
+        };
+        let mut locks = lock(locks);
+        if Arc::strong_count(&mutex) == 2 {
+            locks.remove(reference);
+        }
+        // the count may change only while the table is locked
+        drop(mutex);
+        result
+    }
+
+    async fn run<W: Write>(&self, write: &W) -> Result<W::Output, Error> {
+        let mut reads_first = W::READS_FIRST || !self.forms.earlier().is_empty();
+        if let Some(not_after) = self.account.not_after {
+            let now = self.account.client().now();
+            if not_after > now.plus_millis(NOT_AFTER_LEAD_MS_MAX) {
+                return Err(Error::invalid("`not_after` is more than 30 days ahead: choose an earlier time"));
+            }
+            reads_first |= now >= not_after;
+        }
+        if reads_first && let Some(done) = Box::pin(self.check(write)).await? {
+            return Ok(done);
+        }
+        let mut rounds = 0;
+        loop {
+            let failure = match write.attempt(self).await {
+                Ok(done) => return Ok(done),
+                Err(failure) => failure,
+            };
+            if !is_planted(Flaw::RepeatNotLookedUp)
+                && let Some(done) = Box::pin(self.check(write)).await?
+            {
+                return Ok(done);
+            }
+            if !failure.is_transient() {
+                return Err(failure);
+            }
+            sleep(self.account.client().jittered_pause(rounds)).await;
+            rounds += 1;
+            let needed = (failure.kind() == ErrorKind::Unavailable).then_some(REATTEMPT_MIN).unwrap_or_default();
+            if Instant::now() + needed >= self.deadline {
+                return Err(Error::unknown(failure));
+            }
+        }
+    }
+
+    /// Reads whether the write is done. Fails if it never can be.
+    async fn check<W: Write>(&self, write: &W) -> Result<Option<W::Output>, Error> {
+        let account = &self.account;
+        let read = || async {
+            let passed = account.passed_limit().await?;
+            match (write.find(self).await?, passed) {
+                (None, Some(time)) => Err(account.overdue(time).await),
+                (found, _) => Ok(found),
+            }
+        };
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        account.ledger().retry(left, read).await.map_err(Error::unchecked)
+    }
+
+    /// The reference for a new transaction.
+    pub(super) fn reference(&self) -> Result<SettlementReference, Error> {
+        self.forms.for_new().cloned().map_err(|fault| Error::invalid(format_args!("the reference {fault}")))
+    }
+
+    pub(super) async fn status(&self) -> Result<ReferenceStatus, Error> {
+        Ok(idempotency::find(self.account.client(), &self.account.party(), &self.forms).await?)
+    }
+
+    /// The settlement that has the reference, or a conflict if its event is not the same write.
+    pub(super) async fn original(
+        &self,
+        status: ReferenceStatus,
+        is_same: impl FnOnce(&SettlementEvent) -> bool,
+    ) -> Result<Option<Settlement>, Error> {
+        let is_same = status.found.as_ref().is_some_and(|(event, _)| is_same(event));
+        match self.account.settlement_of(status).await? {
+            Some(other) if !is_same && !is_planted(Flaw::RepeatContentUnchecked) => Err(Error::conflict(other)),
+            found => Ok(found.map(|original| Settlement { is_repeat: true, ..original })),
+        }
+    }
+
+    /// The result of this call's own transaction.
+    pub(super) fn settlement(&self, (transaction, batch): Committed, transfers: Vec<Transfer>) -> Settlement {
+        let references = vec![(self.account.party(), self.forms.plain().clone())];
+        Settlement { batch: Some(batch), references, ..Settlement::new(State::Settled, transaction, transfers) }
+    }
+
+    /// Has the strategy fund and submit a request that pays `asset`.
+    pub(super) async fn fund(&self, request: Request, asset: &Asset) -> Result<Committed, Error> {
+        let pending = {
+            let (strategy, reference) = (self.account.strategy()?, self.reference()?);
+            match self.account.not_after {
+                _ if is_planted(Flaw::PaymentWithoutReference) && request.terms().legs.len() == 1 => {
+                    strategy.settle(request)
+                }
+                Some(not_after) => strategy.settle_until(request, reference, not_after),
+                None => strategy.settle_as(request, reference),
+            }
+        };
+        pending.await.map(|settled| (settled.transaction, settled.batch)).map_err(|fault| asset.explain(fault))
+    }
+
+    /// Builds and submits a transaction that spends none of the party's positions.
+    pub(super) async fn send(&self, build: impl FnOnce(&mut TransactionBuilder)) -> Result<Committed, Error> {
+        let mut transaction = self.account.client().begin().await?;
+        transaction.renew(transaction.context().not_after(self.account.not_after));
+        build(&mut transaction);
+        self.sign_and_submit(transaction.into_prepared().map_err(Error::unsettled)?).await
+    }
+
+    #[compiled_once]
+    pub(super) async fn sign_and_submit(&self, prepared: Prepared) -> Result<Committed, Error> {
+        let client = self.account.client();
+        let signed = self.account.state.signer.add_signature(prepared).await?.finish().map_err(Error::unsettled)?;
+        let mut outcome = self.account.ledger().0.submitter.submit(signed).await;
+        loop {
+            client.learn_time(&outcome);
+            let is_outdated = outcome.needs_rebuild();
+            match outcome {
+                Outcome::Committed { record, batch } => return Ok((record.transaction, batch)),
+                Outcome::Rejected { rejection, .. } => return Err(Error::rejection(&rejection)),
+                Outcome::Refused { problem } if is_outdated => return Err(Error::from(problem).transient(true)),
+                Outcome::Refused { problem } => return Err(problem.into()),
+                Outcome::Unknown { problem, .. } if Instant::now() >= self.deadline => {
+                    return Err(Error::unknown(problem.message));
+                }
+                Outcome::Unknown { token, .. } => {
+                    sleep(client.jittered_pause(3)).await;
+                    outcome = client.resolve(&token).await;
+                }
+            }
+        }
+    }
+}
