@@ -1,0 +1,225 @@
+//! Translates requests into calls of [`client::settle`].
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use client::settle::{self, Account, Amount, Asset, Cursor, Ledger, Trade};
+use client::verdict::FixedKeys;
+use client::{Key, TlsFiles, TlsOwnFiles};
+use futures::FutureExt;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::protocol::{Failure, Fields, Response, asset_json, balance_json, settlement_json, swap_step_json};
+use crate::signer::ExternalSigner;
+
+/// The Rust driver, without its input and output. Clones share the connection and the accounts.
+#[derive(Debug, Clone, Default)]
+pub struct Driver {
+    connection: Arc<Mutex<Option<Arc<Connection>>>>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    ledger: Ledger,
+    accounts: Mutex<BTreeMap<String, Account>>,
+    /// Described assets. An application also loads them once, so that making an amount needs no node.
+    assets: Mutex<BTreeMap<String, Asset>>,
+}
+
+impl Driver {
+    /// A driver that uses this ledger without a `connect` request, as the simulator requires.
+    #[must_use]
+    pub fn connected(ledger: Ledger) -> Self {
+        Self { connection: Arc::new(Mutex::new(Some(Connection::new(ledger)))) }
+    }
+
+    /// Executes a request, which needs no `id`. Calls may run concurrently.
+    ///
+    /// # Errors
+    /// If the SDK returns an error, the call is cancelled, or the request is malformed.
+    pub async fn call(&self, request: Value) -> Response {
+        let request = Fields(&request);
+        let call = self.execute(request).boxed();
+        match request.millis("cancel_after_ms")? {
+            Some(delay) => timeout(delay, call).await.unwrap_or_else(|_elapsed| Err(Failure::cancelled())),
+            None => call.await,
+        }
+    }
+
+    async fn execute(&self, request: Fields<'_>) -> Response {
+        match request.text("op")? {
+            "connect" => {
+                let connection = Connection::new(connect(request).boxed().await?);
+                *lock(&self.connection) = Some(connection);
+                Ok(Value::Null)
+            }
+            "verify_proof" => {
+                let mut trusted = FixedKeys::new(request.parsed("trusted")?);
+                Ok(settlement_json(&settle::verify_proof(request.text("proof")?.as_bytes(), &mut trusted)?))
+            }
+            operation => {
+                let connection = lock(&self.connection).clone();
+                let connection = connection.ok_or_else(|| Failure::driver("send `connect` first".to_owned()))?;
+                connection.call_ledger(operation, request).boxed().await
+            }
+        }
+    }
+}
+
+impl Connection {
+    fn new(ledger: Ledger) -> Arc<Self> {
+        Arc::new(Self { ledger, accounts: Mutex::default(), assets: Mutex::default() })
+    }
+
+    async fn call_ledger(&self, operation: &str, request: Fields<'_>) -> Response {
+        Ok(match operation {
+            "account" => self.open_account(request).await?.party().to_string().into(),
+            "asset" => asset_json(&self.load_asset(request.text("asset")?).await?),
+            "cursor" => self.ledger.cursor().await?.to_string().into(),
+            "close" => {
+                self.ledger.close().await;
+                Value::Null
+            }
+            _ => self.call_account(operation, request).boxed().await?,
+        })
+    }
+
+    async fn call_account(&self, operation: &str, request: Fields<'_>) -> Response {
+        let account = self.account(request)?;
+        let reference = || request.text("reference");
+        let amount = || self.amount(request.object("amount"));
+        let trade = || self.trade(request);
+        let message = || request.bytes::<Vec<u8>>("message");
+        Ok(match operation {
+            "define_asset" => {
+                let (symbol, name) = (request.text("symbol")?, request.text("name")?);
+                asset_json(&account.define_asset(symbol, name, request.get("decimals")?).await?)
+            }
+            "issue" => settlement_json(&account.issue(reference()?, request.parsed("to")?, amount().await?).await?),
+            "pay" => settlement_json(&account.pay(reference()?, request.parsed("to")?, amount().await?).await?),
+            "propose" => settlement_json(&account.propose(reference()?, &trade().await?).await?),
+            "accept" => settlement_json(&account.accept(reference()?, &trade().await?).await?),
+            "reject" => settlement_json(&account.reject(reference()?, request.parsed("counterparty")?).await?),
+            "withdraw" => settlement_json(&account.withdraw(reference()?).await?),
+            "offer" => swap_step_json(&account.offer(reference()?, &trade().await?).await?),
+            "countersign" => swap_step_json(&account.countersign(reference()?, &trade().await?, &message()?).await?),
+            "complete" => settlement_json(&account.complete(reference()?, &trade().await?, &message()?).await?),
+            "wait" => settlement_json(&account.wait(reference()?).await?),
+            "wait_for_attestation" => {
+                self.ledger.wait_for_attestation(&account.wait(reference()?).await?).await?;
+                Value::Null
+            }
+            "lookup" => account.lookup(reference()?).await?.as_ref().map(settlement_json).into(),
+            "proof" => account.proof(reference()?).await?.into(),
+            "balance" => balance_json(&account.balance(&self.asset(request.text("asset")?).await?).await?),
+            "balances" => account.balances().await?.iter().map(balance_json).collect(),
+            "proposals" => account.proposals().await?.iter().map(settlement_json).collect(),
+            "events" => read_events(&account, request).await?,
+            unknown => return Err(Failure::driver(format!("unknown op {unknown}"))),
+        })
+    }
+
+    async fn open_account(&self, request: Fields<'_>) -> Result<Account, Failure> {
+        let key = Key::from_seed(request.bytes("seed")?);
+        let account = if request.get::<Option<bool>>("external")?.unwrap_or_default() {
+            let party = key.party();
+            let signer = ExternalSigner { key, fault: request.get("signer_fault")? };
+            self.ledger.account_for(party, Arc::new(signer)).await?
+        } else {
+            self.ledger.account(key).await?
+        };
+        lock(&self.accounts).insert(request.get("account")?, account.clone());
+        Ok(account)
+    }
+
+    /// The request's account, with the request's time limits.
+    fn account(&self, request: Fields<'_>) -> Result<Account, Failure> {
+        let name = request.text("account")?;
+        let account = lock(&self.accounts).get(name).cloned();
+        let mut account = account.ok_or_else(|| Failure::driver(format!("open the account {name} first")))?;
+        if let Some(since_epoch) = request.millis("not_after_ms")? {
+            account = account.not_after(UNIX_EPOCH + since_epoch);
+        }
+        if let Some(timeout) = request.millis("timeout_ms")? {
+            account = account.timeout(timeout);
+        }
+        Ok(account)
+    }
+
+    async fn load_asset(&self, id: &str) -> Result<Asset, Failure> {
+        let asset = self.ledger.asset(id).await?;
+        if asset.decimals().is_some() {
+            lock(&self.assets).insert(id.to_owned(), asset.clone());
+        }
+        Ok(asset)
+    }
+
+    async fn asset(&self, id: &str) -> Result<Asset, Failure> {
+        let loaded = lock(&self.assets).get(id).cloned();
+        match loaded {
+            Some(asset) => Ok(asset),
+            None => self.load_asset(id).await,
+        }
+    }
+
+    async fn amount(&self, amount: Fields<'_>) -> Result<Amount, Failure> {
+        let asset = self.asset(amount.text("asset")?).await?;
+        Ok(match amount.get::<Option<String>>("decimal")? {
+            Some(decimal) => asset.amount(&decimal)?,
+            None => asset.minor_units(amount.parsed("minor_units")?)?,
+        })
+    }
+
+    async fn trade(&self, request: Fields<'_>) -> Result<Trade, Failure> {
+        let deliver = self.amount(request.object("deliver")).await?;
+        let receive = self.amount(request.object("receive")).await?;
+        let mut trade = Trade::new(request.parsed("counterparty")?, deliver, receive);
+        if let Some(validity) = request.millis("expires_in_ms")? {
+            trade = trade.expires_in(validity);
+        }
+        if let Some(reference) = request.get::<Option<String>>("their_reference")? {
+            trade = trade.their_reference(&reference);
+        }
+        Ok(trade)
+    }
+}
+
+async fn connect(request: Fields<'_>) -> Result<Ledger, Failure> {
+    let mut builder = Ledger::builder(request.text("ledger")?).endpoints(request.get::<Vec<String>>("endpoints")?);
+    if let Some(timeout) = request.millis("timeout_ms")? {
+        builder = builder.timeout(timeout);
+    }
+    if let Some(authority) = request.get::<Option<PathBuf>>("ca")? {
+        let own = match request.get::<Option<PathBuf>>("cert")? {
+            Some(certificate) => Some(TlsOwnFiles { certificate, key: request.get("key")? }),
+            None => None,
+        };
+        builder = builder.tls(TlsFiles { authority, own });
+    }
+    Ok(builder.connect().await?)
+}
+
+async fn read_events(account: &Account, request: Fields<'_>) -> Response {
+    let after = request.get::<Option<String>>("after")?.map(|text| text.parse::<Cursor>()).transpose()?;
+    let limit: usize = request.get("limit")?;
+    let deadline = Instant::now() + Duration::from_millis(request.get("wait_ms")?);
+    let mut stream = account.events(after);
+    let mut events = Vec::new();
+    while events.len() < limit {
+        match timeout_at(deadline, stream.next()).await {
+            Ok(Ok(Some(event))) => events.push(
+                json!({ "settlement": settlement_json(event.settlement()), "cursor": event.cursor().to_string() }),
+            ),
+            Ok(Err(error)) if events.is_empty() => return Err(error.into()),
+            Ok(Ok(None) | Err(_)) | Err(_) => break,
+        }
+    }
+    Ok(events.into())
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,6 @@
+//! The driver of the Rust SDK.
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> std::io::Result<()> {
+    conformance::serve_stdio().await
+}

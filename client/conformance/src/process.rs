@@ -1,0 +1,122 @@
+//! A driver in a child process.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, ChildStdin, ChildStdout};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::driver::lock;
+use crate::protocol::{Response, ResponseLine};
+
+/// The callers that wait for a response, by request id, or the reason why there will be no more responses.
+type Callers = Mutex<Result<BTreeMap<u64, oneshot::Sender<Response>>, NoResponse>>;
+
+/// Why a request has no response. The driver may have executed the request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoResponse {
+    /// The process exited or was killed.
+    #[error("the driver exited before it responded: see its standard error")]
+    Exited,
+    /// The process violated the protocol with this line.
+    #[error("the driver wrote a line that is not a response to an open request: {0}")]
+    InvalidLine(String),
+}
+
+/// A running driver. Dropping the handle kills the process.
+#[derive(Debug)]
+pub struct DriverProcess {
+    child: Child,
+    next_id: AtomicU64,
+    requests: mpsc::Sender<String>,
+    callers: Arc<Callers>,
+}
+
+impl DriverProcess {
+    /// Starts a driver. Its standard error goes where `command` says. A shell must `exec` the driver, so that signals reach it.
+    ///
+    /// # Errors
+    /// If the program cannot be started.
+    pub fn spawn(command: Command) -> io::Result<Self> {
+        let mut command = tokio::process::Command::from(command);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+        let (input, output) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+        let (requests, lines) = mpsc::channel(1);
+        let callers = Arc::new(Mutex::new(Ok(BTreeMap::new())));
+        tokio::spawn(write_requests(lines, input));
+        tokio::spawn(read_responses(output, Arc::clone(&callers)));
+        Ok(Self { child, next_id: AtomicU64::new(1), requests, callers })
+    }
+
+    /// Adds an `id` to a request, sends it and waits for the response, without a time limit. Calls may run concurrently and may
+    /// be dropped.
+    ///
+    /// # Errors
+    /// If the driver exits or violates the protocol before it responds.
+    pub fn call(&self, mut request: Value) -> impl Future<Output = Result<Response, NoResponse>> + Send + use<> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        request["id"] = id.into();
+        let (requests, callers) = (self.requests.clone(), Arc::clone(&self.callers));
+        async move {
+            let (caller, response) = oneshot::channel();
+            lock(&callers).as_mut().map_err(|reason| reason.clone())?.insert(id, caller);
+            requests.send(format!("{request}\n")).await.map_err(|_closed| NoResponse::Exited)?;
+            drop(requests);
+            response.await.map_err(|_dropped| lock(&callers).as_ref().err().cloned().unwrap_or(NoResponse::Exited))
+        }
+    }
+
+    /// Sends a signal, such as `KILL`, `STOP` or `CONT`.
+    pub fn signal(&self, signal: Signal) {
+        if let Some(process) = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            // fails only if the process has exited
+            kill_process(process, signal).unwrap_or_default();
+        }
+    }
+
+    /// Closes the driver's standard input and waits until it exits.
+    ///
+    /// # Errors
+    /// If the operating system does not know the process.
+    pub async fn finish(mut self) -> io::Result<ExitStatus> {
+        drop(self.requests);
+        self.child.wait().await
+    }
+}
+
+/// Runs in its own task, so that a dropped call cannot leave half a line.
+async fn write_requests(mut lines: mpsc::Receiver<String>, mut input: ChildStdin) -> io::Result<()> {
+    while let Some(line) = lines.recv().await {
+        input.write_all(line.as_bytes()).await?;
+    }
+    Ok(())
+}
+
+async fn read_responses(output: ChildStdout, callers: Arc<Callers>) {
+    let mut output = BufReader::new(output);
+    let reason = loop {
+        let mut line = Vec::new();
+        // a killed driver can leave an incomplete line
+        if output.read_until(b'\n', &mut line).await.is_err() || !line.ends_with(b"\n") {
+            break NoResponse::Exited;
+        }
+        if deliver(&line, &callers).is_none() {
+            break NoResponse::InvalidLine(String::from_utf8_lossy(&line).into_owned());
+        }
+    };
+    *lock(&callers) = Err(reason);
+}
+
+fn deliver(line: &[u8], callers: &Callers) -> Option<()> {
+    let ResponseLine { id, response } = serde_json::from_slice(line).ok()?;
+    let caller = lock(callers).as_mut().ok()?.remove(&id)?;
+    // the call may have been dropped
+    drop(caller.send(response));
+    Some(())
+}
