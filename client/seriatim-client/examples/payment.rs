@@ -1,17 +1,18 @@
 //! The example in the README: issues an asset and makes a payment on a local cluster.
 
-use seriatim_client::{Account, Client, Key, OsEntropy, Quantity};
+use seriatim_client::{Key, OsEntropy, settle::Ledger};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let client = Client::builder().endpoints(["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"]).connect()?;
-    let alice = Account::open(&client, Key::generate(&OsEntropy)).await?;
+    let nodes = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
+    let ledger = Ledger::builder("dev").endpoints(nodes).connect().await?;
+    let alice = ledger.account(Key::generate(&OsEntropy)).await?;
     let bob = Key::generate(&OsEntropy).party();
 
-    let cash = alice.asset("CASH".parse()?);
-    let issued = alice.issue(cash.symbol, alice.party(), Quantity::new(1_000)).await?;
-    let paid = alice.transfer(bob, cash, Quantity::new(100)).await?;
-    assert!(issued.is_committed() && paid.is_committed());
+    let usd = alice.define_asset("USD", "US dollar", 2).await?;
+    alice.issue("opening", alice.party(), usd.amount("1000")?).await?;
+    let paid = alice.pay("invoice-17", bob, usd.amount("100.50")?).await?;
+    println!("{paid}");
     Ok(())
 }
 

@@ -156,16 +156,17 @@ impl Account {
             return Ok(Some(Settlement::of_event(&end, head.batch, &assets)));
         }
         let mut found = Settlement::of_event(&first, head.batch, &assets);
+        let Some((terms, expires_at)) = found.terms.zip(found.expires_at) else { return Ok(Some(found)) };
         // an expiry has no event until the funds are returned
-        if let Some((terms, expires_at)) = found.terms.zip(found.expires_at)
-            && self.has_passed(expires_at).await?
+        if self.has_passed(expires_at).await?
+            && let Some(open) = self.client().proposal(&terms, Consistency::Linearizable).await?
+            && expiry(&open) <= Some(expires_at.max(status.head.log_time))
         {
-            let open = self.client().proposal(&terms, Consistency::Linearizable).await?;
-            if let Some(end) = self.end_of(terms).await? {
-                (found.state, found.transaction, found.batch) = (end.state, end.transaction, end.batch);
-            } else if open.is_some_and(|open| expiry(&open) <= Some(expires_at.max(status.head.log_time))) {
-                found.state = State::Expired;
-            }
+            found.state = State::Expired;
+        }
+        // the proposal may have ended since the first read, and nodes before protocol 7 do not report its end there
+        if let Some(end) = self.end_of(terms).await? {
+            (found.state, found.transaction, found.batch) = (end.state, end.transaction, end.batch);
         }
         Ok(Some(found))
     }
