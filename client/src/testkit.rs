@@ -13,11 +13,14 @@
 //! assert!(outcome.is_committed());
 //! # });
 //! ```
-//! Each [`LocalNode`] is a separate connection to the ledger that tests can disturb: it can lose answers or requests, be
-//! overloaded, or stop. Log time follows a [`ManualClock`].
+//! Each [`LocalNode`] is a separate connection to the ledger that tests can disturb: it can lose responses, lose or delay
+//! requests, be overloaded, or stop. The ledger can be pruned, backed up and restored, and its log time follows a
+//! [`ManualClock`]. [`serve_grpc`] makes a node available to other processes.
 
 mod state;
+mod references;
 mod node;
+mod grpc;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,6 +40,7 @@ use crate::strategy::{Cost, CostModel, WorkClock};
 
 use state::LocalLedgerState;
 
+pub use grpc::serve_grpc;
 pub use node::{LocalNode, Mishap};
 
 /// The initial time of a ledger's clock: 2026-01-01 00:00 UTC.
@@ -66,6 +70,10 @@ pub struct LocalLedger {
     core: Arc<LocalLedgerInner>,
 }
 
+/// The state of a [`LocalLedger`] at one point in time.
+#[derive(Debug, Clone)]
+pub struct LocalBackup(Arc<LocalLedgerState>);
+
 #[derive(Debug)]
 struct LocalLedgerInner {
     name: String,
@@ -75,6 +83,8 @@ struct LocalLedgerInner {
     state: Mutex<LocalLedgerState>,
     /// The newest batch. Watchers wait on it.
     applied: watch::Sender<u64>,
+    /// Changes with every restore, which breaks all streams.
+    restored: watch::Sender<()>,
     /// The clock that delays outcomes by a cost model, and when it started; `None` answers at once.
     work: Option<(Mutex<WorkClock>, Instant)>,
 }
@@ -117,6 +127,7 @@ impl LocalLedger {
             clock: Arc::new(ManualClock(AtomicU64::new(START_UNIX_MILLIS))),
             state: Mutex::new(LocalLedgerState::new(identity)),
             applied: watch::Sender::new(0),
+            restored: watch::Sender::new(()),
             work,
         };
         Self { core: Arc::new(core) }
@@ -186,6 +197,35 @@ impl LocalLedger {
     /// Forgets all batches but the newest, with their outcomes, heads, proofs and references, as pruning does before protocol 7.
     pub fn prune_history(&self) {
         self.core.state().prune_history();
+    }
+
+    /// Prunes all batches but the newest, with their outcomes, heads and proofs. References are retained, which is a real
+    /// ledger's default.
+    pub fn prune_batches(&self) {
+        self.core.state().prune_batches();
+    }
+
+    /// Copies the ledger's current state, for [`Self::restore`].
+    #[must_use]
+    pub fn backup(&self) -> LocalBackup {
+        LocalBackup(Arc::new(self.core.state().clone()))
+    }
+
+    /// Discards everything since the backup, breaks all streams and starts a new incarnation. The clock does not go back.
+    ///
+    /// Nodes then refuse the clients of the previous incarnation, as real nodes do. To test that, call
+    /// [`Self::set_incarnation`] before the clients connect.
+    ///
+    /// # Panics
+    /// If the backup is of a ledger with another name.
+    pub fn restore(&self, backup: &LocalBackup) {
+        assert_eq!(backup.0.head().cluster, self.core.identity.cluster, "the backup is of another ledger");
+        let mut state = self.core.state();
+        let previous = state.incarnation.max(backup.0.incarnation).map_or(0, u128::from_be_bytes);
+        *state = LocalLedgerState::clone(&backup.0);
+        state.incarnation = Some(previous.wrapping_add(1).to_be_bytes());
+        self.core.restored.send_replace(());
+        self.core.applied.send_replace(state.head().batch);
     }
 
     /// Gives the ledger an incarnation, as forming or restoring a cluster does. It has none at first.

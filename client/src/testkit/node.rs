@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -11,11 +12,12 @@ use futures::{FutureExt, StreamExt};
 use ledger::description::{FirstDescription, SignedDescription};
 use ledger::identifier::canonical_bytes;
 use ledger::transaction::SeenHead;
-use ledger::{Head, LogTime, NoteId, Party, Receipt, SignedHead, TermsId};
-use proto::convert::{self, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
+use ledger::{Head, LogTime, Party, Receipt, SignedHead, TermsId};
+use proto::addressee::Addressee;
+use proto::convert::{self, BatchEvents, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
 use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -47,24 +49,63 @@ pub enum Mishap {
 #[derive(Debug)]
 pub struct LocalNode {
     core: Arc<LocalLedgerInner>,
-    mishaps: Arc<Mutex<VecDeque<Mishap>>>,
+    submissions: Arc<Submissions>,
     /// Whether the node is running. Streams end when it stops.
     up: watch::Sender<bool>,
+    /// The ledger that calls are meant for.
+    addressee: Option<Addressee>,
 }
 
 impl LocalNode {
     pub(super) fn new(core: Arc<LocalLedgerInner>) -> Self {
-        Self { core, mishaps: Arc::default(), up: watch::Sender::new(true) }
+        let submissions = Submissions {
+            core: Arc::clone(&core),
+            mishaps: Mutex::default(),
+            held: watch::Sender::new(None),
+            pipeline_messages: AtomicUsize::new(0),
+        };
+        Self { core, submissions: Arc::new(submissions), up: watch::Sender::new(true), addressee: None }
     }
 
     /// Plans failures for the next submissions, one each.
     pub fn plan(&self, mishaps: impl IntoIterator<Item = Mishap>) {
-        self.mishaps.lock().unwrap_or_else(PoisonError::into_inner).extend(mishaps);
+        self.submissions.mishaps.lock().unwrap_or_else(PoisonError::into_inner).extend(mishaps);
     }
 
     /// Cancels the planned failures that have not happened yet.
     pub fn forget_plans(&self) {
-        self.mishaps.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.submissions.mishaps.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    /// How many planned failures have not happened yet.
+    #[must_use]
+    pub fn planned_failures(&self) -> usize {
+        self.submissions.mishaps.lock().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
+    /// Delays all submissions until [`Self::release_submissions`]. Reads are still served.
+    pub fn hold_submissions(&self) {
+        self.submissions.held.send_modify(|held| *held = Some(held.take().unwrap_or_default()));
+    }
+
+    /// Waits until at least this many submissions are held. Those that queue behind a held one in its pipeline do not count.
+    pub async fn wait_until_held(&self, count: usize) {
+        let mut held = self.submissions.held.subscribe();
+        // cannot fail, because the node owns the sender
+        drop(held.wait_for(|held| held.as_ref().map_or(0, Vec::len) >= count).await);
+    }
+
+    /// Executes the held submissions in their order of arrival, even if their clients have given up or the node has stopped.
+    pub fn release_submissions(&self) {
+        for HeldSubmission { submission, result } in self.submissions.held.send_replace(None).into_iter().flatten() {
+            drop(result.send(self.submissions.sequence(&submission)));
+        }
+    }
+
+    /// How many messages the node's pipelines have received. One message can carry many submissions.
+    #[must_use]
+    pub fn pipeline_messages(&self) -> usize {
+        self.submissions.pipeline_messages.load(Ordering::Relaxed)
     }
 
     /// Stops the node: calls fail as unreachable, and streams break.
@@ -87,18 +128,43 @@ impl LocalNode {
     }
 
     fn expect_up(&self) -> Result<(), Problem> {
-        if *self.up.borrow() { Ok(()) } else { Err(Problem::new(ProblemKind::Unreachable, "the node is down")) }
+        if !*self.up.borrow() {
+            return Err(Problem::new(ProblemKind::Unreachable, "the node is down"));
+        }
+        let served = Addressee::new(self.core.identity.cluster, self.core.state().incarnation);
+        self.addressee.map_or(Ok(()), |wanted| served.admit(&self.core.name, &wanted))
     }
 
-    fn submissions(&self) -> Submissions {
-        Submissions { core: Arc::clone(&self.core), mishaps: Arc::clone(&self.mishaps) }
+    /// Completes when the node is stopped or dropped, or the ledger is restored.
+    fn disconnected(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut running, mut restored) = (self.up.subscribe(), self.core.restored.subscribe());
+        async move {
+            tokio::select! {
+                _stopped = running.wait_for(|up| !*up) => {}
+                _restored = restored.changed() => {}
+            }
+        }
     }
 }
 
 /// Executes submissions, with the planned failures.
+#[derive(Debug)]
 struct Submissions {
     core: Arc<LocalLedgerInner>,
-    mishaps: Arc<Mutex<VecDeque<Mishap>>>,
+    mishaps: Mutex<VecDeque<Mishap>>,
+    /// `None` while submissions are executed without delay.
+    held: watch::Sender<Option<Vec<HeldSubmission>>>,
+    pipeline_messages: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct HeldSubmission {
+    submission: wire::Submission,
+    result: oneshot::Sender<Result<Vec<convert::Answer>, Problem>>,
+}
+
+fn connection_reset() -> Problem {
+    Problem::new(ProblemKind::OutcomeUnknown, "connection reset")
 }
 
 impl Submissions {
@@ -120,9 +186,12 @@ impl Submissions {
     ) {
         let mut executing = FuturesUnordered::new();
         let mut open = true;
+        let count = |_: &wire::SubmitRequest| {
+            self.pipeline_messages.fetch_add(1, Ordering::Relaxed);
+        };
         while open || !executing.is_empty() {
             let response = tokio::select! {
-                request = requests.recv(), if open => match request {
+                request = requests.recv(), if open => match request.inspect(count) {
                     None => {
                         open = false;
                         continue;
@@ -149,15 +218,14 @@ impl Submissions {
         let mut results = Vec::new();
         for submission in request.submissions {
             let mishap = self.mishaps.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-            let lost = || Problem::new(ProblemKind::OutcomeUnknown, "connection reset");
             let answers = match mishap {
-                None => self.sequence(&submission),
+                None => self.sequence_when_released(&submission).await,
                 Some(Mishap::Refuse(problem)) => Err(problem),
                 Some(Mishap::LoseAnswer) => {
-                    let _lost = self.sequence(&submission);
-                    return Err(lost());
+                    let _lost = self.sequence_when_released(&submission).await;
+                    return Err(connection_reset());
                 }
-                Some(Mishap::LoseRequest) => return Err(lost()),
+                Some(Mishap::LoseRequest) => return Err(connection_reset()),
                 Some(Mishap::Hang) => pending().await,
             };
             results.push((&SubmissionResult { tag: submission.tag, answers }).into());
@@ -166,14 +234,23 @@ impl Submissions {
         Ok(wire::SubmitResponse { results, seen_head: canonical_bytes(&SeenHead { size, log_root }).into() })
     }
 
+    async fn sequence_when_released(&self, submission: &wire::Submission) -> Result<Vec<convert::Answer>, Problem> {
+        let (result, released) = oneshot::channel();
+        let is_held = self.held.send_if_modified(|held| {
+            let Some(held) = held else { return false };
+            held.push(HeldSubmission { submission: submission.clone(), result });
+            true
+        });
+        if is_held { released.await.map_err(|_dropped| connection_reset())? } else { self.sequence(submission) }
+    }
+
     fn sequence(&self, submission: &wire::Submission) -> Result<Vec<convert::Answer>, Problem> {
         let members = convert::members(submission, ledger::Limits::V1.group_members_max)?;
         let now = LogTime::from_unix_millis(self.core.clock.unix_millis());
         let mut state = self.core.state();
         let answers = state.submit(members, now);
-        let batch = state.head().batch;
-        drop(state);
-        self.core.applied.send_replace(batch);
+        // under the lock, so that concurrent submissions cannot move the number back
+        self.core.applied.send_replace(state.head().batch);
         Ok(answers)
     }
 }
@@ -189,16 +266,20 @@ impl LocalLedgerInner {
         }
     }
 
-    fn signed_head(&self) -> SignedHead {
-        let head = self.state().head();
+    fn sign(&self, head: Head) -> SignedHead {
         SignedHead { head, signatures: vec![head.sign(&self.node_key)] }
     }
 }
 
 impl LedgerApi for LocalNode {
+    fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
+        let (core, submissions) = (Arc::clone(&self.core), Arc::clone(&self.submissions));
+        Some(Arc::new(Self { core, submissions, up: self.up.clone(), addressee: Some(ledger) }))
+    }
+
     fn submit(&self, request: wire::SubmitRequest) -> BoxFuture<'static, Result<wire::SubmitResponse, Problem>> {
         let up = self.expect_up();
-        let submissions = self.submissions();
+        let submissions = Arc::clone(&self.submissions);
         async move {
             up?;
             submissions.execute(request).await
@@ -208,24 +289,18 @@ impl LedgerApi for LocalNode {
 
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
         let up = self.expect_up();
-        let submissions = self.submissions();
-        let mut running = self.up.subscribe();
+        let submissions = Arc::clone(&self.submissions);
+        let disconnected = self.disconnected();
         async move {
             up?;
             let (outgoing, mut requests) = mpsc::channel(PIPELINE_MESSAGES);
             let (results, incoming) = mpsc::channel(PIPELINE_MESSAGES);
             seams::tasks::spawn(async move {
-                let down = async {
-                    // the sender lives as long as the node, so this ends only when the node stops
-                    let _down = running.wait_for(|up| !*up).await;
-                };
                 // cancelling drops the open submissions, as stopping a real node does
                 tokio::select! {
+                    biased;
+                    () = disconnected => drop(results.send(Err(connection_reset())).await),
                     () = submissions.serve(&mut requests, &results) => {}
-                    () = down => {
-                        let reset = Problem::new(ProblemKind::OutcomeUnknown, "connection reset");
-                        let _sent = results.send(Err(reset)).await;
-                    }
                 }
             });
             Ok(BatchStream { outgoing, incoming: ReceiverStream::new(incoming).boxed() })
@@ -256,8 +331,8 @@ impl LedgerApi for LocalNode {
     ) -> BoxFuture<'static, Result<wire::GetReceiptResponse, Problem>> {
         self.answer(|core| {
             let transaction: ledger::TransactionId = convert::identifier("transaction", &request.transaction)?;
-            let head = core.signed_head();
             let state = core.state();
+            let head = core.sign(state.head());
             let found = state.record(&transaction).and_then(|(record, _)| {
                 let inclusion = state.inclusion(record.sequence)?;
                 Some(Receipt { record, inclusion, head })
@@ -270,7 +345,7 @@ impl LedgerApi for LocalNode {
     fn get_head(&self, request: wire::GetHeadRequest) -> BoxFuture<'static, Result<wire::GetHeadResponse, Problem>> {
         self.answer(|core| {
             core.expect_fresh(request.consistency.as_ref())?;
-            Ok(wire::GetHeadResponse { signed_head: canonical_bytes(&core.signed_head()).into() })
+            Ok(wire::GetHeadResponse { signed_head: canonical_bytes(&core.sign(core.state().head())).into() })
         })
     }
 
@@ -306,7 +381,7 @@ impl LedgerApi for LocalNode {
                 [] => None,
                 bytes => Some(convert::identifier("after", bytes)?),
             };
-            let limit = usize::try_from(request.limit).unwrap_or(PAGE_OUTPUTS_MAX).clamp(1, PAGE_OUTPUTS_MAX);
+            let limit = page_size(request.limit, PAGE_OUTPUTS_MAX);
             let state = core.state();
             let (outputs, more) = state.holdings(&owner, after, limit);
             let last = outputs.last().filter(|_| more);
@@ -329,7 +404,7 @@ impl LedgerApi for LocalNode {
                     [] => None,
                     bytes => Some(convert::identifier("after", bytes)?),
                 };
-                let limit = usize::try_from(request.limit).unwrap_or(PAGE_PROPOSALS_MAX).clamp(1, PAGE_PROPOSALS_MAX);
+                let limit = page_size(request.limit, PAGE_PROPOSALS_MAX);
                 state.proposals(after, limit, |terms| terms.names(&party))
             } else {
                 let name: TermsId = convert::identifier("terms", &request.terms)?;
@@ -353,8 +428,8 @@ impl LedgerApi for LocalNode {
     }
 
     fn watch_events(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
-        let render = |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
-            let events = state.events(batch, parties)?;
+        let render = move |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
+            let events = state.events(batch, parties, request.with_unattributed)?;
             (!events.events.is_empty() || is_newest).then(|| (&events).into())
         };
         ready(watch(self, request.from_batch, &request.parties, render)).boxed()
@@ -368,11 +443,28 @@ impl LedgerApi for LocalNode {
             core.expect_fresh(request.consistency.as_ref())?;
             let party = convert::identifier("party", &request.party)?;
             let reference = convert::parsed("reference", &request.reference)?;
+            let found = core.state().reference_status(&party, &reference).found;
+            let found = found.map(|(event, head)| (&BatchEvents { head, events: vec![event] }).into());
+            Ok(wire::FindReferenceResponse { found })
+        })
+    }
+
+    fn get_reference(
+        &self,
+        request: wire::FindReferenceRequest,
+    ) -> BoxFuture<'static, Result<wire::ReferenceStatus, Problem>> {
+        self.answer(|core| {
+            core.expect_fresh(request.consistency.as_ref())?;
             let state = core.state();
-            let transaction = state.settled.get(&NoteId::of_reference(&party, &reference).index_key());
-            let mut found = transaction.and_then(|transaction| state.events(state.record(transaction)?.1, &[party]));
-            found.iter_mut().for_each(|found| found.events.retain(|event| event.has_reference(&party, &reference)));
-            Ok(wire::FindReferenceResponse { found: found.as_ref().map(Into::into) })
+            let status = if !request.terms.is_empty() {
+                state.proposal_reference(convert::identifier("terms", &request.terms)?)
+            } else if request.party.is_empty() && request.reference.is_empty() {
+                state.absent_reference()
+            } else {
+                let party = convert::identifier("party", &request.party)?;
+                state.reference_status(&party, &convert::parsed("reference", &request.reference)?)
+            };
+            Ok((&status).into())
         })
     }
 
@@ -437,6 +529,11 @@ impl LedgerApi for LocalNode {
     }
 }
 
+/// A limit of 0 asks for the largest page.
+fn page_size(limit: u32, size_max: usize) -> usize {
+    usize::try_from(limit).ok().filter(|limit| (1..size_max).contains(limit)).unwrap_or(size_max)
+}
+
 /// One message for each batch from `from_batch` on, until the node stops. `render` gets the parties, the batch and whether it is the
 /// newest, and may leave it out.
 fn watch<T: Send + 'static>(
@@ -445,7 +542,7 @@ fn watch<T: Send + 'static>(
     parties: &[Bytes],
     render: impl Fn(&LocalLedgerState, &[Party], u64, bool) -> Option<T> + Send + Sync + 'static,
 ) -> Result<BoxStream<'static, Result<T, Problem>>, Problem> {
-    let mut running = node.up.subscribe();
+    let disconnected = node.disconnected();
     node.expect_up()?;
     let parties = convert::parties("parties", parties)?;
     let state = node.core.state();
@@ -453,18 +550,25 @@ fn watch<T: Send + 'static>(
     if next < state.earliest_batch() {
         return Err(Problem::position_unavailable(state.earliest_batch()));
     }
+    if next > state.head().batch.saturating_add(1) {
+        let message = format!("the ledger ends before batch {next}: it was restored, or is a different ledger");
+        return Err(Problem { message, ..Problem::position_unavailable(state.earliest_batch()) });
+    }
     drop(state);
     let batches = stream::unfold((next, node.core.applied.subscribe()), |(next, mut applied)| async move {
         let newest = *applied.wait_for(|batch| *batch >= next).await.ok()?;
         Some(((next, next == newest), (next.saturating_add(1), applied)))
     });
-    let (core, pruned) = (Arc::clone(&node.core), Arc::clone(&node.core));
-    let messages = batches
-        .take_while(move |(batch, _)| ready(*batch >= pruned.state().earliest_batch()))
-        .filter_map(move |(batch, is_newest)| ready(render(&core.state(), &parties, batch, is_newest).map(Ok)));
-    let until_down = async move {
-        // an error means that the node was dropped, which ends the stream as well
-        let _stopped = running.wait_for(|up| !*up).await;
-    };
-    Ok(messages.take_until(until_down).boxed())
+    let core = Arc::clone(&node.core);
+    let messages = batches.filter_map(move |(batch, is_newest)| {
+        let state = core.state();
+        if batch < state.earliest_batch() {
+            return ready(Some(Err(Problem::position_unavailable(state.earliest_batch()))));
+        }
+        ready(render(&state, &parties, batch, is_newest).map(Ok))
+    });
+    let until_error = stream::try_unfold(messages.boxed(), |mut messages| async move {
+        Ok(messages.next().await.transpose()?.map(|message| (message, messages)))
+    });
+    Ok(until_error.take_until(disconnected).boxed())
 }

@@ -13,6 +13,7 @@ use ledger::effects::Refund;
 use ledger::entry::CertifiedBundle;
 use ledger::history::KeptHistory;
 use ledger::identifier::BundleDigest;
+use ledger::memory::ForgottenReferences;
 use ledger::merkle::{MerkleLog, TileId, TileSource};
 use ledger::parallel::Serial;
 use ledger::protocol::Protocol;
@@ -20,15 +21,15 @@ use ledger::signature::SigningKey;
 use ledger::transaction::{Origin, ReceivedTransaction};
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{
-    AssetDescription, AssetType, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId, Party,
-    RecordedOutcome, Rejection, Sequence, SettlementEvent, Terms, TermsAction, TermsId, TransactionId,
+    Allocation, AssetDescription, AssetType, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId,
+    Party, RecordedOutcome, Rejection, Sequence, SettlementEvent, Terms, TermsAction, TermsId, TransactionId,
 };
 use proto::convert::{Answer, AssetStatus, BatchEvents, Consumed, Decision, Proposal, Update};
 
 use crate::outputs::allocations_of;
 
 /// The complete state of the ledger.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct LocalLedgerState {
     identity: LedgerIdentity,
     validator: SigningKey,
@@ -57,6 +58,9 @@ pub(super) struct LocalLedgerState {
     pub(super) proved_from: Sequence,
     pub(super) incarnation: Option<[u8; 16]>,
     forgotten_until: LogTime,
+    /// The events of each transaction that has any. They are pruned with the references, not with the batches.
+    pub(super) retained_events: BTreeMap<TransactionId, BatchEvents>,
+    pub(super) pruned_references: Option<ForgottenReferences>,
 }
 
 /// A batch as it was applied, before it is filtered for a watcher.
@@ -68,7 +72,7 @@ struct StoredUpdate {
 }
 
 /// The complete tiles of the log.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Tiles(BTreeMap<TileId, Vec<u8>>);
 
 impl TileSource for Tiles {
@@ -105,6 +109,8 @@ impl LocalLedgerState {
             proved_from: Sequence::default(),
             incarnation: None,
             forgotten_until: LogTime::ZERO,
+            retained_events: BTreeMap::new(),
+            pruned_references: None,
         }
     }
 
@@ -177,6 +183,13 @@ impl LocalLedgerState {
     pub(super) fn forget(&mut self, transaction: &TransactionId, expired_by: LogTime) {
         self.places.remove(transaction);
         self.forgotten_until = self.forgotten_until.max(expired_by);
+        self.retained_events.remove(transaction);
+        self.report_pruned_references();
+    }
+
+    fn report_pruned_references(&mut self) {
+        let pruned = ForgottenReferences::new(self.head().batch, self.forgotten_until);
+        self.pruned_references = (pruned.until > LogTime::ZERO).then_some(pruned);
     }
 
     pub(super) fn prune_before(&mut self, batch: u64) {
@@ -184,7 +197,7 @@ impl LocalLedgerState {
         self.updates = self.updates.split_off(&batch);
     }
 
-    pub(super) fn prune_history(&mut self) {
+    pub(super) fn prune_batches(&mut self) {
         let newest = self.head().batch;
         self.prune_before(newest);
         self.forgotten_until = self.forgotten_until.max(self.head().log_time);
@@ -192,6 +205,12 @@ impl LocalLedgerState {
         self.proved_from = self.places.values().map(|(place, _)| *place).min().unwrap_or(self.head().size);
         let newest_size = self.head().size;
         self.roots.retain(|size, _| [Sequence::default(), newest_size].contains(size));
+    }
+
+    pub(super) fn prune_history(&mut self) {
+        self.prune_batches();
+        self.report_pruned_references();
+        self.retained_events.retain(|transaction, _| self.places.contains_key(transaction));
         self.settled.retain(|_, by| self.places.contains_key(by));
         self.refunds.retain(|_, refund| self.places.contains_key(&refund.transaction));
     }
@@ -220,24 +239,26 @@ impl LocalLedgerState {
     }
 
     /// The events of a batch that concern `parties`; `None` if the batch does not exist yet.
-    pub(super) fn events(&self, batch: u64, parties: &[Party]) -> Option<BatchEvents> {
+    pub(super) fn events(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchEvents> {
         let Update { head, records, .. } = &self.updates.get(&batch)?.update;
-        let of_record = |record: &OutcomeRecord| {
-            let received = ReceivedTransaction::decode(self.bodies.get(&record.transaction)?).ok()?;
-            Some(record.events(&received))
+        // a refund does not contain its terms, so a node finds the counterparties only until the proposal's batch is pruned
+        let refund_concerns = |(origin, locked): &(Origin, Allocation)| {
+            let is_retained = self.places.get(&origin.transaction).is_some_and(|(_, at)| *at >= self.pruned_before);
+            let terms = self.terms.get(&locked.terms).filter(|_| is_retained);
+            terms.map_or(with_unattributed, |terms| parties.iter().any(|party| terms.names(party)))
         };
         let concerns = |event: &SettlementEvent| {
-            let terms = event.terms.and_then(|terms| self.terms.get(&terms));
             parties.is_empty()
-                || event
-                    .parties()
-                    .chain(terms.into_iter().flat_map(Terms::parties))
-                    .any(|party| parties.contains(&party))
+                || event.parties().any(|party| parties.contains(&party))
+                || (event.legs.is_empty() && event.allocations.iter().any(refund_concerns))
         };
-        Some(BatchEvents {
-            head: *head,
-            events: records.iter().filter_map(of_record).flatten().filter(concerns).collect(),
-        })
+        let events = records.iter().flat_map(|record| self.events_of(record)).filter(concerns).collect();
+        Some(BatchEvents { head: *head, events })
+    }
+
+    fn events_of(&self, record: &OutcomeRecord) -> Vec<SettlementEvent> {
+        let received = self.bodies.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        received.map(|received| record.events(&received)).unwrap_or_default()
     }
 
     /// Orders one submission as a batch of its own, and returns one answer per member.
@@ -335,6 +356,10 @@ impl LocalLedgerState {
         self.live.extend(effects.created.iter().map(|output| (output.id, *output)));
         for record in &effects.records {
             self.places.insert(record.transaction, (record.sequence, head.batch));
+            let events = self.events_of(record);
+            if !events.is_empty() {
+                self.retained_events.insert(record.transaction, BatchEvents { head, events });
+            }
         }
         self.records.extend(effects.records.iter().cloned());
         for (terms, place) in &effects.settled {

@@ -1,122 +1,20 @@
 //! The same client over gRPC and real connections.
 
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::{ClientFixture, key, quantity, reason};
-use client::testkit::{LocalLedger, LocalNode};
-use client::{Client, LedgerApi, Outcome, Problem, ProblemKind, Submitter, SubmitterOptions};
-use futures::{Stream, StreamExt};
-use proto::wire;
-use proto::wire::ledger_server::{Ledger, LedgerServer};
+use client::testkit::{LocalLedger, LocalNode, serve_grpc};
+use client::{Client, Outcome, ProblemKind, Submitter, SubmitterOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio_stream::wrappers::TcpListenerStream;
-use tonic::{Request, Response, Status, Streaming};
-
-type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-/// A local node behind a gRPC server, and the number of messages that its pipelines have received.
-struct Served(Arc<LocalNode>, Arc<AtomicUsize>);
-
-/// Forwards calls. The functions are written as `async_trait` would expand them, because it does not look into macros.
-macro_rules! forward {
-    ($($name:ident($request:ident) -> $response:ident;)+) => {$(
-        fn $name<'a, 'b>(
-            &'a self,
-            request: Request<wire::$request>,
-        ) -> Pin<Box<dyn Future<Output = Result<Response<wire::$response>, Status>> + Send + 'b>>
-        where
-            'a: 'b,
-            Self: 'b,
-        {
-            Box::pin(async move { Ok(Response::new(self.0.$name(request.into_inner()).await?)) })
-        }
-    )+};
-}
-
-#[tonic::async_trait]
-impl Ledger for Served {
-    forward! {
-        submit(SubmitRequest) -> SubmitResponse;
-        get_transaction(GetTransactionRequest) -> TransactionStatus;
-        get_receipt(GetReceiptRequest) -> GetReceiptResponse;
-        get_head(GetHeadRequest) -> GetHeadResponse;
-        get_consistency(GetConsistencyRequest) -> GetConsistencyResponse;
-        list_holdings(ListHoldingsRequest) -> ListHoldingsResponse;
-        list_proposals(ListProposalsRequest) -> ListProposalsResponse;
-        get_cluster(GetClusterRequest) -> ClusterInfo;
-        find_reference(FindReferenceRequest) -> FindReferenceResponse;
-        get_reference(FindReferenceRequest) -> ReferenceStatus;
-        get_governance(GetGovernanceRequest) -> GetGovernanceResponse;
-        submit_change(SubmitChangeRequest) -> AdminResponse;
-        get_asset(GetAssetRequest) -> GetAssetResponse;
-        get_asset_status(GetAssetRequest) -> AssetStatus;
-        get_signed_description(GetAssetRequest) -> GetSignedDescriptionResponse;
-    }
-
-    type WatchEventsStream = Messages<wire::BatchEvents>;
-
-    async fn watch_events(
-        &self,
-        request: Request<wire::WatchEventsRequest>,
-    ) -> Result<Response<Self::WatchEventsStream>, Status> {
-        let events = self.0.watch_events(request.into_inner()).await?;
-        Ok(Response::new(events.map(|batch| batch.map_err(Status::from)).boxed()))
-    }
-
-    type SubmitStreamStream = Messages<wire::SubmissionResult>;
-
-    async fn submit_stream(
-        &self,
-        _request: Request<Streaming<wire::Submission>>,
-    ) -> Result<Response<Self::SubmitStreamStream>, Status> {
-        Err(Problem::new(ProblemKind::Unsupported, "not in this test").into())
-    }
-
-    type SubmitBatchesStream = Messages<wire::SubmitResponse>;
-
-    async fn submit_batches(
-        &self,
-        request: Request<Streaming<wire::SubmitRequest>>,
-    ) -> Result<Response<Self::SubmitBatchesStream>, Status> {
-        let stream = self.0.submit_batches().await?;
-        let (mut requests, messages) = (request.into_inner(), Arc::clone(&self.1));
-        tokio::spawn(async move {
-            while let Some(Ok(request)) = requests.next().await {
-                messages.fetch_add(1, Ordering::Relaxed);
-                if stream.outgoing.send(request).await.is_err() {
-                    return;
-                }
-            }
-        });
-        Ok(Response::new(stream.incoming.map(|response| response.map_err(Status::from)).boxed()))
-    }
-
-    type WatchUpdatesStream = Messages<wire::Update>;
-
-    async fn watch_updates(
-        &self,
-        request: Request<wire::WatchUpdatesRequest>,
-    ) -> Result<Response<Self::WatchUpdatesStream>, Status> {
-        let updates = self.0.watch_updates(request.into_inner()).await?;
-        Ok(Response::new(updates.map(|update| update.map_err(Status::from)).boxed()))
-    }
-}
 
 async fn serve(node: Arc<LocalNode>) -> SocketAddr {
-    serve_counting(node, Arc::default()).await
-}
-
-async fn serve_counting(node: Arc<LocalNode>, messages: Arc<AtomicUsize>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let server = tonic::transport::Server::builder().add_service(LedgerServer::new(Served(node, messages)));
-    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    tokio::spawn(serve_grpc(node, listener));
     address
 }
 
@@ -167,8 +65,9 @@ async fn a_pipeline_carries_thousands_of_transactions_over_one_connection() {
 async fn callers_that_are_answered_together_share_their_next_message() {
     const CALLERS: usize = 16;
     const ROUNDS: usize = 20;
-    let (ledger, messages) = (LocalLedger::new("grpc"), Arc::<AtomicUsize>::default());
-    let address = serve_counting(ledger.node(), Arc::clone(&messages)).await;
+    let ledger = LocalLedger::new("grpc");
+    let node = ledger.node();
+    let address = serve(Arc::clone(&node)).await;
     let client = ledger.client_builder().endpoint(address.to_string()).connect().unwrap();
     let submitter = Submitter::start(&client, SubmitterOptions::default());
     let asset = ledger::AssetType { issuer: key(1).party(), symbol: "USD".parse().unwrap() };
@@ -186,7 +85,7 @@ async fn callers_that_are_answered_together_share_their_next_message() {
         assert!(round.await.unwrap().into_iter().all(|outcome| outcome.unwrap().is_committed()));
     }
     // the runtime's housekeeping may end a yield early
-    let messages = messages.load(Ordering::Relaxed);
+    let messages = node.pipeline_messages();
     assert!(messages <= 3 * ROUNDS, "{messages} messages in {ROUNDS} rounds");
 }
 

@@ -13,6 +13,7 @@ mod outcomes;
 mod proof;
 mod refusals;
 mod submitter;
+mod testkit;
 mod text;
 mod trades;
 mod verdicts;

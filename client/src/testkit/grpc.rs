@@ -1,0 +1,132 @@
+//! Serves a node of this process over gRPC, for tests of other processes.
+
+use std::io;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use proto::addressee::Addressee;
+use proto::wire::ledger_server::{Ledger, LedgerServer};
+use proto::wire::proofs_server::{Proofs, ProofsServer};
+use proto::{Problem, ProblemKind, wire};
+use tokio::net::TcpListener;
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::api::{BatchStream, LedgerApi};
+
+type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+/// Serves a node, usually a [`super::LocalNode`], without TLS. Dropping the future stops it from accepting connections.
+///
+/// # Errors
+/// If the server fails.
+// generic, so that only programs that call it compile the server
+pub async fn serve_grpc<N: LedgerApi>(node: Arc<N>, listener: TcpListener) -> io::Result<()> {
+    let service = Arc::new(NodeService(node));
+    Server::builder()
+        .add_service(LedgerServer::from_arc(Arc::clone(&service)))
+        .add_service(ProofsServer::from_arc(service))
+        .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)))
+        .await
+        .map_err(io::Error::other)
+}
+
+struct NodeService<N>(Arc<N>);
+
+impl<N: LedgerApi> NodeService<N> {
+    /// The node, which refuses the request if it names another ledger or incarnation.
+    fn node_for<T>(&self, request: &Request<T>) -> Result<Arc<dyn LedgerApi>, Problem> {
+        let addressed = Addressee::named_in(request.metadata())?.and_then(|ledger| self.0.addressed(ledger));
+        Ok(addressed.unwrap_or_else(|| Arc::<N>::clone(&self.0)))
+    }
+}
+
+fn messages<T: 'static>(stream: BoxStream<'static, Result<T, Problem>>) -> Messages<T> {
+    stream.map_err(Status::from).boxed()
+}
+
+/// Forwards calls. The functions are written as `async_trait` would expand them, because it does not look into macros.
+macro_rules! forward {
+    ($($name:ident($request:ident) -> $response:ty $(, $convert:ident)?;)+) => {$(
+        fn $name<'a, 'b>(&'a self, request: Request<wire::$request>) -> BoxFuture<'b, Result<Response<$response>, Status>>
+        where
+            'a: 'b,
+            Self: 'b,
+        {
+            async move {
+                let response = self.node_for(&request)?.$name(request.into_inner()).await;
+                Ok(Response::new(response$(.map($convert))??))
+            }
+            .boxed()
+        }
+    )+};
+}
+
+#[tonic::async_trait]
+impl<N: LedgerApi> Ledger for NodeService<N> {
+    type SubmitStreamStream = Messages<wire::SubmissionResult>;
+    type SubmitBatchesStream = Messages<wire::SubmitResponse>;
+    type WatchEventsStream = Messages<wire::BatchEvents>;
+    type WatchUpdatesStream = Messages<wire::Update>;
+
+    forward! {
+        submit(SubmitRequest) -> wire::SubmitResponse;
+        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
+        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
+        get_head(GetHeadRequest) -> wire::GetHeadResponse;
+        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
+        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
+        list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
+        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
+        find_reference(FindReferenceRequest) -> wire::FindReferenceResponse;
+        get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
+        get_governance(GetGovernanceRequest) -> wire::GetGovernanceResponse;
+        submit_change(SubmitChangeRequest) -> wire::AdminResponse;
+        get_asset(GetAssetRequest) -> wire::GetAssetResponse;
+        get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_signed_description(GetAssetRequest) -> wire::GetSignedDescriptionResponse;
+        watch_events(WatchEventsRequest) -> Self::WatchEventsStream, messages;
+        watch_updates(WatchUpdatesRequest) -> Self::WatchUpdatesStream, messages;
+    }
+
+    async fn submit_stream(
+        &self,
+        _request: Request<Streaming<wire::Submission>>,
+    ) -> Result<Response<Self::SubmitStreamStream>, Status> {
+        Err(Problem::new(ProblemKind::Unsupported, "a test node has no SubmitStream: use SubmitBatches").into())
+    }
+
+    async fn submit_batches(
+        &self,
+        request: Request<Streaming<wire::SubmitRequest>>,
+    ) -> Result<Response<Self::SubmitBatchesStream>, Status> {
+        let node = self.node_for(&request)?;
+        let BatchStream { outgoing, incoming } = node.submit_batches().await?;
+        let mut requests = request.into_inner();
+        tokio::spawn(async move {
+            while let Some(Ok(request)) = requests.next().await {
+                if outgoing.send(request).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Ok(Response::new(messages(incoming)))
+    }
+}
+
+impl<N: LedgerApi> Proofs for NodeService<N> {
+    type WatchEvidenceStream = Messages<wire::BatchEvidence>;
+    type WatchAttestationsStream = Messages<wire::NumberedAttestation>;
+
+    forward! {
+        submit_attestation(SubmitAttestationRequest) -> wire::SubmitAttestationResponse;
+        get_attestation(GetAttestationRequest) -> wire::GetAttestationResponse;
+        list_attestations(ListAttestationsRequest) -> wire::ListAttestationsResponse;
+        get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
+        watch_evidence(WatchEvidenceRequest) -> Self::WatchEvidenceStream, messages;
+        watch_attestations(WatchAttestationsRequest) -> Self::WatchAttestationsStream, messages;
+    }
+}

@@ -1,0 +1,58 @@
+//! The references that a [`super::LocalLedger`] retains. As on a real node, they can outlast their batches.
+
+use ledger::memory::ReferenceStatus;
+use ledger::{EventKind, Head, NoteId, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
+use proto::convert::Proposal;
+
+use super::state::LocalLedgerState;
+
+impl LocalLedgerState {
+    /// The status of a reference that is not found.
+    pub(super) fn absent_reference(&self) -> ReferenceStatus {
+        ReferenceStatus::absent(self.head(), self.pruned_references)
+    }
+
+    pub(super) fn reference_status(&self, party: &Party, reference: &SettlementReference) -> ReferenceStatus {
+        let mut status = self.absent_reference();
+        if let Some(transaction) = self.settled.get(&NoteId::of_reference(party, reference).index_key()) {
+            status.found = self.retained_event(transaction, |event| event.has_reference(party, reference));
+        }
+        let proposal = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed);
+        status.ended = proposal.and_then(|(event, _)| self.end_of(event.terms?));
+        status
+    }
+
+    /// The status of the reference under which funds were last locked to an open proposal.
+    pub(super) fn proposal_reference(&self, terms: TermsId) -> ReferenceStatus {
+        let mut status = self.absent_reference();
+        let allocations = self.open_proposal(terms).into_iter().flat_map(|proposal| proposal.allocations);
+        if let Some(last) = allocations.max_by_key(|output| output.place.sequence) {
+            status.found = self.retained_event(&last.origin.transaction, |event| {
+                event.kind == EventKind::Proposed && event.terms == Some(terms) && !event.references.is_empty()
+            });
+        }
+        status
+    }
+
+    /// The event that ended a proposal, unless it is open.
+    fn end_of(&self, terms: TermsId) -> Option<(SettlementEvent, Head)> {
+        if let Some(transaction) = self.settled.get(&terms) {
+            return self.retained_event(transaction, |it| it.kind == EventKind::Settled && it.terms == Some(terms));
+        }
+        let refund = self.refunds.get(&terms).filter(|_| self.open_proposal(terms).is_none())?;
+        self.retained_event(&refund.transaction, |it| it.kind != EventKind::Proposed && it.terms == Some(terms))
+    }
+
+    fn open_proposal(&self, terms: TermsId) -> Option<Proposal> {
+        self.proposals(None, 1, |proposed| proposed.id() == terms).0.pop()
+    }
+
+    fn retained_event(
+        &self,
+        transaction: &TransactionId,
+        wanted: impl Fn(&SettlementEvent) -> bool,
+    ) -> Option<(SettlementEvent, Head)> {
+        let retained = self.retained_events.get(transaction)?;
+        Some((retained.events.iter().rfind(|event| wanted(event))?.clone(), retained.head))
+    }
+}

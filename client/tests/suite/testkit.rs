@@ -1,0 +1,75 @@
+//! The in-memory ledger responds to pruning, restores and delays as real nodes do.
+
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
+use client::testkit::{LocalLedger, LocalNode};
+use client::{Client, Consistency, LedgerMismatch, ProblemKind, SignedTransaction};
+use futures::StreamExt;
+use ledger::AssetType;
+
+use crate::support::{key, quantity};
+
+async fn issuance(client: &Client, reference: &str) -> SignedTransaction {
+    let asset = AssetType { issuer: key(1).party(), symbol: "USD".parse().unwrap() };
+    let mut transaction = client.begin().await.unwrap();
+    transaction.issue(asset, asset.issuer, quantity(1)).reference(asset.issuer, reference.parse().unwrap());
+    transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap()
+}
+
+async fn issue(client: &Client, reference: &str) -> bool {
+    client.submit(&issuance(client, reference).await).await.is_committed()
+}
+
+#[tokio::test]
+async fn references_outlast_their_batches_until_they_are_pruned_too() {
+    let ledger = LocalLedger::new("testkit");
+    let client = ledger.client();
+    assert!(issue(&client, "A").await && issue(&client, "B").await);
+    let (party, reference) = (key(1).party(), "A".parse().unwrap());
+    let status = async || client.reference_status(&party, &reference, Consistency::Local).await.unwrap();
+    let (before, mut lagging) = (status().await, client.events(1, &[]).await.unwrap());
+    ledger.prune_batches();
+    assert_eq!(lagging.next().await.unwrap().unwrap_err().kind, ProblemKind::PositionUnavailable);
+    assert_eq!(status().await, before);
+    assert!(!issue(&client, "A").await);
+    ledger.prune_history();
+    let after = status().await;
+    assert!(after.found.is_none() && after.forgotten.is_some());
+    assert!(issue(&client, "A").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_discards_later_transactions_and_refuses_earlier_clients() {
+    let ledger = LocalLedger::new("testkit");
+    ledger.set_incarnation([1; 16]);
+    let old = ledger.client();
+    assert!(issue(&old, "A").await);
+    let backup = ledger.backup();
+    assert!(issue(&old, "B").await);
+    let mut stream = old.events(3, &[]).await.unwrap();
+    ledger.restore(&backup);
+    assert!(!matches!(stream.next().await, Some(Ok(_))));
+    let refusal = old.forgotten_references(Consistency::Local).await.unwrap_err();
+    assert_eq!(LedgerMismatch::of(&refusal), Some(LedgerMismatch::OtherIncarnation));
+    let new = ledger.client();
+    assert_eq!(new.events(3, &[]).await.err().unwrap().kind, ProblemKind::PositionUnavailable);
+    assert!(!issue(&new, "A").await && issue(&new, "B").await);
+}
+
+#[tokio::test]
+async fn a_held_submission_commits_after_its_client_has_given_up() {
+    let ledger = LocalLedger::new("testkit");
+    let node = ledger.node();
+    let client = ledger.client_builder().node(node.clone()).connect().unwrap();
+    let transaction = issuance(&client, "A").await;
+    node.hold_submissions();
+    tokio::select! {
+        outcome = client.submit(&transaction) => panic!("{outcome:?}"),
+        () = node.wait_until_held(1) => assert_eq!(ledger.size(), 0),
+    }
+    node.release_submissions();
+    assert_eq!(ledger.size(), 1);
+}
+
+// earlier releases implement these traits
+const _: fn(&(LocalLedger, LocalNode)) -> &(dyn UnwindSafe + RefUnwindSafe) = |both| both;
