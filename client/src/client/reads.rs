@@ -248,7 +248,7 @@ impl Client {
         Ok(self.query_terms(terms, consistency).await?.terms_status(self.now()))
     }
 
-    async fn query_terms(&self, terms: &TermsId, consistency: Consistency) -> Result<Proposals, Problem> {
+    pub(crate) async fn query_terms(&self, terms: &TermsId, consistency: Consistency) -> Result<Proposals, Problem> {
         let request = wire::ListProposalsRequest {
             terms: bytes_of(terms.as_bytes()),
             consistency: Some(consistency.into()),

@@ -57,11 +57,11 @@ impl Account {
     /// Returns a handle whose writes cannot commit at or after `time`, by the ledger's clock.
     ///
     /// Store the time with the reference, and pass it in every repeat. Once it has passed, a repeat returns either the original
-    /// settlement or error 200, which proves that no attempt will ever commit. If the ledger may have pruned the reference, the
-    /// repeat fails with [`super::ErrorKind::Pruned`] instead of paying again.
+    /// settlement or error 200, which proves that no attempt will ever commit. If the ledger has pruned references from the 30
+    /// days before `time`, the repeat fails with [`super::ErrorKind::Pruned`] instead of error 200.
     ///
-    /// The time must be at most 30 days ahead, and should be within the ledger's retention period for references. It limits
-    /// when a proposal is made, not when it is accepted.
+    /// The time must be at most 30 days ahead. **It must also be within the ledger's retention period for references**, or a
+    /// repeat before it can pay again. It limits when a proposal is made, not when it is accepted.
     ///
     /// ```
     /// # client::example!(local, ledger, alice, bob, usd => {

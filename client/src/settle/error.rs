@@ -98,7 +98,7 @@ impl Error {
         self.0.code
     }
 
-    /// The reference of the write that failed.
+    /// The reference of the write that failed, unless its arguments were invalid.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -178,7 +178,9 @@ impl Error {
     }
 
     pub(super) fn conflict(original: Settlement) -> Self {
-        let message = format!("the reference is already used for something else ({original}): use a new reference");
+        let message = format!(
+            "the reference is already used for something else ({original}): use a new reference only if that is not the settlement you meant"
+        );
         let mut error = Self::coded(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message);
         error.0.original = Some(original);
         error

@@ -46,6 +46,10 @@ impl Account {
     ///
     /// Redemptions, and payments that other tools make without a reference, change balances but have no event.
     ///
+    /// An event ends your proposal if it has the proposal's reference, or is `Settled` with its [terms](Settlement::terms).
+    /// Confirm any other event for those terms with [`Self::lookup`]: the proposal's transaction may have been pruned, or the
+    /// counterparty may only have unlocked funds of its own. After pruning, only the proposer sees a withdrawal or expiry.
+    ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {
     /// let mut events = bob.events(Some(ledger.cursor().await?));

@@ -117,9 +117,14 @@ impl Ledger {
     #[compiled_once]
     pub async fn wait_for_attestation(&self, settlement: &Settlement) -> Result<(), Error> {
         let (limit, mut pause) = (self.0.timeout, poll_intervals());
-        let batch = settlement.batch.ok_or_else(|| {
-            Error::invalid("the settlement's batch is unknown: pass the result of a write or a lookup")
-        })?;
+        let locate = || async {
+            Ok(self.client().transaction(&settlement.transaction, Consistency::Linearizable, false).await?)
+        };
+        let Some((_, batch)) = self.read(limit, locate).await?.sequenced else {
+            let message =
+                "the ledger does not have the transaction: it was pruned, or lost in a restore. Look up the reference";
+            return Err(Error::of(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message));
+        };
         let polling = async {
             while !self.read(limit, || self.is_attested(batch)).await? {
                 sleep(pause()).await;
@@ -159,6 +164,8 @@ impl Ledger {
                 Verdict::Refuted(_) | Verdict::Inconclusive(_) => {}
             }
         }
+        // the verdict of a removed prover counts only where the ledger itself still counts the batch as attested
+        provers.retain(|key| status.prover(key).is_some() || status.attested_batch >= batch);
         Ok(provers.len() >= usize::from(status.required.max(1)))
     }
 }

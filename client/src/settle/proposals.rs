@@ -185,6 +185,7 @@ impl Write for Accept {
         // Two proposals can have equal amounts. The proposer's reference is older, so it is pruned first.
         let named = call.account.terms_named(trade.counterparty, theirs).await?;
         let is_named = |event: &ledger::SettlementEvent| match named {
+            _ if event.terms == theirs.plain().as_str().parse().ok() => true,
             Some(terms) => event.terms == Some(terms),
             None => event.nonce == ledger::Terms::referenced(Vec::new(), &trade.counterparty, theirs.plain()).nonce,
         };
@@ -226,7 +227,9 @@ impl Write for Cancel {
         let status = idempotency::find(client, &self.proposer, &call.forms).await?;
         let found = match (&status.found, call.forms.plain().as_str().parse()) {
             (Some((event, _)), _) if !event.parties().any(|party| party == account.party()) => None,
-            (None, Ok(terms)) => account.end_of(terms).await?,
+            (None, Ok(terms)) => {
+                account.end_of(terms, client.terms_status(&terms, Consistency::Linearizable).await?).await?
+            }
             (Some(_), _) | (None, Err(_)) => account.settlement_of(status).await?,
         };
         match found {

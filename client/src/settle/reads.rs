@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use ledger::memory::ReferenceStatus;
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Contract, LogTime, TermsId};
+use ledger::{AssetType, Contract, LogTime, SettlementEvent, TermsId};
 use proto::convert::{Consistency, Proposal, TermsStatus};
 use seams::compiled_once;
 use tokio::time::{sleep, timeout};
@@ -157,23 +157,25 @@ impl Account {
         }
         let mut found = Settlement::of_event(&first, head.batch, &assets);
         let Some((terms, expires_at)) = found.terms.zip(found.expires_at) else { return Ok(Some(found)) };
-        // an expiry has no event until the funds are returned
-        if self.has_passed(expires_at).await?
-            && let Some(open) = self.client().proposal(&terms, Consistency::Linearizable).await?
-            && expiry(&open) <= Some(expires_at.max(status.head.log_time))
-        {
-            found.state = State::Expired;
-        }
-        // the proposal may have ended since the first read, and nodes before protocol 7 do not report its end there
-        if let Some(end) = self.end_of(terms).await? {
+        let has_passed = self.has_passed(expires_at).await?;
+        let mut current = self.client().query_terms(&terms, Consistency::Linearizable).await?;
+        current.proposals.retain_mut(|open| {
+            retain_proposed(open, &first);
+            !open.allocations.is_empty()
+        });
+        let now = if has_passed { expires_at.max(current.head.log_time) } else { current.head.log_time };
+        if let Some(end) = self.end_of(terms, current.terms_status(now)).await? {
             (found.state, found.transaction, found.batch) = (end.state, end.transaction, end.batch);
+        } else if current.proposals.first().and_then(expiry).unwrap_or(expires_at) <= now {
+            // an expiry has no transaction until the funds are returned
+            found.state = State::Expired;
         }
         Ok(Some(found))
     }
 
     /// The state of terms that a transaction has ended, without their transfers.
-    pub(super) async fn end_of(&self, terms: TermsId) -> Result<Option<Settlement>, Error> {
-        let (state, transaction) = match self.client().terms_status(&terms, Consistency::Linearizable).await? {
+    pub(super) async fn end_of(&self, terms: TermsId, status: TermsStatus) -> Result<Option<Settlement>, Error> {
+        let (state, transaction) = match status {
             TermsStatus::Settled(transaction) => (State::Settled, transaction),
             TermsStatus::Rejected(transaction) => (State::Rejected, transaction),
             TermsStatus::Withdrawn(transaction) => (State::Withdrawn, transaction),
@@ -206,13 +208,17 @@ impl Account {
         let (client, mut all, mut after) = (self.client(), Vec::new(), None);
         loop {
             let mut page = client.proposals(&self.party(), after.as_ref(), Consistency::Linearizable).await?;
-            page.proposals.retain(|open| expiry(open) > Some(client.now().max(page.head.log_time)));
+            let now = client.now().max(page.head.log_time);
+            page.proposals.retain(|open| expiry(open) > Some(now));
             let ids = page.proposals.iter().flat_map(|open| &open.terms.legs).map(|leg| leg.asset).collect();
             let (assets, consistency) = (&self.ledger().find_assets(ids).await?, Consistency::AtLeast(page.head.size));
-            let describe = |open: Proposal| async move {
+            let describe = |mut open: Proposal| async move {
                 let terms = open.terms.id();
                 let found = match client.referenced_proposal(&terms, consistency).await? {
-                    Some((event, head)) => Some(Settlement::of_event(&event, head.batch, assets)),
+                    Some((event, head)) => {
+                        retain_proposed(&mut open, &event);
+                        (expiry(&open) > Some(now)).then(|| Settlement::of_event(&event, head.batch, assets))
+                    }
                     None => open.allocations.first().map(|first| {
                         Settlement::new(
                             State::Proposed,
@@ -232,6 +238,14 @@ impl Account {
             }
         }
     }
+}
+
+/// Keeps the allocations for the legs that the proposer funded. A counterparty can lock its own leg at any time, which must
+/// neither extend nor revive the proposal.
+fn retain_proposed(open: &mut Proposal, proposed: &SettlementEvent) {
+    let is_proposed = |leg| proposed.allocations.iter().any(|(_, locked)| locked.leg == leg);
+    open.allocations
+        .retain(|output| matches!(output.contract, Contract::Allocation(locked) if is_proposed(locked.leg)));
 }
 
 /// When the last of a proposal's allocations expires.

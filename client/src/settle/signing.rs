@@ -1,5 +1,6 @@
 //! Limits the time that an account's signer may take, and tells its failures from those of the cluster.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,10 @@ pub(super) fn has_failed(problem: &Problem) -> bool {
 }
 
 impl CheckedSigner {
-    async fn call<T>(&self, signing: BoxFuture<'_, Result<T, Problem>>) -> Result<T, Problem> {
+    async fn call<T>(&self, signing: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+        // a panic in the application's signer must not stop the account's strategy
+        let panicked = |_payload| Err(Problem::new(ProblemKind::Forbidden, "it panicked"));
+        let signing = AssertUnwindSafe(signing).catch_unwind().map(|result| result.unwrap_or_else(panicked));
         let silent =
             |_elapsed| Err(Problem::new(ProblemKind::Unreachable, format!("no response within {:?}", self.timeout)));
         timeout(self.timeout, signing).await.unwrap_or_else(silent).map_err(|problem| Problem {
@@ -41,10 +45,10 @@ impl Signer for CheckedSigner {
     }
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
-        self.call(self.signer.add_signature(prepared)).boxed()
+        self.call(async move { self.signer.add_signature(prepared).await }).boxed()
     }
 
     fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
-        self.call(self.signer.sign_pass(pass)).boxed()
+        self.call(async move { self.signer.sign_pass(pass).await }).boxed()
     }
 }

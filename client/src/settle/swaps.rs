@@ -90,7 +90,9 @@ impl Account {
         self.write(reference, Countersign(trade.side_of(self.party(), reference)?, offer)).await
     }
 
-    /// Checks the acceptance against the trade, adds the last signature and settles the swap. This also works after a restart.
+    /// Checks the acceptance against the trade, adds the last signature and settles the swap. This also works after a restart,
+    /// so the call cannot tell when the offer was made. To refuse a late acceptance from a dishonest counterparty, set
+    /// [`Self::not_after`].
     ///
     /// ```
     /// # client::example!(alice, bob, purchase, sale => {
@@ -152,8 +154,8 @@ fn other_swap_is_open() -> Error {
     Error::coded(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message)
 }
 
-fn check_validity(call: &Call, valid_until: LogTime) -> Result<(), Error> {
-    match call.account.not_after {
+fn check_validity(limit: Option<LogTime>, valid_until: LogTime) -> Result<(), Error> {
+    match limit {
         Some(latest) if valid_until > latest => Err(Error::swap(SwapFault::ValidTooLong { valid_until, latest })),
         Some(_) | None => Ok(()),
     }
@@ -197,7 +199,7 @@ impl Write for Countersign {
     async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
         let (Self(side, offer), state, reference) = (self, &call.account.state, call.reference()?);
         self.check().map_err(Error::swap)?;
-        check_validity(call, offer.valid_until())?;
+        check_validity(call.account.not_after, offer.valid_until())?;
         for earlier in lock(&state.swaps).countersigned.get(&reference).into_iter().flat_map(BTreeMap::values) {
             match earlier.failure {
                 None if earlier.offer == *offer => return Ok(SwapStep::Send(earlier.acceptance.clone())),
@@ -269,7 +271,7 @@ impl Write for Complete {
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
         let (Self(side, acceptance), account, reference) = (self, &call.account, call.reference()?);
         let (terms, context) = (side.terms(call), account.client().context().await?);
-        check_validity(call, acceptance.body().valid_until)?;
+        check_validity(call.account.not_after, acceptance.body().valid_until)?;
         let open = {
             let offers = &mut lock(&account.state.swaps).offers;
             let offer = offers.get(&reference).map(OpenOffer::offer);
@@ -283,6 +285,8 @@ impl Write for Complete {
                 settled.map(|settled| (settled.transaction, settled.batch)).map_err(Error::unsettled)
             }
             None => {
+                let latest = side.swapper(call)?.1.latest_expiry(account.client().now());
+                check_validity(Some(latest), acceptance.body().valid_until)?;
                 let prepared = acceptance.verify_without_offer(&context, &terms, account.party(), &reference);
                 call.sign_and_submit(prepared.map_err(Error::swap)?).await
             }

@@ -62,6 +62,12 @@ impl SwapOptions {
     pub fn valid_for(self, validity: Duration) -> Self {
         Self { validity, ..self }
     }
+
+    /// The latest expiry that the party accepts from a counterparty.
+    pub(crate) fn latest_expiry(&self, now: LogTime) -> LogTime {
+        let latest = now.plus_millis(millis(self.validity).saturating_add(CLOCK_SKEW_MS_MAX));
+        self.not_after.map_or(latest, |not_after| not_after.min(latest))
+    }
 }
 
 /// How a strategy puts requests into transactions.
@@ -144,8 +150,7 @@ impl Swapper {
         let (client, party, valid_until) = (&self.sender.client, self.party(), offer.valid_until());
         let context = client.context().await?;
         offer.check_for(&context, agreed, &party)?;
-        let latest = client.now().plus_millis(millis(options.validity).saturating_add(CLOCK_SKEW_MS_MAX));
-        let latest = options.not_after.map_or(latest, |not_after| not_after.min(latest));
+        let latest = options.latest_expiry(client.now());
         if valid_until > latest {
             return Err(SwapFault::ValidTooLong { valid_until, latest });
         }
