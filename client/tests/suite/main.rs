@@ -12,6 +12,7 @@ mod observed_heads;
 mod outcomes;
 mod proof;
 mod refusals;
+mod safety;
 mod submitter;
 mod testkit;
 mod text;

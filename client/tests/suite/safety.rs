@@ -1,0 +1,67 @@
+//! An application is never misled about whether it has paid, and can pay whenever it has the funds.
+
+mod repeats;
+mod unknown;
+mod allocations;
+mod funding;
+mod signers;
+mod durations;
+
+use std::sync::Arc;
+
+use client::strategy::{CoSigner, CostModel, Request, SignsAll, Strategy, StrategyOptions, open};
+use client::testkit::{LocalLedger, LocalNode};
+use client::{Account, Outcome, TransactionBuilder};
+use ledger::{Contract, SettlementReference, TransactionId};
+
+use crate::support::{ClientFixture, key, quantity};
+
+/// The strategies that pay out of positions which they choose themselves.
+const SELECTING: [&str; 7] = ["naive", "serial", "batching:5", "per-position", "shards:4:5", "p99:4:5", "split"];
+
+fn reference(text: &str) -> SettlementReference {
+    text.parse().unwrap()
+}
+
+fn committed(outcome: Outcome) -> TransactionId {
+    let Outcome::Committed { record, .. } = outcome else { panic!("not committed: {outcome:?}") };
+    record.transaction
+}
+
+impl ClientFixture {
+    /// As [`Self::funded`], on a ledger that takes 250 ms per transaction, with the client's only node.
+    async fn slow() -> (Self, Arc<LocalNode>) {
+        let ledger = LocalLedger::with_costs("slow", CostModel::SLOW_LEDGER);
+        let node = ledger.node();
+        let client = ledger.client_builder().node(node.clone()).connect().unwrap();
+        let fixture = Self::with(ledger, client).await;
+        fixture.fund(&fixture.alice, "USD", 1_000).await;
+        fixture.fund(&fixture.bob, "EUR", 500).await;
+        (fixture, node)
+    }
+
+    async fn strategy_of(&self, name: u8, config: &str) -> Arc<dyn Strategy> {
+        let co_signer: Option<Arc<dyn CoSigner>> = Some(Arc::new(SignsAll(key(name))));
+        let options = StrategyOptions { co_signer, ..StrategyOptions::default() };
+        open(&self.client, key(name), &config.parse().unwrap(), &options).await.unwrap()
+    }
+
+    fn payment_to_bob(&self, usd: i128) -> Request {
+        Request::pay(self.alice.party(), self.bob.party(), self.asset("USD"), quantity(usd), 0)
+    }
+
+    async fn commit_as(&self, name: u8, build: impl FnOnce(&mut TransactionBuilder)) {
+        let mut transaction = self.client.begin().await.unwrap();
+        build(&mut transaction);
+        let signed = transaction.prepare().unwrap().sign(&key(name)).unwrap().finish().unwrap();
+        self.wait_until_visible(&self.alice, &self.client.submit(&signed).await).await;
+    }
+
+    /// The sum of an account's positions, according to the ledger.
+    async fn on_ledger(&self, account: &Account, asset: &str) -> i128 {
+        let held = self.client.all_holdings(&account.party()).await.unwrap();
+        let positions = held.iter().filter(|output| matches!(output.contract, Contract::Position(_)));
+        let values = positions.filter_map(|output| output.contract.value());
+        values.filter(|(of, _)| *of == self.asset(asset)).map(|(_, units)| units.minor_units()).sum()
+    }
+}

@@ -1,0 +1,80 @@
+//! Terms to which funds were locked more than once.
+
+use std::time::Duration;
+
+use client::strategy::Request;
+use client::{Account, Consistency, Proposal, TermsStatus};
+use ledger::Terms;
+
+use super::{SELECTING, committed};
+use crate::support::ClientFixture;
+
+async fn propose(account: &Account, terms: &Terms, seconds: u64) -> Proposal {
+    account.propose(terms, account.client().now().plus_millis(seconds * 1_000)).await.unwrap().1.unwrap()
+}
+
+async fn open_proposal(fixture: &ClientFixture, terms: &Terms) -> Proposal {
+    fixture.client.proposal(&terms.id(), Consistency::Linearizable).await.unwrap().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn terms_settle_despite_duplicate_expired_and_withdrawn_allocations() {
+    for config in SELECTING.into_iter().chain(["account"]) {
+        let (fixture, _) = ClientFixture::slow().await;
+        let terms = fixture.swap(100, 5);
+        for (account, seconds) in [(&fixture.alice, 1), (&fixture.alice, 60), (&fixture.alice, 60), (&fixture.bob, 1)] {
+            propose(account, &terms, seconds).await;
+        }
+        let longest = propose(&fixture.alice, &terms, 600).await;
+        fixture.ledger.clock().advance(Duration::from_secs(2));
+        let proposal = open_proposal(&fixture, &terms).await;
+        committed(fixture.alice.withdraw(&longest.allocations).await.unwrap());
+        if config == "account" {
+            committed(fixture.bob.settle(&proposal).await.unwrap());
+        } else {
+            fixture.strategy_of(3, config).await.settle(Request::Settle(proposal)).await.expect(config);
+        }
+        assert_eq!(fixture.on_ledger(&fixture.bob, "USD").await, 100, "{config}");
+        assert_eq!(fixture.on_ledger(&fixture.alice, "EUR").await, 5, "{config}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewed_terms_are_open() {
+    let fixture = ClientFixture::funded().await;
+    let terms = fixture.swap(100, 5);
+    let status = async || fixture.client.terms_status(&terms.id(), Consistency::Linearizable).await.unwrap();
+    propose(&fixture.alice, &terms, 1).await;
+    fixture.ledger.clock().advance(Duration::from_secs(2));
+    assert_eq!(status().await, TermsStatus::Expired(None));
+    propose(&fixture.alice, &terms, 60).await;
+    assert_eq!(status().await, TermsStatus::Open);
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_number_and_sum_of_allocations_can_be_returned() {
+    for (count, units) in [(550, 1), (1, i128::MAX)] {
+        for action in ["reject", "withdraw", "expire"] {
+            let fixture = ClientFixture::new().await;
+            let terms = fixture.swap(units, 1);
+            for _ in 0..2 {
+                fixture.fund(&fixture.alice, "USD", count * units).await;
+                let positions = fixture.alice.wallet().positions(&fixture.alice.party(), &fixture.asset("USD"));
+                let locking = fixture.commit_as(2, |transaction| {
+                    transaction.spend_all(&positions);
+                    (0..count).for_each(|_| _ = transaction.propose(&terms, 0, fixture.in_a_minute()));
+                });
+                locking.await;
+            }
+            let proposal = open_proposal(&fixture, &terms).await;
+            fixture.ledger.clock().advance(Duration::from_secs(60));
+            let outcome = match action {
+                "reject" => fixture.bob.reject(&proposal).await,
+                "withdraw" => fixture.alice.withdraw(&proposal.allocations).await,
+                _ => fixture.alice.expire(&proposal.allocations).await,
+            };
+            fixture.wait_until_visible(&fixture.alice, &outcome.expect(action)).await;
+            assert!(fixture.alice.wallet().allocations().is_empty(), "{action}");
+        }
+    }
+}

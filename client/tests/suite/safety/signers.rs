@@ -1,0 +1,75 @@
+//! External signers that are slow, never respond, or sign something else.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::strategy::{AssetScope, CoSigner, StrategyOptions, StrategyOwner, Unsettled, open_for};
+use client::{Prepared, Problem, Signer};
+use futures::FutureExt;
+use futures::future::{BoxFuture, pending};
+use ledger::{AssetType, Party};
+use tokio::time::{sleep, timeout};
+
+use crate::support::{ClientFixture, key, quantity, symbol};
+
+/// Signs for Alice.
+#[derive(Debug, Clone)]
+enum KeyService {
+    /// Takes longer than the client's deadline.
+    Slow,
+    Silent,
+    Substituting(Box<Prepared>),
+}
+
+impl KeyService {
+    /// Each behaviour, with the error that it causes.
+    async fn cases(fixture: &ClientFixture) -> [(Self, Option<u16>); 3] {
+        let (alice, mut other) = (key(2).party(), fixture.client.begin().await.unwrap());
+        other.issue(AssetType { issuer: alice, symbol: symbol("X") }, alice, quantity(1));
+        let substituting = Self::Substituting(Box::new(other.prepare().unwrap()));
+        [(Self::Silent, Some(317)), (substituting, Some(320)), (Self::Slow, None)]
+    }
+
+    async fn respond(self, prepared: Prepared) -> Prepared {
+        let chosen = match self {
+            Self::Slow => sleep(Duration::from_secs(100)).map(|()| prepared).await,
+            Self::Silent => pending().await,
+            Self::Substituting(other) => *other,
+        };
+        chosen.sign(&key(2)).unwrap()
+    }
+}
+
+impl Signer for KeyService {
+    fn party(&self) -> Party {
+        key(2).party()
+    }
+
+    fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
+        self.clone().respond(prepared).map(Ok).boxed()
+    }
+}
+
+impl CoSigner for KeyService {
+    fn co_sign(&self, prepared: Prepared) -> BoxFuture<'static, Result<Prepared, Unsettled>> {
+        self.clone().respond(prepared).map(Ok).boxed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_strategy_checks_its_signer_and_its_co_signer() {
+    for config in ["shards:4:5", "split", "command"] {
+        let fixture = ClientFixture::funded().await;
+        let size = fixture.ledger.size();
+        for (service, expected) in KeyService::cases(&fixture).await {
+            let service = Arc::new(service);
+            let signer: Arc<dyn Signer> = if config == "command" { Arc::new(key(2)) } else { service.clone() };
+            let options = StrategyOptions { co_signer: Some(service), ..StrategyOptions::default() };
+            let owner = StrategyOwner { signer, assets: AssetScope::ALL };
+            let strategy = open_for(&fixture.client, owner, &config.parse().unwrap(), &options).await.unwrap();
+            let paid = timeout(Duration::from_secs(600), strategy.settle(fixture.payment_to_bob(7))).await.unwrap();
+            assert_eq!(paid.err().map(|fault| fault.code()), expected, "{config}");
+            assert_eq!(fixture.ledger.size() == size, expected.is_some(), "{config}");
+        }
+    }
+}

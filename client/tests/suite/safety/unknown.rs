@@ -1,0 +1,63 @@
+//! An unknown outcome never claims to have had no effect, and cancelling a call loses nothing.
+
+use std::time::Duration;
+
+use client::testkit::Mishap;
+use client::{Outcome, Problem, ProblemKind, Submitter, SubmitterOptions};
+use proto::problem::Effect;
+use tokio::time::timeout;
+
+use super::{SELECTING, reference};
+use crate::support::{ClientFixture, key, quantity, reason};
+
+fn lost_then_refused(first: Mishap) -> impl Iterator<Item = Mishap> {
+    let refusal = Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "the certificate was revoked"));
+    std::iter::once(first).chain(std::iter::repeat_n(refusal, 100))
+}
+
+fn code_and_effect(outcome: &Outcome) -> (u16, Effect) {
+    let Outcome::Unknown { problem, .. } = outcome else { panic!("{outcome:?}") };
+    (problem.kind.code(), problem.effect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn submitting_and_resolving_report_an_unknown_effect() {
+    let (fixture, node) = ClientFixture::slow().await;
+    let mut issue = fixture.client.begin().await.unwrap();
+    issue.issue(fixture.asset("USD"), fixture.bob.party(), quantity(1));
+    let signed = issue.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
+    node.plan(lost_then_refused(Mishap::LoseAnswer));
+    assert_eq!(code_and_effect(&fixture.client.submit(&signed).await), (304, Effect::Unknown));
+    node.forget_plans();
+    node.plan(lost_then_refused(Mishap::LoseAnswer));
+    let outcome = Submitter::start(&fixture.client, SubmitterOptions::default()).submit(signed).await;
+    assert_eq!(code_and_effect(&outcome), (304, Effect::Unknown));
+
+    let Outcome::Unknown { token, .. } = outcome else { unreachable!() };
+    node.stop();
+    assert_eq!(code_and_effect(&fixture.client.resolve(&token).await), (304, Effect::Unknown));
+    node.start();
+    fixture.ledger.forget(&token.transaction(), token.valid_until());
+    assert_eq!(code_and_effect(&fixture.client.resolve(&token).await), (308, Effect::Unknown));
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_strategy_reports_an_unknown_outcome_as_304() {
+    for config in SELECTING.into_iter().chain(["command"]) {
+        let (fixture, node) = ClientFixture::slow().await;
+        let strategy = fixture.strategy_of(2, config).await;
+        node.plan(lost_then_refused(Mishap::LoseRequest));
+        assert_eq!(strategy.settle(fixture.payment_to_bob(1)).await.unwrap_err().code(), 304, "{config}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_payment_keeps_its_inputs_until_it_has_an_outcome() {
+    let (fixture, _) = ClientFixture::slow().await;
+    let alice = fixture.alice.with_reference(reference("P"));
+    let pay = || alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(600));
+    assert!(timeout(Duration::from_millis(100), pay()).await.is_err());
+    assert_eq!(fixture.free(&alice, "USD"), 0);
+    assert_eq!(reason(&pay().await.unwrap()), "NoteRepeated");
+    assert_eq!(fixture.on_ledger(&fixture.bob, "USD").await, 600);
+}
