@@ -74,6 +74,8 @@ macro_rules! problems {
 
 /// The only rejection that depends on the log time but leaves the transaction without a place in the order.
 const VALIDITY_TOO_LONG: u16 = 201;
+/// The kind of resource in a problem that reports a pruned outcome.
+const OUTCOME_RESOURCE: &str = "outcome";
 /// The number of the first problem. Everything below is a rejection by the ledger.
 const FIRST_CODE: usize = 300;
 
@@ -261,7 +263,24 @@ impl Problem {
     /// Whether the failed request took effect.
     #[must_use]
     pub fn effect(&self) -> Effect {
-        self.kind.entry().effect
+        let is_pruned_outcome = self.kind == ProblemKind::PositionUnavailable
+            && self.resource.as_ref().is_some_and(|(kind, _)| kind == OUTCOME_RESOURCE);
+        if is_pruned_outcome { Effect::Unknown } else { self.kind.entry().effect }
+    }
+
+    /// The problem to report for a write that may have taken effect, with this problem as the cause. Its number is 304, except
+    /// that a pruned outcome keeps 308, which tells callers that retrying is useless.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_unknown_outcome(self) -> Self {
+        if self.kind == ProblemKind::OutcomeUnknown {
+            self
+        } else if self.kind == ProblemKind::PositionUnavailable {
+            Self { resource: Some((OUTCOME_RESOURCE.to_owned(), "pruned".to_owned())), ..self }
+        } else {
+            let message = format!("the request may have taken effect. The last attempt failed with {self}");
+            Self { kind: ProblemKind::OutcomeUnknown, message, ..self }
+        }
     }
 
     /// Reads a problem from a message. A number that this program does not know becomes a [`ProblemKind::DoubtfulAnswer`].

@@ -129,6 +129,7 @@ impl From<&Problem> for ProblemDetails {
         let violations = problem.violations.iter().cloned();
         Self {
             retry_after_ms: problem.retry_after.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)),
+            effect: effect_name(problem.effect()),
             earliest_batch: problem.earliest_batch,
             violations: violations.map(|it| ViolationView { field: it.field, description: it.description }).collect(),
             resource: problem.resource.clone().map(|(kind, name)| ResourceView { kind, name }),

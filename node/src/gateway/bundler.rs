@@ -327,7 +327,7 @@ fn sequenced(
         MemberResult::ValidityTooLong { latest } => valid_for_too_long(member, *latest),
         MemberResult::Forgotten => {
             let why = "the transaction expired before the retained history begins, so any outcome has been pruned";
-            Some(Decision::Unknown(Problem::new(ProblemKind::PositionUnavailable, why)))
+            Some(Decision::Unknown(Problem::new(ProblemKind::PositionUnavailable, why).with_unknown_outcome()))
         }
         MemberResult::Sequenced(record) => {
             let (batch, records) = batch.expect("a bundle that sequences a transaction makes a batch");

@@ -1,5 +1,7 @@
 //! Live and consumed outputs, and proposals.
 
+use std::collections::BTreeMap;
+
 use ledger::transaction::Origin;
 use ledger::view::{LiveOutput, Place};
 use ledger::{Contract, LogTime, OutputId, Sequence, TermsAction, TermsEntry};
@@ -85,14 +87,16 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Whether any of the allocations has expired at this log time. An expired one can no longer settle the terms, but only
-    /// return.
+    /// Whether some leg has only expired allocations at this log time. Proposing the terms again renews them.
     #[must_use]
     pub fn has_expired(&self, log_time: LogTime) -> bool {
-        self.allocations.iter().any(|output| match &output.contract {
-            Contract::Allocation(locked) => locked.expires_at <= log_time,
-            Contract::Position(_) | Contract::Grant(_) => false,
-        })
+        let mut is_funded = BTreeMap::<u16, bool>::new();
+        for output in &self.allocations {
+            if let Contract::Allocation(locked) = &output.contract {
+                *is_funded.entry(locked.leg).or_default() |= locked.expires_at > log_time;
+            }
+        }
+        is_funded.into_values().any(|is_funded| !is_funded)
     }
 }
 
