@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
+use std::mem::ManuallyDrop;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -60,6 +61,7 @@ impl TradingService {
         let (sold, bought) = (Outbox::open(folder.join("seller"))?, Outbox::open(folder.join("buyer"))?);
         for (transaction, outcome) in sold.recover(&client).await? {
             ensure!(outcome.is_definite(), "what became of {} is not known yet: start again", transaction.id());
+            // payments have no terms: a service that makes payments records `transaction.references()` here
             for terms in transaction.settles().into_iter().filter(|_| outcome.is_committed()) {
                 journal.write(&terms, &transaction.id())?;
             }
@@ -106,10 +108,11 @@ impl TradingService {
                 proposed.proposal.context("a proposal was made")?
             }
         };
-        let settled = self.sells.settle(Request::Settle(proposal)).await?;
+        // if the write fails, the result must not be dropped: the outbox then keeps the transaction for the next start
+        let settled = ManuallyDrop::new(self.sells.settle(Request::Settle(proposal)).await?);
         self.journal.write(&name, &settled.transaction)?;
         // only now may the outbox drop the transaction
-        drop(settled);
+        drop(ManuallyDrop::into_inner(settled));
         Ok(())
     }
 

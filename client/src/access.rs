@@ -60,6 +60,7 @@ impl Access {
     ) -> Result<Channel, Problem> {
         let route = Route::to(address, self.tls.as_ref())
             .map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
+        let connect_timeout = crate::retry::bounded(connect_timeout);
         let (dialler, endpoint) = (route.dialler(connect_timeout), settings(route.endpoint));
         match timeout_excluding_lookup(address, connect_timeout * 2, dialler.channel(&endpoint)).await {
             Ok(Ok(channel)) => Ok(channel),

@@ -1,44 +1,68 @@
-//! One party's key, wallet and client together. Its operations rebuild their transaction if they lose a race for an input.
-//!
-//! An operation returns once the wallet shows its effects, so that the next one can build on them. If the wallet lags, it
-//! returns after a short wait.
+//! One party's signer, wallet and client together.
 
-use std::time::Duration;
+mod funding;
+mod execution;
+
+use std::fmt;
+use std::sync::Arc;
 
 use ledger::note::AssetName;
-use ledger::rejection::Part;
 use ledger::view::LiveOutput;
-use ledger::{
-    AssetDescription, AssetType, LogTime, OutputId, Party, Quantity, Rejection, SettlementReference, Symbol, Terms,
-};
+use ledger::{AssetDescription, AssetType, LogTime, OutputId, Party, Quantity, SettlementReference, Symbol, Terms};
 use proto::Problem;
 use proto::convert::Proposal;
 use seams::compiled_once;
-use tokio::time::{Instant, sleep, timeout};
 
 use crate::build_fault::BuildFault;
 use crate::builder::TransactionBuilder;
-use crate::client::Client;
+use crate::client::{Client, OperationKeys};
 use crate::key::Key;
-use crate::legs::{needs_of, open_legs};
-use crate::outcome::{Outcome, REBUILDS_MAX, lost_input};
+use crate::legs::{allocations_to_settle, needs_of, open_legs, refundable_prefix, replace_allocations};
+use crate::outcome::{Outcome, REBUILDS_MAX, Unresolved, lost_input};
 use crate::outputs::allocations_of;
-use crate::prepared::SignatureFault;
+use crate::prepared::{Prepared, SignatureFault, group};
+use crate::signer::Signer;
 use crate::wallet::{Claim, Shortage, Wallet, WalletOptions};
 
-/// How long an operation waits at most for the wallet to show its effects.
-const WALLET_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+use execution::Needs;
+use funding::FundsQueues;
 
-/// A party that can act on the ledger.
+/// A party that can act on the ledger, with one transaction per operation. Clones share their wallet.
+///
+/// # Results
+/// `Ok` does not mean that an operation succeeded: check the [`Outcome`]. An [`AccountFault`] means that the call did not execute
+/// the operation. Repeating an operation executes it again, unless it has a [reference](Self::with_reference).
+///
+/// # Funds
+/// An operation waits for positions that concurrent operations are using, merges positions if it needs too many, and chooses
+/// other positions if another process spends them first. The client's deadline restarts while waiting or merging makes progress.
+/// Before reporting a shortage, the account brings its wallet up to date. An operation returns when the wallet shows its effects,
+/// or two seconds after its outcome if the wallet lags.
+///
+/// # Cancellation
+/// Dropping an operation's future does not cancel a transaction that has been signed. The account continues to submit it, and
+/// keeps its inputs claimed until it has an outcome. To learn that outcome, repeat the operation with the same reference, or
+/// resolve the token from [`Self::on_submit`].
 #[derive(Debug, Clone)]
 pub struct Account {
     client: Client,
     wallet: Wallet,
-    key: Key,
+    signer: Arc<dyn Signer>,
     reference: Option<SettlementReference>,
+    observer: Option<SubmitObserver>,
+    queues: Arc<FundsQueues>,
 }
 
-/// Why an operation was not submitted. Nothing happened.
+#[derive(Clone)]
+struct SubmitObserver(Arc<dyn Fn(&Unresolved) + Send + Sync>);
+
+impl fmt::Debug for SubmitObserver {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("SubmitObserver")
+    }
+}
+
+/// Why a call did not execute its operation. This says nothing about earlier calls whose outcome is unknown.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountFault {
     /// The party does not have enough, or not enough that is free.
@@ -50,7 +74,7 @@ pub enum AccountFault {
     /// The transaction needs signatures besides this account's.
     #[error(transparent)]
     Signature(#[from] SignatureFault),
-    /// No node answered in time.
+    /// A read from the ledger or a call to the signer failed.
     #[error(transparent)]
     Problem(#[from] Problem),
     /// The outputs to consume are not live, or another transaction is using them.
@@ -85,50 +109,73 @@ impl AccountFault {
     }
 }
 
-/// The inputs of an operation, chosen again for each attempt.
-enum Needs<'a> {
-    /// Positions that hold at least these quantities.
-    Funds(&'a [(AssetType, Quantity)]),
-    /// Exactly these outputs.
-    Outputs(&'a [LiveOutput]),
-}
-
 impl Account {
-    /// Opens the account of a key.
+    /// Opens the account of a key, and reads its holdings.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If the holdings cannot be read before the client's deadline.
     #[compiled_once]
     pub async fn open(client: &Client, key: Key) -> Result<Self, Problem> {
-        client.read_for(std::sync::Arc::new(key.clone()));
-        let wallet = Wallet::open(client, &[key.party()], WalletOptions::default()).await?;
-        Ok(Self { client: client.clone(), wallet, key, reference: None })
+        Self::open_for(client, Arc::new(key)).await
+    }
+
+    /// Opens the account of a party whose key may be kept elsewhere. The signer is also asked to sign any merges that a payment
+    /// needs, and read credentials on a private ledger.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    #[compiled_once]
+    pub async fn open_for(client: &Client, signer: Arc<dyn Signer>) -> Result<Self, Problem> {
+        client.read_for(Arc::clone(&signer));
+        let wallet = Wallet::open(client, &[signer.party()], WalletOptions::default()).await?;
+        Ok(Self::new(client.clone(), wallet, signer))
     }
 
     /// The account of a key, with a wallet that already follows the key's party.
     #[must_use]
     pub fn over(client: Client, wallet: Wallet, key: Key) -> Self {
-        client.read_for(std::sync::Arc::new(key.clone()));
-        Self { client, wallet, key, reference: None }
+        let signer: Arc<dyn Signer> = Arc::new(key);
+        client.read_for(Arc::clone(&signer));
+        Self::new(client, wallet, signer)
     }
 
-    /// The same account, which gives its next issue, payment, proposal or acceptance this reference. A second one is rejected
-    /// ([`Rejection::NoteRepeated`]), so the operation can be repeated safely.
+    fn new(client: Client, wallet: Wallet, signer: Arc<dyn Signer>) -> Self {
+        Self { client, wallet, signer, reference: None, observer: None, queues: Arc::default() }
+    }
+
+    /// A handle whose [`Self::issue`], [`Self::redeem`], [`Self::transfer`], [`Self::propose`] and [`Self::settle`] use this
+    /// reference as an idempotency key. The other operations are safe to repeat, and ignore it.
+    ///
+    /// While the ledger retains the reference, a second use is rejected with [`ledger::Rejection::NoteRepeated`], even if the first
+    /// has spent the funds. The content is not compared: [`Client::find_reference`] returns the first operation.
     #[must_use]
     pub fn with_reference(&self, reference: SettlementReference) -> Self {
         Self { reference: Some(reference), ..self.clone() }
     }
 
-    fn add_reference(&self, transaction: &mut TransactionBuilder) {
-        if let Some(reference) = &self.reference {
-            transaction.reference(self.party(), reference.clone());
+    /// A handle that calls `observer` just before it submits an operation's transaction. If the call is then cancelled, pass the
+    /// operation's last token to [`Client::resolve`]. The observer is called again if the transaction is rebuilt, but not for merges
+    /// that prepare a payment.
+    #[must_use]
+    pub fn on_submit(&self, observer: impl Fn(&Unresolved) + Send + Sync + 'static) -> Self {
+        Self { observer: Some(SubmitObserver(Arc::new(observer))), ..self.clone() }
+    }
+
+    fn own_reference(&self) -> Option<(Party, SettlementReference)> {
+        self.reference.clone().map(|reference| (self.party(), reference))
+    }
+
+    fn prepare_with_reference(&self, transaction: &mut TransactionBuilder) -> Result<Prepared, BuildFault> {
+        if let Some((party, reference)) = self.own_reference() {
+            transaction.reference(party, reference);
         }
+        transaction.prepare()
     }
 
     /// The party that the account acts for.
     #[must_use]
     pub fn party(&self) -> Party {
-        self.key.party()
+        self.signer.party()
     }
 
     /// The wallet from which the account draws its positions.
@@ -149,79 +196,101 @@ impl Account {
         AssetType { issuer: self.party(), symbol }
     }
 
-    /// Issues an asset of this party.
+    /// Creates new supply of an asset that this party issues, and gives it to `to`.
     ///
     /// # Errors
-    /// If nothing was submitted.
+    /// If the quantity is not positive, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn issue(&self, symbol: Symbol, to: Party, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        let asset = self.asset(symbol);
-        self.run(Needs::Funds(&[]), |transaction, _| {
-            self.add_reference(transaction.issue(asset, to, quantity));
+        self.run(Needs::NOTHING, &mut |transaction, _| {
+            Ok(vec![self.prepare_with_reference(transaction.issue(self.asset(symbol), to, quantity))?])
         })
         .await
     }
 
-    /// Describes an asset of this party, once and for ever.
+    /// Sets the name and decimals of an asset that this party issues. They cannot be changed later.
     ///
     /// # Errors
-    /// If nothing was submitted.
+    /// If there are too many decimals, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn describe(&self, symbol: Symbol, name: AssetName, decimals: u8) -> Result<Outcome, AccountFault> {
         let description = AssetDescription { asset: self.asset(symbol), name, decimals };
-        self.run(Needs::Funds(&[]), |transaction, _| {
-            transaction.describe(description.clone());
-        })
-        .await
+        self.run(Needs::NOTHING, &mut |transaction, _| Ok(vec![transaction.describe(description.clone()).prepare()?]))
+            .await
     }
 
     /// Destroys supply of an asset that this party issues, out of its own positions.
     ///
+    /// A reference can only label a payment or terms. With a reference, the party therefore pays the quantity to itself and redeems
+    /// that payment, in one atomic group. The outcome identifies the redemption, and a lookup of the reference finds the payment.
+    ///
     /// # Errors
-    /// If nothing was submitted.
+    /// As [`Self::transfer`].
     #[compiled_once]
     pub async fn redeem(&self, symbol: Symbol, quantity: Quantity) -> Result<Outcome, AccountFault> {
         let (asset, party) = (self.asset(symbol), self.party());
-        self.run(Needs::Funds(&[(asset, quantity)]), |transaction, inputs| {
-            transaction.spend_all(inputs).redeem(asset, party, quantity);
+        self.run_once(Needs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
+            if self.reference.is_none() {
+                return Ok(vec![transaction.spend_all(inputs).redeem(asset, party, quantity).prepare()?]);
+            }
+            let mut payment = transaction.clone();
+            payment.spend_all(inputs).transfer(party, party, asset, quantity);
+            chain(self.prepare_with_reference(&mut payment)?, transaction.redeem(asset, party, quantity))
         })
         .await
     }
 
-    /// Pays another party.
+    /// Pays `quantity` of `asset` to `to`. The payment was made if the outcome is [`Outcome::Committed`], and may have been made if
+    /// it is [`Outcome::Unknown`].
     ///
     /// # Errors
-    /// If nothing was submitted.
+    /// If the quantity is not positive, the party's funds are insufficient or remain locked, the signer fails, or the ledger cannot
+    /// be read. This call has then paid nothing.
     #[compiled_once]
     pub async fn transfer(&self, to: Party, asset: AssetType, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        let party = self.party();
-        self.run(Needs::Funds(&[(asset, quantity)]), |transaction, inputs| {
-            self.add_reference(transaction.spend_all(inputs).transfer(party, to, asset, quantity));
+        self.run_once(Needs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
+            transaction.spend_all(inputs).transfer(self.party(), to, asset, quantity);
+            Ok(vec![self.prepare_with_reference(transaction)?])
         })
         .await
     }
 
-    /// Merges positions of an asset into one: the largest free ones, as many as one transaction may consume.
+    /// Merges the largest free positions of an asset into one, as many as one transaction may consume. Skips positions that would
+    /// make the sum exceed the range of a [`Quantity`].
     ///
     /// # Errors
-    /// If nothing was submitted.
+    /// If the party has no free position of the asset, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn merge(&self, asset: AssetType) -> Result<Outcome, AccountFault> {
-        let inputs_max = self.client.cluster().await?.limits.inputs_max;
-        let positions = self.wallet.positions(&self.party(), &asset);
-        let free = positions.iter().rev().filter(|output| self.wallet.claim(&[output.id]).is_some());
-        let chosen: Vec<LiveOutput> = free.take(inputs_max).copied().collect();
-        self.run(Needs::Outputs(&chosen), |transaction, inputs| {
-            transaction.spend_all(inputs);
+        let chosen = self.mergeable(&asset, self.client.cluster().await?.limits.inputs_max);
+        self.run(Needs::Outputs(&chosen), &mut |transaction, inputs| {
+            Ok(vec![transaction.spend_all(inputs).prepare()?])
         })
         .await
     }
 
-    /// Proposes terms: locks the funds of this party's legs until `expires_at`. The other parties' wallets show the proposal,
-    /// or the application passes it on.
+    /// Claims positions for this party's side of a swap, leaving half of a transaction's inputs to the other party.
     ///
     /// # Errors
-    /// If nothing was submitted, in particular if this party pays no leg.
+    /// As [`Self::transfer`], or with rejection 214 if funds are short and the account's reference is used.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn claim_for_swap(&self, asset: AssetType, quantity: Quantity) -> Result<Vec<Claim>, AccountFault> {
+        let inputs_max = self.client.cluster().await?.limits.inputs_max / 2;
+        let claims = self.claim_funds(&[(asset, quantity)], inputs_max, &mut self.client.deadline()).await;
+        if matches!(claims, Err(AccountFault::Shortage(_)))
+            && let Some(repeat) = self.client.find_repeat(&OperationKeys::new(self.own_reference(), [])).await?
+        {
+            return Err(BuildFault::from(repeat).into());
+        }
+        claims
+    }
+
+    /// Proposes terms: locks the funds of this party's legs until `expires_at`. Returns the proposal if the transaction committed.
+    /// The other parties' wallets show it, too.
+    ///
+    /// # Errors
+    /// As [`Self::transfer`], or if the terms are invalid or this party pays no leg.
     #[compiled_once]
     pub async fn propose(
         &self,
@@ -236,198 +305,131 @@ impl Account {
         let needs = needs_of(terms, &legs)?;
         let mut body = None;
         let outcome = self
-            .run_observed(Needs::Funds(&needs), &mut body, |transaction, inputs| {
+            .run_once(Needs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
                 transaction.spend_all(inputs);
                 for leg in &legs {
                     transaction.propose(terms, *leg, expires_at);
                 }
-                self.add_reference(transaction);
+                let prepared = self.prepare_with_reference(transaction)?;
+                body = Some(prepared.body().clone());
+                Ok(vec![prepared])
             })
             .await?;
-        let proposal = match &outcome {
-            Outcome::Committed { record, .. } => body.map(|body| proposal_of(terms, record, &body)),
-            Outcome::Rejected { .. } | Outcome::Refused { .. } | Outcome::Unknown { .. } => None,
-        };
-        if let Some(proposal) = &proposal {
-            self.wallet.learn(proposal);
-        }
-        Ok((outcome, proposal))
+        let (Outcome::Committed { record, .. }, Some(body)) = (&outcome, body) else { return Ok((outcome, None)) };
+        let proposal = Proposal { terms: terms.clone(), allocations: allocations_of(&terms.id(), record, &body) };
+        self.wallet.learn(&proposal);
+        Ok((outcome, Some(proposal)))
     }
 
-    /// Accepts terms and settles them in one transaction. The proposal's allocations fund their legs; this party's positions
-    /// fund the legs that it pays.
+    /// Accepts terms and settles them in one transaction. The proposal's allocations fund their legs, and this party's positions
+    /// fund its remaining legs. If a leg has several allocations, the one that expires last is used, and the others stay locked.
     ///
     /// # Errors
-    /// If nothing was submitted, in particular if another party has not funded its leg yet.
+    /// As [`Self::transfer`], or if another party has not funded its leg yet.
     #[compiled_once]
     pub async fn settle(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
-        let open = open_legs(&proposal.terms, &proposal.allocations);
-        if let Some((leg, payer)) = open.iter().find(|(_, payer)| *payer != self.party()) {
-            return Err(AccountFault::Unfunded { leg: *leg, payer: *payer });
+        let Proposal { terms, allocations } = proposal;
+        let mut chosen = allocations_to_settle(allocations, &self.party(), self.client.now());
+        let open = open_legs(terms, &chosen);
+        if let Some(&(leg, payer)) = open.iter().find(|(_, payer)| *payer != self.party()) {
+            return self.unless_repeated(Err(AccountFault::Unfunded { leg, payer }), Some(terms)).await;
         }
         let open: Vec<u16> = open.into_iter().map(|(leg, _)| leg).collect();
-        let needs = needs_of(&proposal.terms, &open)?;
-        let outcome = self
-            .run(Needs::Funds(&needs), |transaction, inputs| {
-                self.add_reference(transaction.spend_all(inputs).settle(&proposal.terms, &proposal.allocations));
-            })
-            .await?;
-        self.forget_consumed_allocations(proposal, &outcome);
-        Ok(outcome)
+        let needs = needs_of(terms, &open)?;
+        let mut replacements = if chosen.len() < allocations.len() { REBUILDS_MAX } else { 0 };
+        loop {
+            let outcome = self
+                .run_once(Needs::Funds(&needs, chosen.len()), Some(terms), &mut |transaction, inputs| {
+                    Ok(vec![self.prepare_with_reference(transaction.spend_all(inputs).settle(terms, &chosen))?])
+                })
+                .await?;
+            self.forget_consumed(&chosen, &outcome);
+            let Some(rejection) = outcome.rejection().filter(|_| replacements > 0) else { return Ok(outcome) };
+            if !replace_allocations(&self.client, terms, &mut chosen, rejection).await {
+                return Ok(outcome);
+            }
+            replacements -= 1;
+        }
     }
 
     /// Rejects a proposal that names this party, and returns its allocations to their payers.
     ///
+    /// Allocations that do not fit in one transaction are returned in several. The call stops at the first one that does not commit,
+    /// and returns the last result.
+    ///
     /// # Errors
-    /// If nothing was submitted.
+    /// If this party is not a party to the terms, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn reject(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
-        let party = self.party();
-        let outcome = self
-            .run(Needs::Funds(&[]), |transaction, _| {
-                transaction.reject(&proposal.terms, &proposal.allocations, party);
-            })
-            .await?;
-        self.forget_consumed_allocations(proposal, &outcome);
-        Ok(outcome)
+        self.refund(&proposal.allocations, Refund::Reject(&proposal.terms)).await
     }
 
-    /// Withdraws allocations of this party.
+    /// Withdraws allocations of this party, in several transactions if necessary, as [`Self::reject`] does.
     ///
     /// # Errors
-    /// If nothing was submitted.
+    /// If an allocation is spent or in use, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn withdraw(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
-        self.run(Needs::Outputs(allocations), |transaction, inputs| {
-            for allocation in inputs {
-                transaction.withdraw(allocation);
-            }
-        })
-        .await
+        self.refund(allocations, Refund::Withdraw).await
     }
 
-    /// Returns allocations of this party that have expired.
+    /// Returns expired allocations of this party, in several transactions if necessary, as [`Self::reject`] does.
     ///
     /// # Errors
-    /// If nothing was submitted.
+    /// If an allocation is spent or in use, or the ledger cannot be read.
     #[compiled_once]
     pub async fn expire(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
-        self.run(Needs::Outputs(allocations), |transaction, inputs| {
-            for allocation in inputs {
-                transaction.expire(allocation);
-            }
-        })
-        .await
+        self.refund(allocations, Refund::Expire).await
     }
 
-    fn forget_consumed_allocations(&self, proposal: &Proposal, outcome: &Outcome) {
+    async fn refund(&self, mut remaining: &[LiveOutput], refund: Refund<'_>) -> Result<Outcome, AccountFault> {
+        loop {
+            let (batch, rest) = remaining.split_at(refundable_prefix(remaining).len());
+            let needs = if matches!(refund, Refund::Reject(_)) { Needs::NOTHING } else { Needs::Outputs(batch) };
+            let outcome = self
+                .run(needs, &mut |transaction, inputs| {
+                    let transaction = match refund {
+                        Refund::Reject(terms) => transaction.reject(terms, batch, self.party()),
+                        Refund::Withdraw => inputs.iter().fold(transaction, TransactionBuilder::withdraw),
+                        Refund::Expire => inputs.iter().fold(transaction, TransactionBuilder::expire),
+                    };
+                    Ok(vec![transaction.prepare()?])
+                })
+                .await?;
+            self.forget_consumed(batch, &outcome);
+            if rest.is_empty() || !outcome.is_committed() {
+                return Ok(outcome);
+            }
+            remaining = rest;
+        }
+    }
+
+    fn forget_consumed(&self, allocations: &[LiveOutput], outcome: &Outcome) {
         match outcome {
             Outcome::Committed { .. } => {
-                let ids: Vec<OutputId> = proposal.allocations.iter().map(|output| output.id).collect();
+                let ids: Vec<OutputId> = allocations.iter().map(|output| output.id).collect();
                 self.wallet.forget(&ids);
             }
             Outcome::Rejected { rejection, .. } => self.wallet.forget(lost_input(rejection).as_slice()),
             Outcome::Refused { .. } | Outcome::Unknown { .. } => {}
         }
     }
-
-    async fn run(
-        &self,
-        needs: Needs<'_>,
-        build: impl Fn(&mut TransactionBuilder, &[LiveOutput]),
-    ) -> Result<Outcome, AccountFault> {
-        self.run_observed(needs, &mut None, build).await
-    }
-
-    /// Claims inputs, builds, signs and submits. Starts again with other inputs if another transaction spent one of them,
-    /// once with a later expiry if this clock was behind, with an earlier one if the ledger's limit was shortened, and with a
-    /// newer head if its head was pruned. At the client's deadline, returns the last rejection.
-    async fn run_observed(
-        &self,
-        needs: Needs<'_>,
-        body: &mut Option<ledger::Body>,
-        build: impl Fn(&mut TransactionBuilder, &[LiveOutput]),
-    ) -> Result<Outcome, AccountFault> {
-        let deadline = self.client.deadline();
-        let mut refusals = 0;
-        for rebuilds in 0.. {
-            let claims = match self.claim(&needs) {
-                Err(AccountFault::Shortage(Shortage::Fragmented { .. })) if Instant::now() < deadline => {
-                    self.merge_fragmented(&needs).await?;
-                    continue;
-                }
-                claims => claims?,
-            };
-            let inputs: Vec<LiveOutput> = claims.iter().flat_map(Claim::outputs).copied().collect();
-            let mut transaction = self.client.begin().await?;
-            build(&mut transaction, &inputs);
-            let prepared = transaction.prepare()?;
-            *body = Some(prepared.body().clone());
-            let signs = prepared.required_signers().contains(&self.party());
-            let signed = if signs { prepared.sign(&self.key)? } else { prepared };
-            let outcome = self.client.submit(&signed.finish()?).await;
-            claims.into_iter().for_each(|claim| claim.conclude(&outcome));
-            self.client.learn_time(&outcome);
-            if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = &outcome {
-                // the outcome is final, so wait only briefly for a wallet that lags: a caller that gives up waiting would miss
-                // the outcome
-                let synced = self.wallet.wait_until_size(&self.client, record.sequence.plus(1));
-                let _synced = timeout(WALLET_SYNC_TIMEOUT, synced).await;
-            }
-            let lost_race = matches!(needs, Needs::Funds(_)) && lost_race(&outcome, &inputs);
-            let was_late = rebuilds == 0 && matches!(outcome.rejection(), Some(Rejection::Expired { .. }));
-            refusals += u32::from(outcome.needs_rebuild());
-            let was_outdated = outcome.needs_rebuild() && refusals <= REBUILDS_MAX;
-            // accounts that compete for one position succeed sooner if they do not all retry at the same time
-            let pause = if lost_race { self.client.jittered_pause(rebuilds) } else { Duration::ZERO };
-            if !(lost_race || was_late || was_outdated) || Instant::now() + pause >= deadline {
-                return Ok(outcome);
-            }
-            sleep(pause).await;
-        }
-        unreachable!("it ends with an outcome or at the deadline")
-    }
-
-    /// Merges positions of each asset that is spread over too many of them for one transaction.
-    async fn merge_fragmented(&self, needs: &Needs<'_>) -> Result<(), AccountFault> {
-        let Needs::Funds(funds) = needs else { return Ok(()) };
-        for (asset, quantity) in *funds {
-            // a claim that succeeds is dropped here, which frees its positions
-            if let Err(Shortage::Fragmented { .. }) = self.wallet.select(&self.party(), asset, *quantity) {
-                // the outcome does not matter: the next claim uses what the wallet shows then
-                self.merge(*asset).await?;
-            }
-        }
-        Ok(())
-    }
-
-    fn claim(&self, needs: &Needs<'_>) -> Result<Vec<Claim>, AccountFault> {
-        match needs {
-            Needs::Funds(funds) => {
-                if funds.iter().any(|(_, quantity)| !quantity.is_positive()) {
-                    let refused = Rejection::QuantityOutOfRange { part: Part::Output, index: 0 };
-                    return Err(BuildFault::from(refused).into());
-                }
-                let select = |(asset, quantity): &(AssetType, Quantity)| {
-                    self.wallet.select(&self.party(), asset, *quantity).map_err(AccountFault::from)
-                };
-                funds.iter().map(select).collect()
-            }
-            Needs::Outputs(outputs) => {
-                let ids: Vec<OutputId> = outputs.iter().map(|output| output.id).collect();
-                Ok(vec![self.wallet.claim(&ids).ok_or(AccountFault::Claimed)?])
-            }
-        }
-    }
 }
 
-/// Whether another transaction spent one of these inputs, so that other inputs may succeed.
-fn lost_race(outcome: &Outcome, inputs: &[LiveOutput]) -> bool {
-    let lost = outcome.rejection().and_then(lost_input);
-    inputs.iter().any(|input| Some(input.id) == lost)
+/// How allocations are returned to their payers.
+#[derive(Clone, Copy)]
+enum Refund<'a> {
+    Reject(&'a Terms),
+    Withdraw,
+    Expire,
 }
 
-/// The proposal that a committed transaction made: these terms with the allocations that it created.
-fn proposal_of(terms: &Terms, record: &ledger::OutcomeRecord, body: &ledger::Body) -> Proposal {
-    Proposal { terms: terms.clone(), allocations: allocations_of(&terms.id(), record, body) }
+/// An atomic group in which `second` spends the first output of `first`.
+fn chain(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
+    second.spend_all(first.outputs().first());
+    group(vec![first, second.prepare()?], &second.context().limits)
+}
+
+fn outputs_of(claims: &[Claim]) -> Vec<LiveOutput> {
+    claims.iter().flat_map(Claim::outputs).copied().collect()
 }

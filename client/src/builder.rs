@@ -179,6 +179,8 @@ impl TransactionBuilder {
     /// Settles terms: every receiver is paid. Allocations fund their legs. The payers of the other legs sign, and pay out of
     /// what they put in or receive in the same transaction; this is also how terms are accepted. A party that is paid by
     /// several legs gets one position per asset, change included, and none if the sums cancel out.
+    ///
+    /// Pass at most one allocation per leg. Terms that were proposed repeatedly have several.
     pub fn settle(&mut self, terms: &Terms, allocations: &[LiveOutput]) -> &mut Self {
         self.reveal(terms, TermsAction::Settle);
         let mut funded = BTreeSet::new();

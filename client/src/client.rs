@@ -11,7 +11,9 @@ mod probes;
 mod proofs;
 mod reads;
 mod references;
+mod repeats;
 mod governance;
+mod signing;
 mod submit;
 mod witnesses;
 
@@ -36,7 +38,7 @@ use crate::endpoint_table::{EndpointTable, SILENCE_TIMEOUT};
 use crate::grpc::{GrpcNode, KEEP_ALIVE_INTERVAL};
 use crate::outcome::Outcome;
 use crate::prepared::Prepared;
-use crate::retry::{Budget, RetryPolicy};
+use crate::retry::{Budget, RetryPolicy, bounded};
 use crate::route::ConfigurationFault;
 
 use cluster::ClusterCache;
@@ -47,6 +49,7 @@ use passes::Passes;
 pub use probes::NodeProbe;
 pub use proofs::Numbered;
 pub use reads::{ConsistencyProof, Watch};
+pub(crate) use repeats::OperationKeys;
 pub(crate) use submit::{definite, millis, only};
 pub use witnesses::{SecondOpinion, ServedBatch, Witnesses};
 
@@ -88,6 +91,7 @@ struct ClientInner {
     budget: Budget,
     deadline: Duration,
     validity: Duration,
+    signer_timeout: Option<Duration>,
     cluster: Arc<ClusterCache>,
     passes: Arc<Passes>,
     /// Present if the client signs the heads that it observes.
@@ -113,6 +117,7 @@ pub struct ClientBuilder {
     policy: RetryPolicy,
     deadline: Duration,
     validity: Duration,
+    signer_timeout: Option<Duration>,
     contact: Duration,
     ping_interval: Duration,
     silence_timeout: Duration,
@@ -147,8 +152,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Adds nodes that the client does not start with, but goes on at when another fails. Invalid addresses are left out, so these may
-    /// be the members that a node names.
+    /// Adds nodes for failover. The client makes its first call to one of the other endpoints. Invalid addresses are ignored, so the
+    /// member list that a node reports can be passed unchecked.
     #[must_use]
     pub fn fallback_endpoints<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.fallbacks.extend(addresses.into_iter().map(Into::into));
@@ -170,7 +175,7 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a call may take, including all its attempts.
+    /// How long a call may take, including all its attempts. Values above a year count as a year. Default: 30 s.
     #[must_use]
     pub const fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
@@ -190,6 +195,17 @@ impl ClientBuilder {
     #[must_use]
     pub const fn validity(mut self, validity: Duration) -> Self {
         self.validity = validity;
+        self
+    }
+
+    /// How long a [`crate::Signer`] or co-signer may take for one signature. After that, the operation fails with error 317, and its
+    /// transaction is not sent.
+    ///
+    /// By default, a signer has until the transaction [expires](Self::validity), and at least the [deadline](Self::deadline). For a
+    /// read credential, the default is [`RetryPolicy::attempt_max`], after which the signer is asked again.
+    #[must_use]
+    pub fn signer_timeout(mut self, timeout: Duration) -> Self {
+        self.signer_timeout = Some(bounded(timeout));
         self
     }
 
@@ -264,7 +280,12 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// If there is no endpoint, an address is invalid, or one starts with `https://` without [`Self::tls`].
-    pub fn connect(self) -> Result<Client, ConfigurationFault> {
+    pub fn connect(mut self) -> Result<Client, ConfigurationFault> {
+        for wait in
+            [&mut self.deadline, &mut self.ping_interval, &mut self.policy.attempt_max, &mut self.policy.pause_max]
+        {
+            *wait = bounded(*wait);
+        }
         let mut endpoints = self.nodes;
         for address in self.addresses {
             endpoints.push(Arc::new(GrpcNode::new(
@@ -296,6 +317,7 @@ impl ClientBuilder {
             policy: self.policy,
             deadline: self.deadline,
             validity: self.validity,
+            signer_timeout: self.signer_timeout,
             contact: self.contact,
             was_answered: AtomicBool::new(false),
             cluster: Arc::default(),
@@ -322,6 +344,7 @@ impl Client {
             policy: RetryPolicy::default(),
             deadline: DEADLINE,
             validity: VALIDITY,
+            signer_timeout: None,
             contact: Duration::MAX,
             ping_interval: KEEP_ALIVE_INTERVAL,
             silence_timeout: SILENCE_TIMEOUT,
@@ -347,8 +370,9 @@ impl Client {
             search: Mutex::default(),
             policy: all.policy,
             budget: Budget::new(&all.policy),
-            deadline,
+            deadline: bounded(deadline),
             validity: all.validity,
+            signer_timeout: all.signer_timeout,
             cluster: Arc::default(),
             passes: Arc::clone(&all.passes),
             heads: all.heads.clone(),
@@ -368,7 +392,7 @@ impl Client {
     /// The envelope of a new transaction: this ledger, a fresh nonce, and the end of its validity.
     ///
     /// # Errors
-    /// If the ledger is not known yet and no node answers in time.
+    /// If the ledger is not known yet and no node responds before the client's deadline.
     pub async fn context(&self) -> Result<Context, Problem> {
         self.cluster().await.map(|cluster| self.context_in(&cluster))
     }
@@ -514,7 +538,7 @@ impl Client {
     pub(crate) fn backoff(&self, attempt: u32, problem: &Problem) -> Duration {
         let rounds = attempt.saturating_sub(1).checked_div(self.endpoints()).unwrap_or_default();
         let pause = self.shared.policy.pause(rounds, &*self.shared.entropy);
-        pause.max(problem.retry_after.unwrap_or_default())
+        pause.max(bounded(problem.retry_after.unwrap_or_default()))
     }
 
     /// A pause with jitter that grows with the number of earlier rounds.

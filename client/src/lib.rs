@@ -9,7 +9,7 @@
 //! Invariants:
 //! 1. A retry sends the same bytes, so a transaction happens at most once, however often and by whomever it is sent.
 //! 2. An [`Outcome`] is definite, or it is `Unknown` and carries the token that resolves it.
-//! 3. No call outlives its deadline.
+//! 3. No call to a node outlives its deadline.
 //! 4. A client uses one ledger, in one incarnation, whatever its endpoints lead to.
 //!
 //! Any node serves any call. A [`Submitter`] with little load moves to the leader, only to save a hop.
@@ -75,6 +75,7 @@ pub use context::Context;
 pub use heads::{HeadFault, HeadTracker, TrustedNodes};
 pub use key::Key;
 pub use ledger::memory::{ForgottenReferences, ReferenceStatus};
+pub use legs::{allocations_to_settle, refundable_prefix};
 pub use netted::{NettedTrade, as_netted_payment, check_netting};
 pub use outcome::{Outcome, Unresolved};
 pub use outputs::{allocations_of, outputs_of};

@@ -17,6 +17,7 @@ pub(crate) const REBUILDS_MAX: u32 = 3;
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use = "the transaction may have been rejected, or its outcome may be unknown"]
 pub enum Outcome {
     /// It happened, and that is final.
     Committed {
@@ -41,12 +42,17 @@ pub enum Outcome {
     Unknown {
         /// Resolves the outcome with [`crate::Client::resolve`].
         token: Unresolved,
-        /// The last problem.
+        /// Error 304, whose message gives the cause, or 308 if the outcome has been pruned. Its effect is always unknown.
         problem: Problem,
     },
 }
 
 impl Outcome {
+    /// An unknown outcome. `cause` may come from a later attempt than the one that reached a node.
+    pub(crate) fn unknown(token: Unresolved, cause: Problem) -> Self {
+        Self::Unknown { token, problem: cause.with_unknown_outcome() }
+    }
+
     pub(crate) fn of_decision(decision: Decision, token: impl FnOnce() -> Unresolved) -> Self {
         match decision {
             Decision::Sequenced { record, batch } => match &record.outcome {
@@ -56,7 +62,7 @@ impl Outcome {
                 }
             },
             Decision::Rejected(rejection) => Self::Rejected { rejection, record: None },
-            Decision::Unknown(problem) => Self::Unknown { token: token(), problem },
+            Decision::Unknown(problem) => Self::unknown(token(), problem),
         }
     }
 
@@ -234,7 +240,7 @@ impl SignedSubmission {
         self.all(|member| {
             let problem = problem.clone();
             if may_have_happened {
-                Outcome::Unknown { token: Unresolved::of(self, member), problem }
+                Outcome::unknown(Unresolved::of(self, member), problem)
             } else {
                 Outcome::Refused { problem }
             }

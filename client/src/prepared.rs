@@ -17,6 +17,7 @@ use ledger::{
 use crate::build_fault::BuildFault;
 use crate::context::{Context, ObservedHead};
 use crate::key::Key;
+use crate::outcome::Unresolved;
 
 /// A transaction that passes every order-free rule, but still lacks signatures.
 #[derive(Debug, Clone)]
@@ -304,7 +305,26 @@ impl SignedTransaction {
         &self.bytes
     }
 
-    /// The identifiers of the terms that it settles, in its own order. They let an application find the requests behind it.
+    /// The token for [`crate::Client::resolve`], for a transaction that is submitted by itself and not in an atomic group.
+    #[must_use]
+    pub fn unresolved(&self) -> Unresolved {
+        Unresolved::of_one(self)
+    }
+
+    /// The references that the transaction uses, each with its party. After a crash, they identify the requests in a recovered
+    /// transaction, including payments.
+    #[must_use]
+    pub fn references(&self) -> Vec<(Party, SettlementReference)> {
+        let Ok(received) = ReceivedTransaction::decode(&self.bytes) else { return Vec::new() };
+        let reference = |note| match note {
+            Note::Reference { party, reference, .. } => Some((party, reference)),
+            Note::Description(_) => None,
+        };
+        received.into_transaction().body.notes.into_iter().filter_map(reference).collect()
+    }
+
+    /// The ids of the terms that the transaction settles, in order. **Payments have no terms and are not listed:** identify them
+    /// by [`Self::references`].
     #[must_use]
     pub fn settles(&self) -> Vec<TermsId> {
         let Ok(received) = ReceivedTransaction::decode(&self.bytes) else { return Vec::new() };

@@ -6,6 +6,14 @@ use std::time::Duration;
 use seams::{Entropy, next_u64};
 use tokio::time::Instant;
 
+/// The longest wait: a year. Adding a much longer duration to an [`Instant`] would panic.
+const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// Limits a duration that an application has configured, so that `Duration::MAX` can be used for "no limit".
+pub(crate) fn bounded(duration: Duration) -> Duration {
+    duration.min(WAIT_MAX)
+}
+
 /// How calls are retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {

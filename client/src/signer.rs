@@ -10,7 +10,10 @@ use proto::{Problem, ProblemKind};
 use crate::key::Key;
 use crate::prepared::Prepared;
 
-/// Signs for one party: a [`Key`] in this process, or a key service that is called.
+/// Signs for one party: a [`Key`] in this process, or an external key service.
+///
+/// The SDK drops a call that exceeds [`crate::ClientBuilder::signer_timeout`], and sends nothing if the signer returns a
+/// different transaction.
 pub trait Signer: Send + Sync + Debug + 'static {
     /// The party that it signs for.
     fn party(&self) -> Party;

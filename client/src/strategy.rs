@@ -45,12 +45,13 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{AssetType, LogTime, SettlementReference};
+use ledger::{AssetType, Leg, LogTime, SettlementReference};
 use proto::Problem;
 use tokio::sync::Semaphore;
 
 use crate::client::Client;
 use crate::key::Key;
+use crate::retry::bounded;
 use crate::submitter::{Submitter, SubmitterOptions};
 
 use attempt::TransactionSender;
@@ -87,10 +88,19 @@ const REQUESTS_MAX: usize = 262_144;
 pub trait Strategy: Send + Sync + Debug + 'static {
     /// Accepts a request. The returned future resolves to its result. Dropping the future does not stop the request: if it
     /// settles, its transaction stays in the outbox, if there is one, for the next process.
+    ///
+    /// Repeating a payment pays twice, and repeating a proposal locks funds twice. Use [`Self::pay_as`] or [`Self::settle_as`] for
+    /// requests that may be retried.
     fn settle(&self, request: Request) -> Settlement;
 
-    /// As [`Self::settle`], with the party's reference for the request. If the party has used it before, the request fails with
-    /// [`ledger::Rejection::NoteRepeated`], unless it fails earlier for what the first one did: [`Client::find_reference`] tells.
+    /// Makes a payment at most once, however often it is repeated with this reference. See [`Self::settle_as`].
+    fn pay_as(&self, payment: Leg, reference: SettlementReference) -> Settlement {
+        self.settle_as(Request::pay(payment.payer, payment.receiver, payment.asset, payment.quantity, 0), reference)
+    }
+
+    /// As [`Self::settle`], with a reference as the idempotency key. While the ledger retains the reference, a second use fails with
+    /// [`ledger::Rejection::NoteRepeated`] or [`ledger::Rejection::TermsSettled`], even if the first has consumed the funds or the
+    /// proposal. The content is not compared: [`Client::find_reference`] returns the first request's event.
     fn settle_as(&self, _request: Request, _reference: SettlementReference) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         reply.respond(Err(Unsettled::Unsupported("support references")), None);
@@ -193,7 +203,7 @@ pub enum OpenFault {
 /// removes those with a definite outcome. An application that wants to know the outcomes calls [`Outbox::recover`] first.
 ///
 /// # Errors
-/// If no node answers in time, or the outbox cannot be read.
+/// If no node responds before the client's deadline, or the outbox cannot be read.
 pub async fn open(
     client: &Client,
     key: Key,
@@ -238,10 +248,14 @@ pub async fn open_for(
         by_asset: false,
         merging: merge_down_to(1),
         retries_max: options.retries_max,
-        funds_timeout: options.patience,
-        refresh_every: options.refresh_every,
+        funds_timeout: bounded(options.patience),
+        refresh_every: bounded(options.refresh_every),
     };
-    let batched = |batch: usize, linger: Duration| EngineOptions { batch_max: batch.max(1), linger, ..one_by_one };
+    let batched = |batch: usize, linger: Duration| EngineOptions {
+        batch_max: batch.max(1),
+        linger: bounded(linger),
+        ..one_by_one
+    };
     let concurrent = |batch, linger| EngineOptions { open_max: OPEN_MAX, by_asset: true, ..batched(batch, linger) };
     let (selector, engine) = match config {
         StrategyConfig::Command => {
@@ -249,7 +263,7 @@ pub async fn open_for(
             return Ok(Arc::new(command::CommandLane::open(sender, co_signer, options).await?));
         }
         StrategyConfig::Split { plan, gather } => {
-            let planner = split::Planner { plan: plan.clone(), model: options.cost_model, gather: *gather };
+            let planner = split::Planner { plan: plan.clone(), model: options.cost_model, gather: bounded(*gather) };
             return Ok(Arc::new(split::open(sender, planner, options).await?));
         }
         StrategyConfig::Naive => (

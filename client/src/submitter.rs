@@ -81,10 +81,14 @@ impl Submitter {
     pub fn start(client: &Client, options: SubmitterOptions) -> Self {
         let (queue, flights) = mpsc::unbounded_channel();
         seams::tasks::spawn(pipeline::run(client.clone(), options, flights));
-        Self { client: client.clone(), queue, permits: Arc::new(Semaphore::new(options.open_max)) }
+        Self {
+            client: client.clone(),
+            queue,
+            permits: Arc::new(Semaphore::new(options.open_max.min(Semaphore::MAX_PERMITS))),
+        }
     }
 
-    /// Submits a transaction and waits for its outcome.
+    /// Submits a transaction and waits for its outcome. Once the transaction is enqueued, dropping the future does not cancel it.
     pub async fn submit(&self, transaction: SignedTransaction) -> Outcome {
         only(self.enqueue(&[transaction]).await.await)
     }

@@ -50,6 +50,19 @@ impl Client {
         result.map(|(_, response)| response).map_err(|(problem, _)| problem)
     }
 
+    /// As [`Self::call`], for a request that changes state. If an attempt may have been executed and no node has given a final
+    /// response since, the problem reports an unknown outcome.
+    pub(super) async fn write<T, F>(&self, attempt: impl Fn(Arc<dyn LedgerApi>) -> F) -> Result<T, Problem>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        match self.call_with_endpoint(self.deadline(), attempt).await {
+            Ok((_, response)) => Ok(response),
+            Err((problem, true)) if problem.retry() != Retry::Never => Err(problem.with_unknown_outcome()),
+            Err((problem, _)) => Err(problem),
+        }
+    }
+
     /// Opens a stream with the client's deadline. Also returns the position of its endpoint.
     pub(crate) async fn open<T: Send + 'static, F>(
         &self,

@@ -104,7 +104,7 @@ impl Client {
     /// As [`Self::cluster`], but always asks a node, because members and keys change.
     ///
     /// # Errors
-    /// If no node answers in time, or they serve another ledger than expected.
+    /// If no node responds before the client's deadline, or they serve another ledger than expected.
     #[compiled_once]
     pub async fn fetch_cluster(&self) -> Result<Cluster, Problem> {
         let signs = self.shared.cluster.lock().signs;

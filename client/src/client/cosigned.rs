@@ -42,7 +42,7 @@ impl Client {
                 let message = format!("the other party can still submit it until {}", token.valid_until());
                 sleep_until(deadline).await;
                 let problem = Problem::new(ProblemKind::OutcomeUnknown, message);
-                return Outcome::Unknown { token: token.clone(), problem };
+                return Outcome::unknown(token.clone(), problem);
             }
             sleep_until(Instant::now() + pause).await;
             pause = (pause * 3 / 2).min(PAUSE_MAX);

@@ -12,7 +12,7 @@ impl Client {
     /// The ledger's settings according to one node. Nothing is verified.
     ///
     /// # Errors
-    /// If no node answers in time. Programs that do not know protocol 8 answer [`ProblemKind::Unsupported`].
+    /// If no node responds before the client's deadline. Programs that do not know protocol 8 answer [`ProblemKind::Unsupported`].
     #[compiled_once]
     pub async fn governance(&self, consistency: Consistency) -> Result<GovernanceStatus, Problem> {
         Ok(self.governance_page(None, consistency).await?.0)
@@ -68,7 +68,7 @@ impl Client {
     #[compiled_once]
     pub async fn submit_change(&self, signed: &SignedChange) -> Result<String, Problem> {
         let request = wire::SubmitChangeRequest { change: canonical_bytes(signed).into() };
-        Ok(self.call(|node| node.submit_change(request.clone())).await?.message)
+        Ok(self.write(|node| node.submit_change(request.clone())).await?.message)
     }
 }
 

@@ -34,14 +34,14 @@ pub(super) struct Passes {
     separates_counterparties: AtomicBool,
     conceals_balances: AtomicBool,
     parties: Mutex<BTreeMap<Party, PassSource>>,
-    /// Held while passes are made, so that one signature serves all calls.
-    signing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct PassSource {
     signer: Option<Arc<dyn Signer>>,
     pass: Option<Pass>,
+    /// Held during a renewal, so that one signature serves all calls.
+    renewing: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Whose passes a call shows.
@@ -131,7 +131,7 @@ impl Client {
     /// Whether the ledger is private. Unless the client knows that it is, it asks.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn is_private(&self) -> Result<bool, Problem> {
         if !self.is_known_private() {
@@ -203,8 +203,8 @@ impl Client {
             (Readers::OrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
             (_, None) => self.shared.passes.lock().keys().copied().collect(),
         };
-        if !self.due(&parties).is_empty() {
-            self.renew(&parties).await?;
+        for signer in self.due(&parties) {
+            self.renew(signer).await?;
         }
         let (known, now) = (self.shared.passes.lock(), self.now());
         let passes = parties.iter().filter_map(|party| known.get(party)?.pass).filter(|pass| self.is_usable(pass, now));
@@ -219,30 +219,42 @@ impl Client {
         due.filter_map(|source| source.signer.clone()).collect()
     }
 
-    fn renew<'a>(&'a self, parties: &'a [Party]) -> BoxFuture<'a, Result<(), Problem>> {
-        let renewing = async move {
-            let _signing = self.shared.passes.signing.lock().await;
-            for signer in self.due(parties) {
-                let party = signer.party();
-                let unsigned = self.prepare_pass(party, Duration::from_millis(OWN_VALIDITY_MS)).await?;
-                let signed = signer.sign_pass(unsigned).await;
-                let mut known = self.shared.passes.lock();
-                let source = known.entry(party).or_default();
-                match signed {
-                    Ok(pass) => source.pass = Some(pass),
-                    Err(problem) if problem.kind == ProblemKind::Unsupported => source.signer = None,
-                    // a key service may be down for minutes before that matters
-                    Err(_) if source.pass.is_some_and(|pass| self.is_usable(&pass, self.now())) => {}
-                    Err(problem) => {
-                        let why =
-                            format!("the signer of {} did not provide a read credential: {problem}", party.address());
-                        return Err(Problem::new(ProblemKind::Unauthenticated, why));
-                    }
-                }
+    /// Renews a party's pass. While the current pass is valid, reads neither wait for the signer nor fail with it.
+    #[compiled_once]
+    async fn renew(&self, signer: Arc<dyn Signer>) -> Result<(), Problem> {
+        let party = signer.party();
+        let (renewing, is_valid) = {
+            let mut known = self.shared.passes.lock();
+            let source = known.entry(party).or_default();
+            (Arc::clone(&source.renewing), source.pass.is_some_and(|pass| self.is_usable(&pass, self.now())))
+        };
+        let guard = if is_valid { renewing.try_lock_owned().ok() } else { Some(renewing.lock_owned().await) };
+        if guard.is_none() || self.due(&[party]).is_empty() {
+            return Ok(());
+        }
+        let (client, unsigned) =
+            (self.clone(), self.prepare_pass(party, Duration::from_millis(OWN_VALIDITY_MS)).await?);
+        let mut signing = Box::pin(async move {
+            let _guard = guard;
+            let signed = client.sign_pass_with(&*signer, unsigned).await;
+            let mut known = client.shared.passes.lock();
+            let source = known.entry(party).or_default();
+            match signed {
+                Err(problem) if problem.kind == ProblemKind::Unsupported => source.signer = None,
+                signed => source.pass = Some(signed?),
             }
             Ok(())
-        };
-        renewing.boxed()
+        });
+        // a local key signs at once
+        if let Some(signed) = signing.as_mut().now_or_never() {
+            return if is_valid { Ok(()) } else { signed };
+        }
+        // in a task, so that the signature is not lost when this attempt of the read times out
+        let task = seams::tasks::spawn(signing);
+        if is_valid {
+            return Ok(());
+        }
+        task.await.map_err(|fault| Problem::new(ProblemKind::Unauthenticated, format!("the signer failed: {fault}")))?
     }
 
     /// The same messages. Where a node ends the stream for its passes, `open` continues it from the batch that the node names.

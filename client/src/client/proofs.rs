@@ -29,7 +29,7 @@ impl Client {
     /// ends with the first problem: ask again from the batch after the last one received.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn evidence(&self, from_batch: u64) -> Result<BoxStream<'static, Result<BatchRecord, Problem>>, Problem> {
         self.evidence_and_source(from_batch).await.map(|(_, records)| records)
@@ -50,7 +50,7 @@ impl Client {
     /// Submits an attestation to be ordered.
     ///
     /// # Errors
-    /// If it is refused, with the reason, or if no node answers in time: then it may have been ordered.
+    /// If it is refused, with the reason, or if no node responds before the client's deadline: then it may have been ordered.
     #[compiled_once]
     pub async fn submit_attestation(&self, attestation: &Attestation) -> Result<(), Problem> {
         let bytes = Bytes::from(canonical_bytes(attestation));
@@ -58,13 +58,13 @@ impl Client {
             let request = wire::SubmitAttestationRequest { attestation: bytes.clone() };
             async move { node.submit_attestation(request).await.map(|_answer| ()) }
         };
-        self.call(attempt).await
+        self.write(attempt).await
     }
 
     /// The attestations about a batch. None of them has been verified.
     ///
     /// # Errors
-    /// If no node answers in time, or the batch was pruned.
+    /// If no node responds before the client's deadline, or the batch was pruned.
     #[compiled_once]
     pub async fn attestations_of(&self, batch: u64) -> Result<Vec<Numbered>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
@@ -77,7 +77,7 @@ impl Client {
     /// All attestations that the ledger still keeps, starting with a number (counted from 1). None of them has been verified.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem> {
         let mut all = Vec::new();
@@ -88,7 +88,7 @@ impl Client {
     /// Like [`Self::attestations`], but holds only one page of attestations in memory.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     pub async fn for_each_attestation(&self, from: u64, mut visit: impl FnMut(Numbered)) -> Result<(), Problem> {
         let mut next = from;
         loop {
@@ -118,7 +118,7 @@ impl Client {
     /// first problem.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn watch_attestations(
         &self,
@@ -134,7 +134,7 @@ impl Client {
     /// How much of the ledger is proved, according to the ledger itself.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn proof_status(&self, consistency: Consistency) -> Result<ProofStatus, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {

@@ -1,4 +1,4 @@
-//! What the ledger remembers of references, and what it has forgotten.
+//! Lookups of references, and of how far they have been pruned.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use super::{Client, invalid_answer};
 use crate::api::LedgerApi;
 
 impl Client {
-    /// What the ledger knows about a party's reference: its event, how a proposal has ended, and whether the ledger may have
-    /// forgotten it. Nodes that do not know protocol 7 leave out the end, which [`Self::terms_status`] has.
+    /// Looks up a party's reference. Returns the event that used it, the event that ended it if it is a proposal, and whether it
+    /// may have been pruned. Nodes before protocol 7 omit the end of a proposal: use [`Self::terms_status`] with them.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn reference_status(
         &self,
@@ -50,7 +50,7 @@ impl Client {
     /// ledger remembers. Nodes that do not know protocol 7 find none.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn referenced_proposal(
         &self,
@@ -67,10 +67,10 @@ impl Client {
         Ok(found.filter(|(event, _)| event.terms == Some(*terms)))
     }
 
-    /// The status of no reference: the head, and which references the ledger has forgotten at it.
+    /// Reports up to which point the ledger has pruned references. Only `head` and `forgotten` of the result are set.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn forgotten_references(&self, consistency: Consistency) -> Result<ReferenceStatus, Problem> {
         let request = wire::FindReferenceRequest { consistency: Some(consistency.into()), ..Default::default() };

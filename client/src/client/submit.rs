@@ -19,6 +19,9 @@ use crate::prepared::SignedTransaction;
 
 impl Client {
     /// Submits a transaction and waits for its outcome until the client's deadline.
+    ///
+    /// If the future is dropped, the transaction may still commit. Pass [`SignedTransaction::unresolved`] to [`Self::resolve`] to
+    /// learn its outcome.
     pub async fn submit(&self, transaction: &SignedTransaction) -> Outcome {
         only(self.submit_group(std::slice::from_ref(transaction)).await)
     }
@@ -89,7 +92,7 @@ impl Client {
         if let Some(outcome) = self.look_up(token, deadline).await {
             return outcome;
         }
-        let unknown = |problem| Outcome::Unknown { token: token.clone(), problem };
+        let unknown = |problem| Outcome::unknown(token.clone(), problem);
         let outcomes = self.submit_until(&token.submission(), deadline).await;
         match outcomes.into_iter().nth(token.position()) {
             // this attempt was refused, but an earlier one may still be ordered
@@ -104,7 +107,7 @@ impl Client {
 
     /// What a node says of the transaction; `None` if only submitting it can tell.
     pub(super) async fn look_up(&self, token: &Unresolved, deadline: Instant) -> Option<Outcome> {
-        let unknown = |problem| Some(Outcome::Unknown { token: token.clone(), problem });
+        let unknown = |problem| Some(Outcome::unknown(token.clone(), problem));
         // with the passes of other parties, a transaction that has committed would look expired
         let client = self.reading_as(token.signers());
         let status = match client.status_until(&token.transaction(), Consistency::Linearizable, false, deadline).await {

@@ -14,6 +14,7 @@ use super::outbox::{Outbox, OutboxFault, PendingDelivery};
 use super::request::{Item, Unsettled};
 use super::scope::StrategyOwner;
 use crate::client::Client;
+use crate::legs::refundable_prefix;
 use crate::outcome::{Outcome, REBUILDS_MAX, Unresolved, lost_input};
 use crate::outputs::filtered_outputs_of;
 use crate::prepared::{Prepared, SignedTransaction};
@@ -87,7 +88,7 @@ impl TransactionSender {
         if !prepared.required_signers().contains(&self.party()) {
             return Ok(prepared);
         }
-        self.owner.signer.add_signature(prepared).await.map_err(Unsettled::Refused)
+        self.client.sign_with(&*self.owner.signer, prepared).await.map_err(Unsettled::Refused)
     }
 
     /// The party's live outputs within the scope. Each was live at some time between the first page and now.
@@ -123,8 +124,14 @@ impl TransactionSender {
             Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => None,
         };
         expired.sort_by_key(terms);
-        let groups = expired.chunk_by(|one, next| terms(one) == terms(next));
-        groups.flat_map(|group| group.chunks(EXPIRED_MAX)).map(<[_]>::to_vec).collect()
+        let mut refunds = Vec::new();
+        for mut rest in expired.chunk_by(|one, next| terms(one) == terms(next)).flat_map(|it| it.chunks(EXPIRED_MAX)) {
+            while let batch @ [_, ..] = refundable_prefix(rest) {
+                refunds.push(batch.to_vec());
+                rest = &rest[batch.len()..];
+            }
+        }
+        refunds
     }
 
     /// Returns this party's expired allocations. If one cannot be returned, tries again without it.
@@ -164,6 +171,12 @@ impl TransactionSender {
             }
             draft.delivery = delivery;
             let result = self.interpret(&draft, &body, outcome);
+            if let AttemptResult::ItemFailed(position, rejection) = &result
+                && let Some(item) = draft.items.get_mut(*position)
+                && item.use_spare_allocations(&self.client, rejection).await
+            {
+                continue;
+            }
             return (draft, result);
         }
     }
@@ -288,7 +301,7 @@ impl TransactionSender {
 fn outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outcome {
     let problem = Problem::new(ProblemKind::Cancelled, fault.to_string());
     if fault.may_be_found {
-        Outcome::Unknown { token: Unresolved::of_one(transaction), problem }
+        Outcome::unknown(Unresolved::of_one(transaction), problem)
     } else {
         Outcome::Refused { problem }
     }

@@ -27,7 +27,7 @@ use crate::wallet::Shortage;
 
 /// Obtains the signatures of a command's other payers.
 pub trait CoSigner: Send + Sync + Debug + 'static {
-    /// Checks a prepared transaction, and adds signatures or refuses.
+    /// Checks a prepared transaction, and adds signatures or refuses. [`crate::ClientBuilder::signer_timeout`] applies.
     fn co_sign(&self, prepared: Prepared) -> BoxFuture<'static, Result<Prepared, Unsettled>>;
 }
 
@@ -84,9 +84,13 @@ impl CommandLane {
         };
         let lane = Arc::clone(&self.lane);
         drop(seams::tasks::spawn(async move {
-            let (outcome, delivery) = match lane.execute(request, reference).await {
+            let (outcome, delivery) = match lane.execute(&request, reference.clone()).await {
                 Ok((settled, delivery)) => (Ok(settled), delivery),
-                Err(fault) => (Err(fault), None),
+                Err(fault) => {
+                    let reference = reference.map(|reference| (lane.sender.party(), reference));
+                    let keys = fault.keys_to_check(reference, [request.terms()]);
+                    (Err(fault.unless_repeated(&lane.sender.client, keys).await), None)
+                }
             };
             {
                 let mut metrics = lane.sender.metrics.lock();
@@ -133,7 +137,7 @@ impl Strategy for CommandLane {
 impl CommandWorker {
     async fn execute(
         &self,
-        request: Request,
+        request: &Request,
         reference: Option<SettlementReference>,
     ) -> Result<(Settled, Option<PendingDelivery>), Unsettled> {
         let payment = request.payment().copied();
@@ -168,7 +172,7 @@ impl CommandWorker {
                     return Err(Unsettled::Unknown { token: Box::new(token), problem });
                 }
             };
-            if retries >= self.retries_max || !self.make_payable(&terms, &rejection).await? {
+            if retries >= self.retries_max || !self.make_payable(terms, &rejection).await? {
                 return Err(Unsettled::Rejected(rejection));
             }
             retries += 1;
@@ -188,7 +192,8 @@ impl CommandWorker {
             return Err(SignatureFault::NotASigner(self.sender.party()).into());
         }
         let signed = self.sender.sign(prepared).await?;
-        let signed = self.co_signer.co_sign(signed).await?.finish()?;
+        let signed = self.sender.client.call_signer(signed, |signed| self.co_signer.co_sign(signed)).await;
+        let signed = signed.map_err(Unsettled::Refused)??.finish()?;
         Ok(self.sender.send(signed, 1).await)
     }
 

@@ -44,7 +44,7 @@ impl RequestIntake {
         [reference, second]: [Option<SettlementReference>; 2],
         not_after: Option<LogTime>,
     ) -> Settlement {
-        let (item, settlement) = Item::new(request, reference, &self.sender.party(), &self.permits);
+        let (item, settlement) = Item::new(request, reference, &self.sender, &self.permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
             item.second_reference = second;

@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::loan::Needs;
-use super::request::{Reply, Settled, Settlement, Unsettled};
+use super::request::{Reply, Settled, Settlement, Unsettled, report_failure};
 use super::swapper::{Pacing, Swapper};
 use super::window::CongestionWindow;
 use crate::build_fault::BuildFault;
@@ -179,8 +179,19 @@ impl JointParties {
 
     fn fail(&self, swap: JointSwap, party: Option<Party>, reason: Unsettled) {
         self.swappers.iter().for_each(|swapper| swapper.sender.metrics.lock().failed += 1);
-        drop(swap.permit);
-        swap.reply.blame(party, reason);
+        let keys = reason.keys_to_check(swap.references.iter().cloned(), [&swap.terms]);
+        let code = reason.code();
+        report_failure(&self.sending.sender.client, reason, keys, move |reason| {
+            let party = if reason.code() == code {
+                party
+            } else if let Unsettled::Rejected(Rejection::NoteRepeated { note, .. }) = &reason {
+                swap.references.get(usize::from(*note)).map(|(party, _)| *party)
+            } else {
+                None
+            };
+            drop(swap.permit);
+            swap.reply.blame(party, reason);
+        });
     }
 }
 

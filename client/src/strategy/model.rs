@@ -70,11 +70,11 @@ impl CostModel {
     #[must_use]
     pub fn slowed_down(self, factor: u32) -> Self {
         Self {
-            latency_fixed: self.latency_fixed * factor,
-            latency_per_settlement: self.latency_per_settlement * factor,
-            work_fixed: self.work_fixed * factor,
-            work_per_settlement: self.work_per_settlement * factor,
-            command: self.command * factor,
+            latency_fixed: self.latency_fixed.saturating_mul(factor),
+            latency_per_settlement: self.latency_per_settlement.saturating_mul(factor),
+            work_fixed: self.work_fixed.saturating_mul(factor),
+            work_per_settlement: self.work_per_settlement.saturating_mul(factor),
+            command: self.command.saturating_mul(factor),
             ..self
         }
     }

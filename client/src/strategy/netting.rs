@@ -56,7 +56,13 @@ pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>)
     drop(seams::tasks::spawn(async move {
         match running.settle().await {
             Ok((settled, delivery)) => reply.respond(Ok(settled), delivery.map(Arc::new)),
-            Err(JointFault { party, reason }) => reply.blame(party, reason),
+            Err(JointFault { party, reason }) => {
+                let references = running.trades.iter().flat_map(|trade| trade.references.clone());
+                let keys = reason.keys_to_check(references, running.trades.iter().map(|trade| &trade.terms));
+                let (code, reason) =
+                    (reason.code(), reason.unless_repeated(&running.sending.sender.client, keys).await);
+                reply.blame(party.filter(|_| reason.code() == code), reason);
+            }
         }
     }));
     let (result, party) = std::future::poll_fn(|context| settlement.poll_with_cause(context)).await;

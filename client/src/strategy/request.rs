@@ -15,12 +15,14 @@ use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::attempt::TransactionSender;
 use super::loan::{Loan, LoanRequest};
 use super::outbox::PendingDelivery;
 use crate::build_fault::BuildFault;
 use crate::builder::TransactionBuilder;
-use crate::legs::{needs_of, open_legs};
-use crate::outcome::Unresolved;
+use crate::client::{Client, OperationKeys};
+use crate::legs::{allocations_to_settle, needs_of, open_legs, replace_allocations};
+use crate::outcome::{REBUILDS_MAX, Unresolved};
 use crate::prepared::SignatureFault;
 use crate::wallet::Shortage;
 
@@ -35,7 +37,7 @@ pub enum Request {
         expires_at: LogTime,
     },
     /// Accepts terms and settles them. The proposal's allocations fund their legs, and this party funds the others. Terms
-    /// with a single leg are a plain payment ([`Self::pay`]).
+    /// with a single leg are a plain payment ([`Self::pay`]). If a leg has several allocations, the one that expires last is used.
     Settle(Proposal),
 }
 
@@ -134,7 +136,7 @@ pub enum Unsettled {
     Unknown {
         /// Resolves the outcome with [`crate::Client::resolve`].
         token: Box<Unresolved>,
-        /// The last problem.
+        /// As in [`crate::Outcome::Unknown`].
         problem: Problem,
     },
     /// The strategy's tasks were aborted. The ledger shows whether it happened; open transactions are in the outbox.
@@ -155,9 +157,29 @@ impl Unsettled {
             Self::Unfunded { .. } => 405,
             Self::Unsupported(_) => 416,
             Self::TooManyOpen => 417,
-            Self::Refused(problem) | Self::Unknown { problem, .. } => problem.kind.code(),
-            Self::Stopped => ProblemKind::OutcomeUnknown.code(),
+            Self::Refused(problem) => problem.kind.code(),
+            Self::Unknown { .. } | Self::Stopped => ProblemKind::OutcomeUnknown.code(),
         }
+    }
+
+    /// The keys that show whether an earlier execution of the same request has caused this failure.
+    pub(super) fn keys_to_check<'a>(
+        &self,
+        references: impl IntoIterator<Item = (Party, SettlementReference)>,
+        terms: impl IntoIterator<Item = &'a Terms>,
+    ) -> OperationKeys {
+        if let Self::Rejected(rejection) = self {
+            OperationKeys::after_rejection(rejection, references)
+        } else if matches!(self, Self::Shortage(_)) {
+            OperationKeys::new(references, terms)
+        } else {
+            OperationKeys::default()
+        }
+    }
+
+    /// Replaces this failure by rejection 214 or 213 if one of the keys is used, or by the lookup's own failure.
+    pub(super) async fn unless_repeated(self, client: &Client, keys: OperationKeys) -> Self {
+        client.find_repeat(&keys).await.map_or_else(Self::Refused, |repeat| repeat.map_or(self, Self::Rejected))
     }
 
     /// Whether no node accepted the transaction, for a reason that does not depend on its content.
@@ -232,7 +254,10 @@ impl Future for Settlement {
 }
 
 impl Request {
-    /// A payment without anything in return. `number` identifies it: it is the nonce of the payment's terms.
+    /// A payment without anything in return.
+    ///
+    /// **`number` does not identify the payment.** It appears in [`Self::terms`], but is not sent to the ledger, so two requests with
+    /// the same number pay twice. Use [`super::Strategy::pay_as`], which takes a reference.
     #[must_use]
     pub fn pay(from: Party, to: Party, asset: AssetType, quantity: Quantity, number: u64) -> Self {
         let legs = vec![Leg { payer: from, receiver: to, asset, quantity }];
@@ -338,8 +363,8 @@ pub(super) enum QueueKind {
 
 /// Who waits for an [`Item`].
 enum Requester {
-    /// The application, with the request's permit among those that may be open.
-    Application(Reply, OwnedSemaphorePermit),
+    /// The application, with the request's permit among those that may be open. The client looks up the party's references.
+    Application { reply: Reply, permit: OwnedSemaphorePermit, client: Client, party: Party },
     /// A task that builds a transaction of so many parties.
     Borrower(LoanRequest, usize),
 }
@@ -359,6 +384,8 @@ pub(super) struct Item {
     pub(super) queue: QueueKind,
     /// The most requests that its next transaction may have. Lowered when it may have made a transaction fail.
     pub(super) batch_max: usize,
+    /// How many more times its allocations may be replaced. Zero unless the proposal had spare ones.
+    replacements: u32,
     requester: Requester,
 }
 
@@ -375,15 +402,20 @@ impl Debug for Item {
 impl Item {
     /// Accepts a request of this party. If it is obviously wrong, its result is ready at once.
     pub(super) fn new(
-        request: Request,
+        mut request: Request,
         reference: Option<SettlementReference>,
-        party: &Party,
+        sender: &TransactionSender,
         permits: &Arc<Semaphore>,
     ) -> (Option<Self>, Settlement) {
         let (reply, settlement) = Settlement::pending();
+        let (client, party, offered) = (sender.client.clone(), sender.party(), request.allocations().count());
+        if let (Request::Settle(proposal), 1..) = (&mut request, offered) {
+            proposal.allocations = allocations_to_settle(&proposal.allocations, &party, client.now());
+        }
+        let replacements = if request.allocations().count() < offered { REBUILDS_MAX } else { 0 };
         let admit = || -> Result<_, Unsettled> {
             let permit = Arc::clone(permits).try_acquire_owned().map_err(|_full| Unsettled::TooManyOpen)?;
-            let legs = request.legs_of(party)?;
+            let legs = request.legs_of(&party)?;
             let needs = needs_of(request.terms(), &legs)?;
             if needs.iter().any(|(_, quantity)| !quantity.is_positive()) {
                 return Err(Unsettled::Unsupported("fund a leg with a zero or negative quantity"));
@@ -405,7 +437,8 @@ impl Item {
                         retries: 0,
                         queue: QueueKind::Main,
                         batch_max: usize::MAX,
-                        requester: Requester::Application(reply, permit),
+                        replacements,
+                        requester: Requester::Application { reply, permit, client, party },
                     }),
                     settlement,
                 )
@@ -430,6 +463,7 @@ impl Item {
             retries: 0,
             queue: QueueKind::Loans,
             batch_max: 1,
+            replacements: 0,
             requester: Requester::Borrower(loan, parties),
         }
     }
@@ -437,7 +471,7 @@ impl Item {
     /// The loan that it asks for, and the number of parties in its transaction.
     pub(super) const fn loan(&self) -> Option<(&LoanRequest, usize)> {
         match &self.requester {
-            Requester::Application(..) => None,
+            Requester::Application { .. } => None,
             Requester::Borrower(loan, parties) => Some((loan, *parties)),
         }
     }
@@ -468,16 +502,26 @@ impl Item {
         self.needs.first().map(|(asset, _)| *asset)
     }
 
-    /// Ends the request with a failure, or with an unknown outcome.
+    /// Switches to spare allocations if the rejection shows that a chosen one is gone. Returns whether it did.
+    pub(super) async fn use_spare_allocations(&mut self, client: &Client, rejection: &Rejection) -> bool {
+        let (Request::Settle(proposal), 1..) = (&mut self.request, self.replacements) else { return false };
+        self.replacements -= 1;
+        replace_allocations(client, &proposal.terms, &mut proposal.allocations, rejection).await
+    }
+
+    /// Ends the request with a failure, or with an unknown outcome. A repeated request is reported as repeated.
     pub(super) fn respond(self, fault: Unsettled) {
-        match self.requester {
-            Requester::Application(reply, permit) => {
-                // free the permit first: the application may send its next request as soon as it has the result
-                drop(permit);
-                reply.respond(Err(fault), None);
-            }
-            Requester::Borrower(loan, _) => drop(loan.reply.send(Err(fault))),
-        }
+        let (reply, permit, client, party) = match self.requester {
+            Requester::Application { reply, permit, client, party } => (reply, permit, client, party),
+            Requester::Borrower(loan, _) => return drop(loan.reply.send(Err(fault))),
+        };
+        let references = self.reference.into_iter().chain(self.second_reference).map(|reference| (party, reference));
+        let keys = fault.keys_to_check(references, [self.request.terms()]);
+        report_failure(&client, fault, keys, move |fault| {
+            // free the permit first: the application may send its next request as soon as it has the result
+            drop(permit);
+            reply.respond(Err(fault), None);
+        });
     }
 
     /// Ends the request as carried out. A proposal takes its allocations from the front of `locked`, one for each leg.
@@ -494,9 +538,23 @@ impl Item {
             }
             Request::Settle(_) => None,
         };
-        let Requester::Application(reply, permit) = self.requester else { return };
+        let Requester::Application { reply, permit, .. } = self.requester else { return };
         drop(permit);
         let settled = Settled { transaction, batch, proposal, retries: self.retries, kept: Kept::default() };
         reply.respond(Ok(settled), delivery);
     }
+}
+
+/// Reports the result of [`Unsettled::unless_repeated`]. Any lookup runs in its own task, so that other requests do not wait.
+pub(super) fn report_failure(
+    client: &Client,
+    fault: Unsettled,
+    keys: OperationKeys,
+    report: impl FnOnce(Unsettled) + Send + 'static,
+) {
+    if keys.is_empty() {
+        return report(fault);
+    }
+    let client = client.clone();
+    drop(seams::tasks::spawn(async move { report(fault.unless_repeated(&client, keys).await) }));
 }

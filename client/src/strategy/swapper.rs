@@ -22,7 +22,7 @@ use crate::build_fault::BuildFault;
 use crate::context::Context;
 use crate::legs::needs_of;
 use crate::outcome::Outcome;
-use crate::prepared::Prepared;
+use crate::prepared::{Prepared, SignedTransaction};
 use crate::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare, check_terms, other_party};
 
 /// The default validity. It is shorter than the default patience, so requests outlast a counterparty that never answers.
@@ -117,7 +117,7 @@ impl Swapper {
         let request = self.admit()?;
         check_terms(&terms, &self.pacing.limits).map_err(BuildFault::from)?;
         other_party(&terms, &self.party())?;
-        let loan = self.borrow(&terms, vec![self.needs_of(&terms)?], 2, Instant::now()).await?;
+        let loan = self.borrow_for_swap(&terms, options).await?;
         let context = self.sender.client.context().await?;
         // half of the ledger's maximum, as for any transaction
         let validity = millis(options.validity).min(context.limits.validity_ms_max / 2);
@@ -154,7 +154,7 @@ impl Swapper {
         if valid_until > latest {
             return Err(SwapFault::ValidTooLong { valid_until, latest });
         }
-        let borrowed = self.borrow(agreed, vec![self.needs_of(agreed)?], 2, Instant::now());
+        let borrowed = self.borrow_for_swap(agreed, options);
         let loan = timeout(self.time_until(valid_until)?, borrowed).await;
         let loan = loan.map_err(|_elapsed| SwapFault::Expired { valid_until })??;
         let signed = self.sender.sign(offer.complete(&context, agreed, &self.share(&loan, options))?).await?;
@@ -169,7 +169,7 @@ impl Swapper {
         drop(seams::tasks::spawn(async move {
             let (outcome, delivery) = request.sender.await_other_signer(&transaction).await;
             loan.conclude(&request.sender, &body, outcome.clone()).await;
-            request.respond(reply, result_of(outcome), delivery);
+            request.report(reply, &transaction, outcome, delivery).await;
         }));
         Ok((acceptance, settlement))
     }
@@ -198,6 +198,16 @@ impl Swapper {
         let party = self.party();
         let own = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party).map(|(number, _)| number);
         needs_of(terms, &own.collect::<Vec<u16>>())
+    }
+
+    /// Borrows the funds for one swap between two processes.
+    async fn borrow_for_swap(&self, terms: &Terms, options: &SwapOptions) -> Result<Loan, Unsettled> {
+        let fault = match self.borrow(terms, vec![self.needs_of(terms)?], 2, Instant::now()).await {
+            Ok(loan) => return Ok(loan),
+            Err(fault) => fault,
+        };
+        let keys = fault.keys_to_check(options.references.iter().map(|it| (self.party(), it.clone())), [terms]);
+        Err(fault.unless_repeated(&self.sender.client, keys).await)
     }
 
     /// Borrows funds for swaps, in a transaction of so many parties. The first swap has these terms, and came at this time.
@@ -272,16 +282,33 @@ impl OpenSwap {
         let signed = self.sender.sign(prepared).await.and_then(|signed| Ok(signed.into_signed()?));
         match signed {
             Ok((transaction, body)) => {
-                let (outcome, delivery) = self.sender.send(transaction, 1).await;
+                let (outcome, delivery) = self.sender.send(transaction.clone(), 1).await;
                 self.sender.metrics.lock().committed += u64::from(outcome.is_committed());
                 loan.conclude(&self.sender, &body, outcome.clone()).await;
-                self.respond(reply, result_of(outcome), delivery);
+                self.report(reply, &transaction, outcome, delivery).await;
             }
             Err(fault) => {
                 loan.release().await;
                 self.respond(reply, Err(fault), None);
             }
         }
+    }
+
+    async fn report(
+        self,
+        reply: Reply,
+        transaction: &SignedTransaction,
+        outcome: Outcome,
+        delivery: Option<PendingDelivery>,
+    ) {
+        let result = match result_of(outcome) {
+            Ok(settled) => Ok(settled),
+            Err(fault) => {
+                let keys = fault.keys_to_check(transaction.references(), []);
+                Err(fault.unless_repeated(&self.sender.client, keys).await)
+            }
+        };
+        self.respond(reply, result, delivery);
     }
 
     fn respond(mut self, reply: Reply, result: Result<Settled, Unsettled>, delivery: Option<PendingDelivery>) {

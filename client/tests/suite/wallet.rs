@@ -29,7 +29,7 @@ async fn claims_are_exclusive_and_end_when_dropped() {
 #[tokio::test]
 async fn allocated_value_shows_as_such() {
     let fixture = ClientFixture::funded().await;
-    fixture.alice.propose(&fixture.swap(300, 200), fixture.in_a_minute()).await.unwrap();
+    assert!(fixture.alice.propose(&fixture.swap(300, 200), fixture.in_a_minute()).await.unwrap().0.is_committed());
     let balance = fixture.alice.wallet().balance(&fixture.alice.party(), &fixture.asset("USD"));
     assert_eq!((balance.free, balance.allocated), (quantity(700), quantity(300)));
     assert_eq!(fixture.alice.wallet().assets(&fixture.alice.party()), [fixture.asset("USD")]);

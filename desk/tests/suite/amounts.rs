@@ -96,7 +96,7 @@ fn the_ledger_knows_of_minor_units_before_the_first_issue_is_sent() {
         desk.node.plan([client::testkit::Mishap::LoseAnswer, refusal]);
         desk.post("settlements", issue("I", "1000 EUR@alice")).await;
         assert!(client.all_holdings(&alice.party()).await.unwrap().iter().all(|held| held.contract.asset() != asset));
-        alice.describe(asset.symbol, "euro".parse().unwrap(), 2).await.unwrap();
+        assert!(alice.describe(asset.symbol, "euro".parse().unwrap(), 2).await.unwrap().is_committed());
         let status = client.asset_status(&asset, Consistency::Linearizable).await.unwrap();
         assert_eq!((status.undescribed_use, status.needs_decimal_point()), (UndescribedUse::Used, true));
     });

@@ -31,7 +31,7 @@ pub(crate) async fn restored(from: &LocalLedger, batches: u64, incarnation: Opti
     for _ in 0..batches {
         for record in updates.next().await.unwrap().unwrap().records {
             let status = old.transaction(&record.transaction, Consistency::Local, true).await.unwrap();
-            new.client().submit(&SignedTransaction::decode(status.body.unwrap()).unwrap()).await;
+            assert!(new.client().submit(&SignedTransaction::decode(status.body.unwrap()).unwrap()).await.is_definite());
         }
     }
     new.clock().advance(Duration::from_secs(1));

@@ -79,7 +79,13 @@ fn every_movement_is_there_with_its_cause_also_without_a_reference() {
         desk.settle(swap("T-3")).await;
         desk.settle(propose("T-4")).await;
         let stranger = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
-        stranger.issue("X".parse().unwrap(), key(folder, "bob").party(), Quantity::new(9)).await.unwrap();
+        assert!(
+            stranger
+                .issue("X".parse().unwrap(), key(folder, "bob").party(), Quantity::new(9))
+                .await
+                .unwrap()
+                .is_committed()
+        );
         let mut of_alice = movements(&desk, "alice").await;
         // the order of a swap's legs follows the parties' keys
         of_alice[4..6].sort();
@@ -361,13 +367,13 @@ fn a_party_that_is_followed_later_gets_its_past() {
         let carol = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
         let mut named = json!({ "name": "carol", "address": carol.party().address() });
         desk.post_ok("parties", named.clone()).await;
-        carol.issue("X".parse().unwrap(), carol.party(), Quantity::new(1)).await.unwrap();
+        assert!(carol.issue("X".parse().unwrap(), carol.party(), Quantity::new(1)).await.unwrap().is_committed());
         desk.settle(changed(&pay("P", "1 USD"), json!({ "counterparty": "carol" }))).await;
         assert_eq!(desk.get("parties/carol/statement").await["status"], 404);
         named["follow"] = true.into();
         desk.post_ok("parties", named).await;
         assert_eq!(movements(&desk, "carol").await, ["unknown 1 X@carol", "payment 1.00 USD alice"]);
-        carol.issue("X".parse().unwrap(), carol.party(), Quantity::new(2)).await.unwrap();
+        assert!(carol.issue("X".parse().unwrap(), carol.party(), Quantity::new(2)).await.unwrap().is_committed());
         assert_eq!(movements(&desk, "carol").await[2..], ["transfer 2 X@carol"]);
     });
 }

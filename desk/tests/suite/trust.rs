@@ -43,7 +43,7 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
         let fork = LocalLedger::new("desk");
         let bank = Account::open(&fork.client(), Key::from_seed([1; 32])).await.unwrap();
         for _ in 0..12 {
-            bank.issue("EUR".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap();
+            assert!(bank.issue("EUR".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap().is_committed());
         }
         let elsewhere = start(&LocalLedger::new("other"), folder, "third", &path).1.await.unwrap().to_string();
         assert!(elsewhere.contains("not from the ledger \"desk\""), "{elsewhere}");

@@ -75,7 +75,7 @@ async fn a_counterparty_sees_the_withdrawal_of_a_proposal_and_a_third_party_does
     assert!(alice.issue(usd.symbol, alice.party(), Quantity::new(9)).await.unwrap().is_committed());
     let leg = |payer, receiver| Leg { payer, receiver, asset: usd, quantity: Quantity::new(4) };
     let terms = Terms { legs: vec![leg(alice.party(), key(2).party()), leg(key(2).party(), alice.party())], nonce: 1 };
-    alice.propose(&terms, bob.now().plus_millis(600_000)).await.unwrap();
+    assert!(alice.propose(&terms, bob.now().plus_millis(600_000)).await.unwrap().0.is_committed());
     let fresh = Consistency::Linearizable;
     let proposal = bob.proposal(&terms.id(), fresh).await.unwrap().unwrap();
     assert_eq!(carol.terms_status(&terms.id(), fresh).await.unwrap(), TermsStatus::Unknown);

@@ -77,7 +77,7 @@ async fn terms_that_did_not_settle_say_how_they_ended() {
     let client = cluster.client();
     let alice = Account::open(&client, account_key(11)).await.unwrap();
     let (asset, bob) = (alice.asset("X".parse().unwrap()), account_key(12).party());
-    alice.issue(asset.symbol, alice.party(), Quantity::new(100)).await.unwrap();
+    assert!(alice.issue(asset.symbol, alice.party(), Quantity::new(100)).await.unwrap().is_committed());
     let leg = |payer, receiver| Leg { payer, receiver, asset, quantity: Quantity::new(5) };
     let mut ended = Vec::new();
     for (nonce, word, valid_ms) in [(1, "withdrawn", 600_000), (2, "rejected", 600_000), (3, "expired", 1_000)] {

@@ -51,6 +51,7 @@ async fn a_pruned_transaction_is_reported_as_forgotten_and_keeps_its_outputs() {
     // the client does not retry, because that would not help
     let client::Outcome::Unknown { problem, .. } = client.submit(&first).await else { panic!("it was forgotten") };
     assert_eq!(problem.kind, ProblemKind::PositionUnavailable);
+    assert_eq!(json::problem(&problem)["effect"], "unknown");
     assert_eq!(state.live_outputs(), unspent);
     let transaction = Bytes::copy_from_slice(first.id().as_bytes());
     let asked = wire::GetTransactionRequest { transaction: transaction.clone(), ..Default::default() };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::strategy::{AssetScope, CoSigner, StrategyOptions, StrategyOwner, Unsettled, open_for};
-use client::{Prepared, Problem, Signer};
+use client::{Account, Prepared, Problem, Signer};
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use ledger::{AssetType, Party};
@@ -71,5 +71,20 @@ async fn a_strategy_checks_its_signer_and_its_co_signer() {
             assert_eq!(paid.err().map(|fault| fault.code()), expected, "{config}");
             assert_eq!(fixture.ledger.size() == size, expected.is_some(), "{config}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_account_checks_its_signer_and_frees_its_funds_after_a_failure() {
+    let fixture = ClientFixture::funded().await;
+    let impatient = fixture.ledger.client_builder().node(fixture.ledger.node()).signer_timeout(Duration::from_secs(1));
+    let cases = KeyService::cases(&fixture).await.map(|case| (fixture.client.clone(), case));
+    for (client, (service, expected)) in
+        [(impatient.connect().unwrap(), (KeyService::Slow, Some(317)))].into_iter().chain(cases)
+    {
+        let alice = Account::open_for(&client, Arc::new(service)).await.unwrap();
+        let paid = alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(7)).await;
+        assert_eq!(paid.err().map(|fault| fault.code()), expected);
+        assert_eq!(fixture.free(&alice, "USD"), if expected.is_some() { 1_000 } else { 993 });
     }
 }

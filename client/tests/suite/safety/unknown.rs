@@ -54,10 +54,13 @@ async fn every_strategy_reports_an_unknown_outcome_as_304() {
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_payment_keeps_its_inputs_until_it_has_an_outcome() {
     let (fixture, _) = ClientFixture::slow().await;
-    let alice = fixture.alice.with_reference(reference("P"));
+    let (sender, tokens) = std::sync::mpsc::channel();
+    let alice =
+        fixture.alice.with_reference(reference("P")).on_submit(move |token| sender.send(token.clone()).unwrap());
     let pay = || alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(600));
     assert!(timeout(Duration::from_millis(100), pay()).await.is_err());
     assert_eq!(fixture.free(&alice, "USD"), 0);
     assert_eq!(reason(&pay().await.unwrap()), "NoteRepeated");
+    assert!(fixture.client.resolve(&tokens.try_recv().unwrap()).await.is_committed());
     assert_eq!(fixture.on_ledger(&fixture.bob, "USD").await, 600);
 }

@@ -87,7 +87,7 @@ async fn an_offer_that_is_replayed_is_paid_once() {
         [bob.accept(&offer, &terms, &options).await.unwrap(), bob.accept(&offer, &terms, &options).await.unwrap()]
     {
         let signed = offer.verify(&context, &acceptance).unwrap().sign(&fixture.keys[0]).unwrap();
-        fixture.client.submit(&signed.finish().unwrap()).await;
+        assert!(fixture.client.submit(&signed.finish().unwrap()).await.is_definite());
         codes.push(result.await.err().map(|fault| fault.code()));
     }
     assert_eq!((codes, fixture.gains(1).await), (vec![None, Some(213)], [100, -5]));

@@ -73,7 +73,7 @@ async fn a_running_client_follows_the_period_of_history_and_learns_how_assets_we
         eventually(has_learned).await;
     }
     assert_eq!(bank.wallet().balance(&bank.party(), &usd).free, Quantity::new(20));
-    bank.describe(usd.symbol, "dollar".parse().unwrap(), 2).await.unwrap();
+    assert!(bank.describe(usd.symbol, "dollar".parse().unwrap(), 2).await.unwrap().is_committed());
     let status = client.asset_status(&usd, Consistency::Linearizable).await.unwrap();
     assert_eq!((status.undescribed_use, status.needs_decimal_point()), (UndescribedUse::Used, true));
 }

@@ -42,7 +42,13 @@ async fn prune(client: &Client, settlement: &Value) {
     let (batch, key) = (settlement["batch"].as_u64().unwrap(), client::Key::from_seed([9; 32]));
     let stranger = client::Account::open(client, key).await.unwrap();
     while !client.events(batch, &[]).await.is_err_and(|problem| problem.earliest_batch > Some(batch)) {
-        stranger.issue("X".parse().unwrap(), stranger.party(), ledger::Quantity::new(1)).await.unwrap();
+        assert!(
+            stranger
+                .issue("X".parse().unwrap(), stranger.party(), ledger::Quantity::new(1))
+                .await
+                .unwrap()
+                .is_committed()
+        );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

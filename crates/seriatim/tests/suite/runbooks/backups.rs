@@ -218,7 +218,7 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     assert_eq!(total_held(&client, &key(12).party(), cash).await.0, 200);
     for letter in "def".chars() {
         let own = stage.client(&letter.to_string());
-        commit_with_retries(&own, issue(&own, &key(1), key(3).party(), 1).await).await;
+        let _committed = commit_with_retries(&own, issue(&own, &key(1), key(3).party(), 1).await).await;
     }
     let newest = client.head(Consistency::Linearizable).await.unwrap().head;
     for letter in "def".chars() {
@@ -242,7 +242,7 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     // the ledger survives the loss of the node to which it was restored
     drop(new.remove(0));
     let rest = stage.client("ef");
-    commit_with_retries(&rest, issue(&rest, &key(1), key(3).party(), 1).await).await;
+    let _committed = commit_with_retries(&rest, issue(&rest, &key(1), key(3).party(), 1).await).await;
     stage.all_ran_in(SECTIONS);
 }
 
@@ -262,7 +262,7 @@ async fn killing_the_leader_interrupts_only_the_backup_that_it_sends() {
     let follower = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
     let client = stage.client("abc");
     for _ in 0..20 {
-        commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await;
+        let _committed = commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await;
     }
     let head_file = stage.path("head.json");
     let head = eventually(|| async { http_get(&stage.hosts[&follower].http, "/v1/heads/latest") }).await;

@@ -172,7 +172,7 @@ async fn fill(client: &Client) {
             transaction.issue(asset(&key(1)), ledger::Party::from_bytes(holder), ledger::Quantity::new(1));
         }
         let filling = transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
-        commit_with_retries(client, filling).await;
+        let _committed = commit_with_retries(client, filling).await;
     }
 }
 

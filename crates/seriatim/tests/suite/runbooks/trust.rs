@@ -82,9 +82,9 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     let proving = stage.path("proving").display().to_string();
     let old_prover = prover(&stage, "prover-1", &old_file, &proving, &stage.hosts[&'f'].http).await;
     let bank = Account::open(&stage.client("abc"), Key::from_seed([1; 32])).await.unwrap();
-    bank.describe("USD".parse().unwrap(), "Dollar".parse().unwrap(), 2).await.unwrap();
+    assert!(bank.describe("USD".parse().unwrap(), "Dollar".parse().unwrap(), 2).await.unwrap().is_committed());
     for (symbol, units) in [("USD", 100_000), ("USD", 50), ("BOND", 7)] {
-        bank.issue(symbol.parse().unwrap(), bank.party(), Quantity::new(units)).await.unwrap();
+        assert!(bank.issue(symbol.parse().unwrap(), bank.party(), Quantity::new(units)).await.unwrap().is_committed());
     }
     wait_until_attested(&stage, &old_key).await;
 
@@ -128,7 +128,7 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     let successor = ["prover", "--cluster", LEDGER, "--key-file", &new_file, "--succeeds", &old_key, "--nodes", &nodes];
     let place = ["--data-dir", &proving, "--http-listen", &stage.hosts[&'f'].http];
     let _prover = stage.start_process("prover-2", owned(&[&successor[..], &place].concat())).await;
-    bank.issue("BOND".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap();
+    assert!(bank.issue("BOND".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap().is_committed());
     wait_until_attested(&stage, &new_key).await;
     done(&stage, &format!("admin remove-prover {old_key} --prepare remove.txt")).await;
     sign_and_submit(&stage, "remove.txt").await;

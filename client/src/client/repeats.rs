@@ -1,0 +1,84 @@
+//! Recognises a failure that an earlier execution of the same operation has caused.
+//!
+//! The SDK and the ledger check funds before references. A repeated operation can therefore fail because the first one spent
+//! the funds. An application would record that failure as "not paid", so it is replaced by rejection 214 or 213.
+
+use futures::future::try_join_all;
+use ledger::{Party, Rejection, SettlementReference, Terms};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+
+use super::Client;
+
+/// The parts of an operation that the ledger commits at most once.
+#[derive(Debug, Default)]
+pub(crate) struct OperationKeys {
+    /// In the order of the transaction's notes.
+    references: Vec<(Party, SettlementReference)>,
+    terms: Vec<Terms>,
+}
+
+impl OperationKeys {
+    /// The keys to look up after a shortage of funds.
+    pub(crate) fn new<'a>(
+        references: impl IntoIterator<Item = (Party, SettlementReference)>,
+        terms: impl IntoIterator<Item = &'a Terms>,
+    ) -> Self {
+        // a single leg is sent as a plain payment, without terms
+        let terms = terms.into_iter().filter(|terms| terms.legs.len() > 1).cloned().collect();
+        Self { references: references.into_iter().collect(), terms }
+    }
+
+    /// The keys to look up after a rejection. There are none unless an earlier execution can cause that rejection.
+    pub(crate) fn after_rejection(
+        rejection: &Rejection,
+        references: impl IntoIterator<Item = (Party, SettlementReference)>,
+    ) -> Self {
+        let precedes_reference_check = matches!(
+            rejection,
+            Rejection::AllocationExpired { .. }
+                | Rejection::InputUnknown { .. }
+                | Rejection::InputSpent { .. }
+                | Rejection::ReferenceUnknown { .. }
+                | Rejection::ReferenceSpent { .. }
+                | Rejection::InsufficientFunds { .. }
+                | Rejection::TooFragmented { .. }
+        );
+        if precedes_reference_check { Self::new(references, []) } else { Self::default() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.references.is_empty() && self.terms.is_empty()
+    }
+}
+
+impl Client {
+    /// The rejection of an operation with these keys, if one of them is already used. The reads are linearizable.
+    #[compiled_once]
+    pub(crate) async fn find_repeat(&self, keys: &OperationKeys) -> Result<Option<Rejection>, Problem> {
+        let (mut references, mut settlements) = (Vec::new(), Vec::new());
+        for (note, (party, reference)) in (0..).zip(&keys.references) {
+            references.push(async move {
+                let found = if_supported(self.find_reference(party, reference, Consistency::Linearizable).await);
+                found.map(|found| found.map(|(event, _)| Rejection::NoteRepeated { note, winner: event.transaction }))
+            });
+        }
+        if let Some(repeat) = try_join_all(references).await?.into_iter().flatten().next() {
+            return Ok(Some(repeat));
+        }
+        for terms in &keys.terms {
+            let (reader, terms) = (self.reading_as(terms.parties()), terms.id());
+            settlements.push(async move {
+                let found = if_supported(reader.settled_by(&terms, Consistency::Linearizable).await);
+                found.map(|found| found.map(|winner| Rejection::TermsSettled { terms, winner }))
+            });
+        }
+        Ok(try_join_all(settlements).await?.into_iter().flatten().next())
+    }
+}
+
+/// Nodes that are too old for a lookup do not store what it looks for.
+fn if_supported<T>(found: Result<Option<T>, Problem>) -> Result<Option<T>, Problem> {
+    found.or_else(|problem| if problem.kind == ProblemKind::Unsupported { Ok(None) } else { Err(problem) })
+}
