@@ -181,7 +181,7 @@ impl SettlementRecord {
 
     /// Whether it has exactly these legs, in any order.
     pub(crate) fn has_legs(&self, legs: &[Leg]) -> bool {
-        self.legs.len() == legs.len() && legs.iter().all(|leg| self.legs.contains(leg))
+        client::idempotency::same_legs(&self.legs, legs)
     }
 
     /// Whether its terms are those that a party makes under this reference, by proposing or in a swap.

@@ -177,7 +177,7 @@ impl ControlLog {
                 count += references.len();
                 add_marker(&mut transaction, [party, other.party()], nonce, references);
             }
-            signed.push(signer.add_signature(transaction.prepare()?.sign(&other)?).await?.finish()?);
+            signed.push(self.client.sign_with(&*signer, transaction.prepare()?.sign(&other)?).await?.finish()?);
         }
         for outcome in futures::future::join_all(signed.iter().map(|it| self.client.submit(it))).await {
             self.follower.until_reached(committed(outcome)?.1).await;
@@ -187,8 +187,7 @@ impl ControlLog {
 
     async fn key(&self, party: Party) -> Result<MarkerKey, Problem> {
         let cell = Arc::clone(self.keys.lock().unwrap_or_else(PoisonError::into_inner).entry(party).or_default());
-        let derive =
-            || Box::pin(async { MarkerKey::derive(&*self.names.signer(&party)?, self.client.context().await?).await });
+        let derive = || Box::pin(async { MarkerKey::derive(&self.client, &*self.names.signer(&party)?).await });
         cell.get_or_try_init(derive).await.copied().map_err(|error: EngineError| {
             if let EngineError::Problem(problem) = error {
                 return *problem;

@@ -158,7 +158,7 @@ impl DecimalsGuard {
             granted.outputs().iter().for_each(|grant| _ = revoking.revoke(grant));
             let mut members = Vec::new();
             for member in client::group(vec![granted, revoking.prepare()?], &granting.context().limits)? {
-                members.push(issuer.add_signature(member).await?.finish()?);
+                members.push(self.client.sign_with(&**issuer, member).await?.finish()?);
             }
             let outcomes = self.client.submit_group(&members).await;
             if rebuilds == REBUILDS_MAX || !outcomes.iter().any(client::Outcome::is_valid_for_too_long) {

@@ -65,7 +65,7 @@ impl DirectSender {
         signer: &Arc<dyn Signer>,
         transaction: &TransactionBuilder,
     ) -> Result<(Outcome, Body), EngineError> {
-        let prepared = signer.add_signature(transaction.prepare()?).await?;
+        let prepared = self.client.sign_with(&**signer, transaction.prepare()?).await?;
         let body = prepared.body().clone();
         let signed = prepared.finish()?;
         self.outbox.keep(&signed).await.map_err(|fault| disk_failed("outbox", fault))?;

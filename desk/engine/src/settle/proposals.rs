@@ -1,10 +1,9 @@
 //! Finds open proposals, to accept, reject or withdraw them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Consistency, Proposal, Signer, TransactionBuilder};
+use client::{Client, Consistency, Proposal, Signer, TransactionBuilder, allocations_to_settle, refundable_prefix};
 use ledger::view::{LiveOutput, Place};
 use ledger::{Allocation, Contract, EventKind, LogTime, Origin, Party, Rejection, Sequence, Terms, TermsId};
 use proto::Problem;
@@ -70,7 +69,7 @@ impl Proposals {
         self.client.now().plus_millis(u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The proposal that a party accepts, with one allocation for each funded leg: anybody can lock further ones.
+    /// The proposal that a party accepts, with one allocation for each funded leg.
     pub(crate) async fn to_accept(
         &self,
         sight: &Sight,
@@ -84,12 +83,8 @@ impl Proposals {
             record = Box::pin(self.of_terms(sight, terms)).await?;
         }
         expect_open(&record, party)?;
-        let mut allocations: Vec<&(Origin, Allocation)> = record.allocations.iter().collect();
-        allocations.sort_by_key(|(_, locked)| locked.expires_at);
-        let mut latest: BTreeMap<u16, _> = allocations.into_iter().map(|locked| (locked.1.leg, locked)).collect();
-        // its own legs the party can pay directly
-        latest.retain(|_, (_, locked)| locked.payer != *party || locked.expires_at > self.client.now());
-        Ok(Proposal { terms: terms_of(&record), allocations: latest.into_values().map(output_of).collect() })
+        let all: Vec<LiveOutput> = record.allocations.iter().map(output_of).collect();
+        Ok(Proposal { terms: terms_of(&record), allocations: allocations_to_settle(&all, party, self.client.now()) })
     }
 
     async fn await_proposal(
@@ -169,15 +164,31 @@ impl Proposals {
         let (party, terms) = (signer.party(), terms_of(&named).id());
         let lock = self.lock_of(&terms);
         let _guard = lock.lock().await;
-        let is_done = |record: &SettlementRecord| has_ended_by(record, &party, kind);
-        let record = match self.of_terms(sight, &terms).await {
+        let mut record = match self.of_terms(sight, &terms).await {
             // it has ended before the journal began, and the ledger remembers how
             Err(EngineError::NotProposed(_)) if named.status() != SettlementStatus::Open => named,
             found => found?,
         };
-        if is_done(&record) {
-            return Ok(record);
+        while !has_ended_by(&record, &party, kind) {
+            let before = returned(&record, &party, kind);
+            record = self.return_allocations(sight, signer, kind, record).await?;
+            let was_last = refundable_prefix(&before).len() == before.len();
+            if was_last || returned(&record, &party, kind).len() >= before.len() {
+                break;
+            }
         }
+        Ok(record)
+    }
+
+    /// Sends one transaction of a rejection or withdrawal, and returns the record after it.
+    async fn return_allocations(
+        &self,
+        sight: &Sight,
+        signer: &Arc<dyn Signer>,
+        kind: EventKind,
+        record: SettlementRecord,
+    ) -> Result<SettlementRecord, EngineError> {
+        let (party, terms) = (signer.party(), terms_of(&record).id());
         let transaction = cancellation(self.client.begin().await?, &party, kind, &record)?;
         match self.direct.send(signer, transaction).await {
             Ok(events) => {
@@ -190,14 +201,18 @@ impl Proposals {
             Err(error) if error.is_conflict() => {
                 self.follower.until_current().await?;
                 let record = self.of_terms(sight, &terms).await?;
-                if is_done(&record) { Ok(record) } else { expect_open(&record, &party).and(Err(error)) }
+                if has_ended_by(&record, &party, kind) {
+                    Ok(record)
+                } else {
+                    expect_open(&record, &party).and(Err(error))
+                }
             }
             Err(error) => Err(error),
         }
     }
 }
 
-/// Adds a rejection or a withdrawal to a transaction.
+/// Adds a rejection or a withdrawal to a transaction, with as many allocations as fit.
 pub(crate) fn cancellation(
     mut transaction: TransactionBuilder,
     party: &Party,
@@ -206,11 +221,12 @@ pub(crate) fn cancellation(
 ) -> Result<TransactionBuilder, EngineError> {
     expect_open(record, party)?;
     let allocations = returned(record, party, kind);
+    let allocations = refundable_prefix(&allocations);
     if allocations.is_empty() {
         return Err(nothing_locked().into());
     }
     if kind == EventKind::Rejected {
-        transaction.reject(&terms_of(record), &allocations, *party);
+        transaction.reject(&terms_of(record), allocations, *party);
     } else {
         allocations.iter().for_each(|allocation| _ = transaction.withdraw(allocation));
     }

@@ -214,15 +214,15 @@ pub(crate) fn is_recorded_as(
     commitment: &Commitment,
 ) -> bool {
     let (kind, is_same) = match commitment {
-        Commitment::Pay(leg) => (EventKind::Paid, record.legs == [*leg]),
-        Commitment::Issue(leg) => (EventKind::Issued, record.legs == [*leg]),
+        Commitment::Pay(leg) => (EventKind::Paid, record.has_legs(&[*leg])),
+        Commitment::Issue(leg) => (EventKind::Issued, record.has_legs(&[*leg])),
         Commitment::Swap(swap) => return swap.has_settled_as(record),
         // a swap, or a line of a file, has gone the whole way
-        Commitment::Propose(terms, _) if record.legs == terms.legs && record.event == EventKind::Settled => {
+        Commitment::Propose(terms, _) if record.has_legs(&terms.legs) && record.event == EventKind::Settled => {
             return record.is_made_by(party, reference)
                 || record.given_to(party, reference) == Some(EventKind::Proposed);
         }
-        Commitment::Propose(terms, _) => (EventKind::Proposed, record.legs == terms.legs),
+        Commitment::Propose(terms, _) => (EventKind::Proposed, record.has_legs(&terms.legs)),
         Commitment::Accept(terms) => (EventKind::Settled, record.terms == Some(*terms)),
     };
     is_same && record.given_to(party, reference) == Some(kind)

@@ -1,7 +1,7 @@
 //! The secret with which a party's desks name and encrypt its markers, and format 1 of their content.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use client::{Context, Signer, TransactionBuilder};
+use client::{Client, Context, Signer, TransactionBuilder};
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, NoteId, SettlementReference};
 
@@ -42,12 +42,13 @@ impl std::fmt::Debug for MarkerKey {
 
 impl MarkerKey {
     /// Derives it from the party's signature of a fixed transaction, which has always been expired and is never sent.
-    pub(super) async fn derive(signer: &dyn Signer, context: Context) -> Result<Self, EngineError> {
+    pub(super) async fn derive(client: &Client, signer: &dyn Signer) -> Result<Self, EngineError> {
+        let context = client.context().await?;
         let (party, mut transaction) =
             (signer.party(), TransactionBuilder::new(Context { valid_until: LogTime::ZERO, nonce: 0, ..context }));
         let prepared = transaction.grant(marker_asset(party), party).prepare()?;
-        let first = signer.add_signature(prepared.clone()).await?.finish()?;
-        let second = signer.add_signature(prepared).await?.finish()?;
+        let first = client.sign_with(signer, prepared.clone()).await?.finish()?;
+        let second = client.sign_with(signer, prepared).await?.finish()?;
         let material: &[u8] = if first.bytes() == second.bytes() {
             first.bytes()
         } else {
@@ -120,8 +121,7 @@ mod tests {
     /// Desks of different versions have to find and read each other's markers.
     #[tokio::test]
     async fn keys_names_and_content_never_change() {
-        let context = LocalLedger::new("desk").client().context().await.unwrap();
-        let key = MarkerKey::derive(&Key::from_seed([1; 32]), context).await.unwrap();
+        let key = MarkerKey::derive(&LocalLedger::new("desk").client(), &Key::from_seed([1; 32])).await.unwrap();
         let control = Control {
             cancelled_by: Some("a".to_owned()),
             holds: [(HoldLevel::Desk, Hold { by: "b".to_owned(), source: HoldSource::File })].into(),
