@@ -137,6 +137,7 @@ impl Cli {
                 | CliCommand::Bench(_)
                 | CliCommand::Backups(_)
         ) || matches!(&self.command, CliCommand::Admin(arguments) if arguments.handles_signals())
+            || matches!(&self.command, CliCommand::Wallet(arguments) if arguments.submits_transaction())
             || matches!(&self.command, CliCommand::Desk(arguments) if arguments.handles_signals())
     }
 

@@ -1,6 +1,7 @@
 //! `seriatim wallet`: uses a ledger with the key of one party.
 
 mod arguments;
+mod interruption;
 mod session;
 mod lookups;
 mod proof;
@@ -25,14 +26,19 @@ use serde_json::json;
 use super::endpoints::Endpoints;
 use super::explain;
 use arguments::{PartyFormat, WalletCommand};
+use interruption::WriteProgress;
 use session::WalletSession;
 use swap::SwapCommand;
 
 pub(crate) use arguments::WalletArguments;
 
 pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
-    let as_json = arguments.json;
-    let ended = dispatch(arguments).await.map_err(unwrap_account_fault);
+    let (as_json, progress) = (arguments.json, WriteProgress::default());
+    if arguments.submits_transaction() {
+        progress.report_on_signal(as_json).context("installing the signal handlers")?;
+    }
+    let ended = dispatch(arguments, progress.clone()).await.map_err(unwrap_account_fault);
+    progress.finish();
     // for a transaction, the outcome has been printed already
     if let (true, Err(fault)) = (as_json, &ended) {
         let detail = fault.chain().find_map(|cause| cause.downcast_ref::<Problem>()).map(json::problem);
@@ -59,7 +65,7 @@ fn unwrap_account_fault(fault: anyhow::Error) -> anyhow::Error {
     }
 }
 
-async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
+async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow::Result<ExitCode> {
     let WalletArguments { key, address_book, endpoints, json, minor_units, command } = arguments;
     let endpoints = Endpoints::from(endpoints);
     let book = address_book.unwrap_or_else(|| key.with_file_name(AddressBook::FILE));
@@ -125,6 +131,7 @@ async fn dispatch(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
         client: connect()?,
         book: AddressBook::load(&book)?,
         json,
+        progress,
         warning: std::sync::OnceLock::new(),
         confirms_minor_units: !json && !minor_units && stdin().is_terminal() && stderr().is_terminal(),
     };

@@ -39,7 +39,10 @@ SYMBOL@ISSUER, or as SYMBOL alone if it is in the address book or this party iss
 An amount with a decimal point, such as 1000.50, is in major units (such as dollars), and requires
 that the issuer has set the asset's decimals with `describe`. An amount without a decimal point is
 in minor units. In a terminal, the wallet asks you to confirm such an amount if the asset has
-decimals.")]
+decimals.
+
+Interrupting a command does not cancel a transaction that it has submitted. Use --reference, so that
+you can safely run the command again.")]
 pub(crate) struct WalletArguments {
     /// File with the party's private key
     #[arg(long, env = "SERIATIM_KEY", value_name = "FILE", default_value = "wallet.key", global = true)]
@@ -57,6 +60,25 @@ pub(crate) struct WalletArguments {
     pub(super) minor_units: bool,
     #[command(subcommand)]
     pub(super) command: WalletCommand,
+}
+
+impl WalletArguments {
+    /// Whether the command submits a transaction and prints its outcome. `settle` reports on a whole file instead.
+    pub(crate) const fn submits_transaction(&self) -> bool {
+        matches!(
+            self.command,
+            WalletCommand::Issue { .. }
+                | WalletCommand::Describe { .. }
+                | WalletCommand::Redeem { .. }
+                | WalletCommand::Transfer { .. }
+                | WalletCommand::Propose { .. }
+                | WalletCommand::Accept { .. }
+                | WalletCommand::Reject { .. }
+                | WalletCommand::Withdraw { .. }
+                | WalletCommand::Expire { .. }
+                | WalletCommand::Swap(swap::SwapCommand::Submit { .. })
+        )
+    }
 }
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -130,6 +152,8 @@ pub(super) enum WalletCommand {
         /// Quantity to destroy
         #[arg(allow_negative_numbers = true)]
         quantity: DecimalAmount,
+        #[command(flatten)]
+        given: ReferenceOption,
     },
     /// Pay another party
     Transfer {

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use client::{AddressBook, Client, Consistency, ReferenceForms, TermsStatus, visible_text};
+use client::{
+    AddressBook, Client, Consistency, ForgottenReferences, ReferenceForms, ReferenceStatus, TermsStatus, visible_text,
+};
 use json::receipts::ReceiptView;
 use ledger::description::assets_of;
 use ledger::identifier::canonical_bytes;
@@ -37,16 +39,11 @@ pub(super) async fn find(
     reference: &ReferenceForms,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let mut found = None;
-    for form in reference.all() {
-        if found.is_none() {
-            found = client.find_reference(party, form, Consistency::Linearizable).await?;
-        }
-    }
+    let ReferenceStatus { found, forgotten, .. } = client::idempotency::find(client, party, reference).await?;
     let written = visible_text(reference.as_written().as_str());
     let Some((event, head)) = found else {
         let mut absent = Problem::not_found("settlement with the reference", written);
-        if let Some(warning) = forgotten_warning(client).await? {
+        if let Some(warning) = forgotten_warning(forgotten) {
             absent.message = format!("{} was found, but {warning}", absent.message);
         }
         return Err(absent.into());
@@ -74,14 +71,14 @@ pub(super) async fn find(
 }
 
 /// Why a reference that the ledger does not find may have been used all the same.
-pub(super) async fn forgotten_warning(client: &Client) -> Result<Option<String>, Problem> {
-    Ok(client.forgotten_references(Consistency::Linearizable).await?.forgotten.map(|forgotten| {
+pub(super) fn forgotten_warning(forgotten: Option<ForgottenReferences>) -> Option<String> {
+    forgotten.map(|forgotten| {
         format!(
             "the ledger has pruned references from before {}, so this reference may have settled before then. \
              Check your own records",
             history::time(forgotten.until)
         )
-    }))
+    })
 }
 
 pub(super) async fn receipt(

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use checker::Verdict;
 use client::verdict::ProofFile;
-use client::{Client, ReferenceForms, visible_text};
+use client::{Client, Consistency, ReferenceForms, visible_text};
 use ledger::{Party, TermsId};
 use proto::Problem;
 use serde_json::json;
@@ -25,7 +25,7 @@ pub(super) async fn of_reference(
         }
     }
     let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_written().as_str()));
-    absent.message = match forgotten_warning(client).await? {
+    absent.message = match forgotten_warning(client.forgotten_references(Consistency::Linearizable).await?.forgotten) {
         Some(warning) => format!("{} was found, but {warning}", absent.message),
         None => format!("{}. If it is another party's reference, specify that party with --of", absent.message),
     };

@@ -11,11 +11,12 @@ use client::{
     with_decimals,
 };
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Contract, Leg, Party, Quantity, SettlementReference, Terms, TermsId};
+use ledger::{AssetType, Contract, Leg, LogTime, Party, Quantity, SettlementReference, Terms, TermsId};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::arguments::{ReferenceOption, WalletCommand};
+use super::interruption::{WriteProgress, unknown_detail, unknown_text};
 use super::{history, lookups, proposals};
 use crate::cli::naming::{Naming, description};
 
@@ -25,6 +26,7 @@ pub(super) struct WalletSession {
     pub(super) key: Key,
     pub(super) book: AddressBook,
     pub(super) json: bool,
+    pub(super) progress: WriteProgress,
     /// Set if the command's reference is taken as new, although the ledger may have forgotten it.
     pub(super) warning: OnceLock<String>,
     /// Whether to ask before a number without a decimal point counts minor units of an asset with decimals.
@@ -63,8 +65,8 @@ impl WalletSession {
                 }
                 self.print_outcome(&account.describe(symbol, name, decimals).await?, None)
             }
-            WalletCommand::Redeem { symbol, quantity } => {
-                let account = self.account().await?;
+            WalletCommand::Redeem { symbol, quantity, given } => {
+                let account = self.account_with(given).await?;
                 let asset = account.asset(symbol);
                 let redeemed = account.redeem(symbol, self.quantity(&quantity, &asset).await?).await;
                 self.print_outcome(&redeemed.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
@@ -100,7 +102,8 @@ impl WalletSession {
             }
             WalletCommand::Expire { terms } => {
                 let account = self.account().await?;
-                self.print_outcome(&account.expire(&locked_to(&account, &terms)?).await?, None)
+                let locked = locked_to(&account, &terms)?;
+                self.print_outcome(&account.expire(&expired_among(locked, self.client.now())).await?, None)
             }
             WalletCommand::Swap(command) => Box::pin(self.swap(command)).await,
             WalletCommand::History => self.history().await,
@@ -108,7 +111,8 @@ impl WalletSession {
     }
 
     pub(super) async fn account(&self) -> anyhow::Result<Account> {
-        Ok(Account::open(&self.client, self.key.clone()).await?)
+        let (account, progress) = (Account::open(&self.client, self.key.clone()).await?, self.progress.clone());
+        Ok(account.on_submit(move |token| progress.submitting(token)))
     }
 
     /// The account for an operation with a reference.
@@ -120,18 +124,15 @@ impl WalletSession {
         })
     }
 
-    /// The reference for a new operation. A used one is named before the funds are looked at, which it may have spent.
+    /// The reference for a new operation. Fails if the party has used it in any of its forms.
     pub(super) async fn new_reference(&self, given: ReferenceOption) -> anyhow::Result<Option<SettlementReference>> {
         let Some(reference) = given.reference else { return Ok(None) };
-        for form in reference.all() {
-            if let Some((event, _)) =
-                self.client.find_reference(&self.key.party(), form, Consistency::Linearizable).await?
-            {
-                return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
-            }
+        let status = client::idempotency::find(&self.client, &self.key.party(), &reference).await?;
+        if let Some((event, _)) = status.found {
+            return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
         }
         let new = reference.for_new().map_err(|fault| anyhow::anyhow!("the reference {fault}"))?;
-        if let Some(warning) = lookups::forgotten_warning(&self.client).await? {
+        if let Some(warning) = lookups::forgotten_warning(status.forgotten) {
             eprintln!("warning: {}", self.warning.get_or_init(|| warning));
         }
         Ok(Some(new.clone()))
@@ -268,14 +269,12 @@ impl WalletSession {
 
     /// Prints an outcome, with the terms if they are new. Only a committed transaction counts as a success.
     pub(super) fn print_outcome(&self, outcome: &Outcome, terms: Option<&Terms>) -> anyhow::Result<ExitCode> {
+        self.progress.finish();
         let (word, detail) = match outcome {
             Outcome::Committed { record, .. } => ("committed", json::record(record)),
             Outcome::Rejected { rejection, .. } => ("rejected", json::rejection(rejection)),
             Outcome::Refused { problem } => ("refused", json::problem(problem)),
-            Outcome::Unknown { token, problem } => {
-                let transaction = token.transaction().to_string();
-                ("unknown", json!({ "transaction": transaction, "problem": json::problem(problem) }))
-            }
+            Outcome::Unknown { token, problem } => ("unknown", unknown_detail(token, problem)),
         };
         if self.json {
             let mut reported = json!({ "outcome": word, "detail": detail });
@@ -310,10 +309,7 @@ impl WalletSession {
                 bail!("rejected: {rejection}. Run `seriatim explain {}` for advice", rejection.code())
             }
             Outcome::Refused { problem } => bail!("nothing happened: {problem}"),
-            Outcome::Unknown { token, problem } => {
-                let transaction = token.transaction();
-                bail!("the outcome is unknown: {problem}. Look it up with `seriatim wallet transaction {transaction}`")
-            }
+            Outcome::Unknown { token, problem } => bail!(unknown_text(token, problem)),
         }
     }
 }
@@ -350,4 +346,13 @@ fn locked_to(account: &Account, terms: &TermsId) -> anyhow::Result<Vec<LiveOutpu
         bail!("this party has nothing locked to {terms}");
     }
     Ok(locked)
+}
+
+/// Omits the allocations that renewed an expired proposal. If none has expired by this clock, the ledger decides about all.
+fn expired_among(mut locked: Vec<LiveOutput>, now: LogTime) -> Vec<LiveOutput> {
+    let has_expired = |output: &LiveOutput| matches!(output.contract, Contract::Allocation(it) if it.expires_at <= now);
+    if locked.iter().any(has_expired) {
+        locked.retain(has_expired);
+    }
+    locked
 }

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use client::{Context, DecimalAmount, SwapAcceptance, SwapFault, SwapOffer, SwapShare};
+use client::{Claim, Context, DecimalAmount, SwapAcceptance, SwapFault, SwapOffer, SwapShare};
 use ledger::{Leg, Rejection, SettlementReference, Terms};
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -161,7 +161,16 @@ impl WalletSession {
             return Ok(ended);
         }
         self.expect_unexpired(&offer)?;
-        let outcome = self.client.submit(&prepared.sign(&self.key)?.finish()?).await;
+        let signed = prepared.sign(&self.key)?.finish()?;
+        self.progress.submitting(&signed.unresolved());
+        let outcome = self.client.submit(&signed).await;
+        // another acceptance of the same terms may have spent the inputs in the meantime
+        if outcome.rejection().is_some()
+            && let Some(winner) = outcome::settled_by(&self.client, offer.terms()).await?
+        {
+            self.progress.finish();
+            return Ok(outcome::print_settled(offer.terms(), &winner, self.json));
+        }
         outcome.rejection().into_iter().for_each(outcome::explain_spent);
         self.print_outcome(&outcome, Some(offer.terms()))
     }
@@ -237,9 +246,10 @@ impl WalletSession {
     async fn share(&self, own: &OwnLegs, given: ReferenceOption) -> anyhow::Result<SwapShare> {
         let (reference, account) = (self.new_reference(given).await?, self.account().await?);
         let Leg { payer, asset, quantity, .. } = own.pays;
-        let claim = account.wallet().select(&payer, &asset, quantity);
-        let claim = claim.map_err(|shortage| explain_shortage(&account, &[asset], shortage.into()))?;
-        Ok(SwapShare::new(payer, claim.outputs(), Vec::from_iter(reference)))
+        let account = reference.iter().fold(account, |account, reference| account.with_reference(reference.clone()));
+        let claims = account.claim_for_swap(asset, quantity).await;
+        let claims = claims.map_err(|fault| explain_shortage(&account, &[asset], fault))?;
+        Ok(SwapShare::new(payer, claims.iter().flat_map(Claim::outputs), Vec::from_iter(reference)))
     }
 
     async fn naming(&self, own: &OwnLegs) -> anyhow::Result<Naming> {

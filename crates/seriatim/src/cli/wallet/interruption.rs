@@ -1,0 +1,106 @@
+//! Reports the state of a write when SIGINT or SIGTERM interrupts it.
+
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client::Unresolved;
+use proto::{Problem, ProblemKind};
+use serde_json::{Value, json};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::history;
+
+/// How long an interrupted command may take to print its result. Its output may be a full pipe.
+const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How far a write has come. Clones share the state.
+#[derive(Debug, Clone, Default)]
+pub(super) struct WriteProgress(Arc<Mutex<WriteStage>>);
+
+#[derive(Debug, Default)]
+enum WriteStage {
+    #[default]
+    Preparing,
+    Submitted(Unresolved),
+    /// The command prints its own result.
+    Finished,
+}
+
+impl WriteProgress {
+    /// Installs the signal handlers. They run beside the command, which may be blocked on a prompt or a file.
+    pub(super) fn report_on_signal(&self, as_json: bool) -> io::Result<()> {
+        for number in [SIGINT, SIGTERM] {
+            let (progress, mut signals) = (self.clone(), signal(SignalKind::from_raw(number))?);
+            drop(tokio::spawn(async move {
+                if signals.recv().await.is_some() {
+                    drop(tokio::task::spawn_blocking(move || progress.interrupt(number, as_json)));
+                    tokio::time::sleep(PRINT_TIMEOUT).await;
+                    terminate(number);
+                }
+            }));
+        }
+        Ok(())
+    }
+
+    /// Must be called before the transaction is sent.
+    pub(super) fn submitting(&self, token: &Unresolved) {
+        *self.stage() = WriteStage::Submitted(token.clone());
+    }
+
+    /// Must be called before the result is printed.
+    pub(super) fn finish(&self) {
+        *self.stage() = WriteStage::Finished;
+    }
+
+    fn stage(&self) -> MutexGuard<'_, WriteStage> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn interrupt(&self, signal: i32, as_json: bool) {
+        // the lock is held until the process exits, so that the command cannot submit anything after the report
+        let stage = self.stage();
+        let (report, text) = match &*stage {
+            WriteStage::Finished => return,
+            WriteStage::Preparing => {
+                let text = "the command was interrupted before it submitted its transaction";
+                (json!({ "outcome": "failed", "detail": { "message": text, "effect": "none" } }), text.to_owned())
+            }
+            WriteStage::Submitted(token) => {
+                let problem = Problem::new(ProblemKind::OutcomeUnknown, "the command was interrupted");
+                let (detail, transaction) = (unknown_detail(token, &problem), token.transaction().to_string());
+                (
+                    json!({ "outcome": "unknown", "transaction": transaction, "detail": detail }),
+                    unknown_text(token, &problem),
+                )
+            }
+        };
+        drop(if as_json { writeln!(io::stdout(), "{report}") } else { writeln!(io::stderr(), "error: {text}") });
+        terminate(signal)
+    }
+}
+
+/// The `detail` of an unknown outcome in JSON.
+pub(super) fn unknown_detail(token: &Unresolved, problem: &Problem) -> Value {
+    let (transaction, valid_until) = (token.transaction().to_string(), history::time(token.valid_until()));
+    json!({ "transaction": transaction, "valid_until": valid_until, "problem": json::problem(problem) })
+}
+
+pub(super) fn unknown_text(token: &Unresolved, problem: &Problem) -> String {
+    format!(
+        "the outcome is unknown: {problem}. The transaction can commit until {}. Look it up with `seriatim wallet \
+         transaction {}`",
+        history::time(token.valid_until()),
+        token.transaction()
+    )
+}
+
+/// Ends the process by the signal itself. After an ordinary exit, a shell would continue its script with the next payment.
+fn terminate(signal: i32) -> ! {
+    // process 1 cannot be killed by its own signal
+    if std::process::id() != 1 {
+        drop(signal_hook::low_level::emulate_default_handler(signal));
+    }
+    std::process::exit(128 + signal)
+}

@@ -1,0 +1,65 @@
+//! Wallet commands that a signal interrupts.
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::basics::{errors, run, seriatim, text};
+use super::support::{TestCluster, eventually, in_time, key};
+
+/// Relays one connection until the client has sent `marker`. Returns the sockets, which stay open but relay nothing more.
+async fn relay_until(listener: &TcpListener, node: &str, marker: &[u8]) -> [TcpStream; 2] {
+    let (mut client, mut node) = (listener.accept().await.unwrap().0, TcpStream::connect(node).await.unwrap());
+    let ((mut from_client, mut to_client), (mut from_node, mut to_node)) = (client.split(), node.split());
+    let mut sent = Vec::new();
+    let requests = async {
+        while !sent.windows(marker.len()).any(|window| window == marker) {
+            let forwarded = sent.len();
+            sent.reserve(1 << 16);
+            assert_ne!(from_client.read_buf(&mut sent).await.unwrap(), 0);
+            to_node.write_all(&sent[forwarded..]).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = requests => {}
+        ended = copy(&mut from_node, &mut to_client) => panic!("the node closed the connection: {ended:?}"),
+    }
+    [client, node]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_write_reports_whether_it_was_submitted() {
+    let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let (node, file) = (cluster.address(1), directory.path().join("bank.key"));
+    key(1).save(&file).unwrap();
+    let wallet = ["wallet", "--json", "--key", file.to_str().unwrap(), "--endpoint"];
+    let direct = async |command: &[&str]| run(&[&wallet[..], &[node.as_str()], command].concat()).await;
+    eventually(|| async { direct(&["issue", "CASH", "9", "--reference", "I"]).await.status.success().then_some(()) })
+        .await;
+    // a position of the bank, which only a transaction contains
+    let position = [b"CASH".as_slice(), key(1).party().as_bytes()].concat();
+    for (command, signal, marker, outcome) in [
+        ("issue", Signal::INT, b"HTTP/2".as_slice(), "failed"),
+        ("issue", Signal::INT, &position, "unknown"),
+        ("redeem", Signal::TERM, &position, "unknown"),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut write = seriatim(&wallet);
+        write.arg(listener.local_addr().unwrap().to_string()).args([command, "CASH", "5", "--reference", command]);
+        let child = write.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let _sockets = in_time(relay_until(&listener, node.as_str(), marker)).await;
+        kill_process(Pid::from_child(&child), signal).unwrap();
+        let output = tokio::task::spawn_blocking(|| child.wait_with_output().unwrap()).await.unwrap();
+        assert_eq!(output.status.signal(), Some(signal.as_raw()), "{}", errors(&output));
+        let report: Value = serde_json::from_str(&text(&output)).unwrap();
+        assert_eq!(report["outcome"], outcome, "{report}");
+        if outcome == "unknown" {
+            assert_eq!(report["detail"]["problem"]["effect"], "unknown");
+            assert_eq!(report["transaction"].as_str().unwrap().len(), 64);
+        }
+    }
+}
