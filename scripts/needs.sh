@@ -25,6 +25,7 @@ find_what_is_missing() {
     needs "root with iproute2" 'namespaces::tests::|hardship::.*a_full_disk|is_process_1|a_killed_runner|two_development_clusters' may_isolate
     needs "curl, jq, openssl or xxd" 'the_page_of_the_desk_works|the_page_of_the_encoding' installed curl jq openssl xxd
     needs "python3-venv or curl" 'python_client|the_python_verifier|the_page_of_the_encoding|answer_as_their_documents_say' has_venv
+    needs "Python 3.10 or newer" 'python_sdk_' python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))'
     needs "Node.js or curl" 'typescript_client' installed node npm npx curl
     needs "script of util-linux" 'asks_at_a_terminal' script --quiet --return --command true /dev/null
     needs nginx 'pass_through_nginx' installed nginx

@@ -66,7 +66,11 @@ fn this_package_asks_for_every_feature_of_every_library() {
         libraries.map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>()
     };
     let asked = libraries(&["--package", "architecture", "--edges", "normal,build"]);
-    let missing: Vec<String> = libraries(&["--workspace"]).difference(&asked).cloned().collect();
+    // Only the Python package uses PyO3, which `./demo` must not compile.
+    let is_pyo3 = |library: &&String| library.starts_with("pyo3") || library.starts_with("target-lexicon ");
+    assert_eq!(asked.iter().find(is_pyo3), None);
+    let all = libraries(&["--workspace"]);
+    let missing: Vec<&String> = all.difference(&asked).filter(|library| !is_pyo3(library)).collect();
     assert!(missing.is_empty(), "add to lab/architecture/Cargo.toml: {missing:#?}");
 }
 

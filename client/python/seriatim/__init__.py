@@ -1,0 +1,63 @@
+"""The Python SDK of Seriatim, a distributed settlement ledger.
+
+Every write takes a reference. To recover from any failure, repeat the call: a reference settles at most once, for as
+long as the ledger retains it.
+
+>>> import seriatim as s
+>>> with s.in_memory() as ledger:  # or s.connect(["a:7400", "b:7400"], ledger="venue")
+...     alice, bob = ledger.account(s.Key.generate()), ledger.account(s.Key.generate())
+...     usd = alice.define_asset("USD", name="US dollar", decimals=2)
+...     issued = alice.issue("I-1", to=alice.party, amount=usd("1000"))
+...     for attempt in range(2):
+...         paid = alice.pay("P-1", to=bob.party, amount=usd("100.50"))
+...     print(bob.balance(usd).available)
+100.50 USD
+
+`seriatim.aio` has the same methods for asyncio, and `seriatim.testing` injects failures in tests.
+"""
+
+from . import _native, aio, testing
+from ._blocking import Account, Events, Ledger, connect, in_memory
+from ._errors import Error, Invalid, OutcomeUnknown, Pruned, ReferenceConflict, Rejected, Restored, Unavailable
+from ._proofs import TrustedKeys, verify_proof
+from ._signing import Key, Signer, SigningRequest
+from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, State, Transfer
+
+__version__ = _native.VERSION
+
+__all__ = [
+    "Account",
+    "Amount",
+    "Asset",
+    "Balance",
+    "Cursor",
+    "Error",
+    "Event",
+    "Events",
+    "Invalid",
+    "Key",
+    "Ledger",
+    "OutcomeUnknown",
+    "Party",
+    "Pruned",
+    "ReferenceConflict",
+    "Rejected",
+    "Restored",
+    "Settlement",
+    "Signer",
+    "SigningRequest",
+    "State",
+    "Transfer",
+    "TrustedKeys",
+    "Unavailable",
+    "aio",
+    "connect",
+    "in_memory",
+    "testing",
+    "verify_proof",
+]
+
+# Tracebacks and pickles use the public names, so stored pickles do not depend on the private modules.
+for _name in __all__:
+    if getattr(globals()[_name], "__module__", "").startswith("seriatim._"):
+        globals()[_name].__module__ = __name__

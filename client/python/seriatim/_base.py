@@ -1,0 +1,145 @@
+"""The parts of the blocking and asyncio APIs that do not wait."""
+
+from __future__ import annotations
+
+import os
+from asyncio import CancelledError
+from collections.abc import Iterable
+from datetime import datetime
+from typing import TYPE_CHECKING, NoReturn
+
+from . import _native
+from ._convert import Duration, FilePath, from_unix_millis, to_millis, to_unix_millis
+from ._errors import Invalid
+from ._signing import Signers
+from ._values import Amount, Cursor, Event, Party, Settlement
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class Connected:
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"{type(self).__name__} objects cannot be pickled: connect again in the other process")
+
+
+class BaseLedger(Connected):
+    def __init__(self, name: str, connection: _native._Connection) -> None:
+        self._name = name
+        self._native, queue = connection
+        self._signers = Signers(queue)
+
+    @property
+    def name(self) -> str:
+        """The ledger's name."""
+        return self._name
+
+    def now(self) -> datetime:
+        """Return the time from which to compute ``not_after``: the local time, corrected if the ledger is ahead."""
+        return from_unix_millis(self._native.now())
+
+    def __repr__(self) -> str:
+        return f"<Ledger {self._name!r}>"
+
+    def _close_if_interrupted(self, error: BaseException | None) -> bool:
+        """Close in the background after Ctrl-C or a cancellation, which must not wait for writes in flight."""
+        interrupted = isinstance(error, (KeyboardInterrupt, CancelledError))
+        if interrupted and (call := self._native.close()) is not None:
+            call.start()
+        return interrupted
+
+    def _attestation(self, settlement: Settlement) -> _native.Call[object]:
+        if isinstance(settlement._source, tuple):
+            raise Invalid("this settlement is a copy: pass the result of account.lookup() instead")
+        return self._native.wait_for_attestation(settlement._source)
+
+
+class BaseAccount(Connected):
+    def __init__(self, native: _native.Account) -> None:
+        self._native = native
+        self._party = native.party()
+
+    @property
+    def party(self) -> Party:
+        """The party for which the account acts. Others use it to pay this account."""
+        return self._party
+
+    def __repr__(self) -> str:
+        return f"<Account of {self._party}>"
+
+    def _limited(self, timeout: Duration | None, not_after: datetime | None = None) -> _native.Account:
+        if timeout is None and not_after is None:
+            return self._native
+        return self._native.with_limits(
+            None if timeout is None else to_millis("timeout", timeout),
+            None if not_after is None else to_unix_millis("not_after", not_after),
+        )
+
+
+class BaseEvents(Connected):
+    def __init__(self, native: _native.Events) -> None:
+        self._native = native
+
+    @property
+    def cursor(self) -> Cursor | None:
+        """The position after the last returned event.
+
+        It also advances over other parties' batches. Store it when `poll` returns None, so that an idle party's
+        position is not pruned.
+        """
+        return self._native.cursor()
+
+    @property
+    def closed(self) -> bool:
+        """Whether the stream has ended, because it or its ledger was closed."""
+        return self._native.is_closed()
+
+    def close(self) -> None:
+        """End the stream, including an iteration that is waiting in another thread or task."""
+        self._native.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def _pop(self) -> Event | None:
+        item = self._native.pop()
+        return None if item is None else Event(Settlement(item[0]), item[1])
+
+
+def connection(
+    endpoints: str | Iterable[str],
+    ledger: str,
+    ca: FilePath | None,
+    cert: FilePath | None,
+    key: FilePath | None,
+    timeout: Duration,
+    strategy: str | None,
+) -> _native.Call[_native._Connection]:
+    addresses = [part.strip() for part in endpoints.split(",")] if isinstance(endpoints, str) else list(endpoints)
+    own = None
+    if cert is not None or key is not None:
+        if ca is None or cert is None or key is None:
+            raise Invalid("mutual TLS needs three files: pass ca, cert and key together")
+        own = os.fspath(cert), os.fspath(key)
+    authority = None if ca is None else os.fspath(ca)
+    return _native.connect(addresses, ledger, authority, own, to_millis("timeout", timeout), strategy)
+
+
+def to_amount(amount: Amount) -> _native._Amount:
+    if not isinstance(amount, Amount):
+        raise TypeError(f'expected an Amount, such as usd("1.50"), not {type(amount).__name__}')
+    return amount.asset.id, amount.asset.decimals, str(amount.minor_units)
+
+
+def to_trade(
+    deliver: Amount, receive: Amount, expires_in: Duration | None = None, their_reference: str | None = None
+) -> _native._Trade:
+    expires_in_ms = None if expires_in is None else to_millis("expires_in", expires_in)
+    return to_amount(deliver), to_amount(receive), expires_in_ms, their_reference
+
+
+def step_from(step: bytes | _native.Settlement) -> bytes | Settlement:
+    return step if isinstance(step, bytes) else Settlement(step)

@@ -1,0 +1,384 @@
+"""The blocking API. `seriatim.aio` mirrors it, and a test compares their signatures."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from . import _native
+from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_trade
+from ._calls import run
+from ._convert import Duration, FilePath, to_millis, to_party
+from ._signing import Signer
+from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, balance_from
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+def connect(
+    endpoints: str | Iterable[str],
+    *,
+    ledger: str,
+    ca: FilePath | None = None,
+    cert: FilePath | None = None,
+    key: FilePath | None = None,
+    timeout: Duration = 30,
+    strategy: str | None = None,
+) -> Ledger:
+    """Connect to a cluster.
+
+    Args:
+        endpoints: The ``host:port`` addresses of all nodes, as a list or separated by commas.
+        ledger: The ledger's name. Nodes of any other ledger are refused.
+        ca: The PEM file of the cluster's CA certificate, which enables TLS.
+        cert: The PEM file of this client's certificate, for mutual TLS.
+        key: The PEM file of that certificate's private key.
+        timeout: The default timeout of each call, including retries, in seconds or as a timedelta.
+        strategy: The contention strategy of accounts. The default is ``"shards:4:200"``.
+
+    Raises:
+        Invalid: An address, a file or the strategy is invalid.
+        Unavailable: No node of the ledger responded in time.
+    """
+    return Ledger(ledger, run(connection(endpoints, ledger, ca, cert, key, timeout, strategy)))
+
+
+def in_memory(*, timeout: Duration = 30) -> Ledger:
+    """Create an empty in-memory ledger and connect to it.
+
+    Use `seriatim.testing.LocalLedger` to inject failures or advance the clock.
+    """
+    return Ledger("memory", run(_native.LocalLedger("memory").connect(to_millis("timeout", timeout))))
+
+
+class Ledger(BaseLedger):
+    """A connection to a ledger, created by `connect`. Threads can share it, but each process needs its own."""
+
+    def account(self, signer: Signer, party: Party | None = None) -> Account:
+        """Open a party's account. Keep it for the lifetime of the connection.
+
+        Args:
+            signer: A `Key` or an external `Signer`.
+            party: The party to act for. The default is the signer's party.
+        """
+        return Account(run(self._signers.open_account(self._native, signer, party, None)))
+
+    def asset(self, id: str) -> Asset:
+        """Look up an asset by its id, ``SYMBOL@ISSUER``.
+
+        >>> ledger.asset(f"USD@{alice.party}").decimals
+        2
+        """
+        return Asset(*run(self._native.asset(id)))
+
+    def cursor(self) -> Cursor:
+        """Return the position at the end of the log, from which `Account.events` yields only new events."""
+        return run(self._native.cursor())
+
+    def wait_for_attestation(self, settlement: Settlement) -> None:
+        """Wait until the ledger's provers have attested a settlement, up to the connection's timeout.
+
+        Raises:
+            Unavailable: The timeout passed, the ledger has no provers, or a prover refuted the batch.
+            Invalid: The settlement came from a proof, an exception or a pickle. Get it from `Account.lookup`.
+        """
+        run(self._attestation(settlement))
+
+    def close(self) -> None:
+        """Refuse new calls, end event streams, and wait up to the timeout for writes in flight."""
+        if (call := self._native.close()) is not None:
+            run(call)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if not self._close_if_interrupted(error):
+            self.close()
+
+
+class Account(BaseAccount):
+    """A party with its signer, created by `Ledger.account`. Concurrent calls are batched automatically.
+
+    Every write takes a *reference*: your own id for the settlement, unique for this party. **To recover from any
+    failure, repeat the call.** A repeat returns the original settlement for as long as the ledger retains the
+    reference. Using the reference with different content raises `ReferenceConflict`.
+
+    Every write also accepts these arguments:
+
+    * ``timeout``: how long to wait before raising `OutcomeUnknown`, in seconds or as a timedelta.
+    * ``not_after``: an aware datetime, at most 30 days ahead, from which the write can no longer commit. Pass the
+      same time in every repeat. `Rejected` with code 200 is then final, and a repeat that is too late to be checked
+      raises `Pruned`.
+
+    Interrupting or cancelling a write stops only the wait. The exception's ``reference`` attribute names the write.
+    """
+
+    def define_asset(
+        self,
+        symbol: str,
+        name: str,
+        decimals: int,
+        *,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Asset:
+        """Describe an asset that this party issues. The call can be repeated, but the description cannot change.
+
+        >>> eur = alice.define_asset("EUR", name="Euro", decimals=2)
+        """
+        return Asset(*run(self._limited(timeout, not_after).define_asset(symbol, name, decimals)))
+
+    def issue(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        amount: Amount,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Create units of an asset that this party issues, and credit them to a party.
+
+        >>> print(alice.issue("I-1", to=bob.party, amount=usd("500")).state)
+        settled
+        """
+        call = self._limited(timeout, not_after).issue(reference, to_party(to), to_amount(amount))
+        return Settlement(run(call, reference))
+
+    def pay(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        amount: Amount,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Pay another party, at most once per reference.
+
+        >>> paid = alice.pay("P-1", to=bob.party, amount=usd("100.50"))
+        >>> alice.pay("P-1", to=bob.party, amount=usd("100.50")) == paid
+        True
+
+        Raises:
+            Rejected: The call had no effect, for example because of insufficient funds (code 400).
+            ReferenceConflict: The reference belongs to a different settlement.
+            Unavailable: The signer failed or the ledger is overloaded. Repeat the call.
+            OutcomeUnknown: The payment may have settled. Repeat the call.
+        """
+        call = self._limited(timeout, not_after).pay(reference, to_party(to), to_amount(amount))
+        return Settlement(run(call, reference))
+
+    def propose(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        deliver: Amount,
+        receive: Amount,
+        expires_in: Duration | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Propose a trade and lock the amount to deliver. A repeat returns the trade's current state.
+
+        The proposal expires after `expires_in`, which defaults to ten minutes.
+
+        >>> print(alice.propose("T-1", to=bob.party, deliver=usd("100"), receive=bond("5")).state)
+        proposed
+        >>> print(bob.accept("T-1", from_=alice.party, deliver=bond("5"), receive=usd("100")).state)
+        settled
+        """
+        trade = to_trade(deliver, receive, expires_in)
+        return Settlement(run(self._limited(timeout, not_after).propose(reference, to_party(to), trade), reference))
+
+    def accept(
+        self,
+        reference: str,
+        *,
+        from_: Party,
+        deliver: Amount,
+        receive: Amount,
+        their_reference: str | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Settle a counterparty's proposal if it has exactly these terms.
+
+        Args:
+            reference: This party's reference for the trade.
+            from_: The proposer.
+            deliver: The amount that this party pays.
+            receive: The amount that the proposer pays.
+            their_reference: The proposer's reference or the terms id. The default is `reference`.
+
+        Raises:
+            Rejected: The proposal does not exist, has ended or has other terms, or the funds are insufficient.
+        """
+        trade = to_trade(deliver, receive, None, their_reference)
+        return Settlement(run(self._limited(timeout, not_after).accept(reference, to_party(from_), trade), reference))
+
+    def reject(
+        self, their_reference: str, *, from_: Party, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
+        """Reject a counterparty's proposal and release its funds.
+
+        The call also succeeds if the proposal was withdrawn or has expired.
+
+        Raises:
+            Rejected: The trade has already settled (code 213).
+        """
+        call = self._limited(timeout, not_after).reject(their_reference, to_party(from_))
+        return Settlement(run(call, their_reference))
+
+    def withdraw(
+        self, reference: str, *, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
+        """Withdraw this party's proposal and release its funds.
+
+        The call also succeeds if the proposal was rejected or has expired.
+
+        Raises:
+            Rejected: The trade has already settled (code 213).
+        """
+        return Settlement(run(self._limited(timeout, not_after).withdraw(reference), reference))
+
+    def offer(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        deliver: Amount,
+        receive: Amount,
+        expires_in: Duration | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> bytes | Settlement:
+        """Start a swap that both parties sign in one transaction.
+
+        The offer expires after `expires_in`, which defaults to 20 seconds.
+
+        >>> cash, bonds = usd("100"), bond("5")
+        >>> offer = alice.offer("S-1", to=bob.party, deliver=cash, receive=bonds)
+        >>> acceptance = bob.countersign("S-1", offer, from_=alice.party, deliver=bonds, receive=cash)
+        >>> print(alice.complete("S-1", acceptance, to=bob.party, deliver=cash, receive=bonds).state)
+        settled
+
+        Returns:
+            The offer to send to the counterparty, or the settlement if the swap has already settled.
+        """
+        trade = to_trade(deliver, receive, expires_in)
+        return step_from(run(self._limited(timeout, not_after).offer(reference, to_party(to), trade), reference))
+
+    def countersign(
+        self,
+        reference: str,
+        offer: bytes,
+        *,
+        from_: Party,
+        deliver: Amount,
+        receive: Amount,
+        expires_in: Duration | None = None,
+        their_reference: str | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> bytes | Settlement:
+        """Sign a counterparty's offer if it has exactly these terms. Call `wait` to learn the outcome.
+
+        A signature cannot be revoked, so an offer that is valid for longer than `expires_in` is refused. Pass
+        `their_reference` if the counterparty's reference differs from this party's.
+
+        Returns:
+            The acceptance to send back, or the settlement if the swap has already settled.
+        """
+        trade = to_trade(deliver, receive, expires_in, their_reference)
+        call = self._limited(timeout, not_after).countersign(reference, to_party(from_), trade, offer)
+        return step_from(run(call, reference))
+
+    def complete(
+        self,
+        reference: str,
+        acceptance: bytes,
+        *,
+        to: Party,
+        deliver: Amount,
+        receive: Amount,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Check, sign and submit the acceptance of this party's offer. This also works after a restart.
+
+        Raises:
+            Rejected: The acceptance differs from the terms, or the offer has expired. Start again with `offer`.
+        """
+        trade = to_trade(deliver, receive)
+        call = self._limited(timeout, not_after).complete(reference, to_party(to), trade, acceptance)
+        return Settlement(run(call, reference))
+
+    def wait(self, reference: str, *, timeout: Duration | None = None) -> Settlement:
+        """Wait until a proposal ends or a countersigned swap settles. Check the state of the result.
+
+        Raises:
+            Rejected: The offer that this process countersigned has expired.
+            OutcomeUnknown: The trade was still open at the timeout.
+        """
+        return Settlement(run(self._limited(timeout).wait(reference), reference))
+
+    def lookup(self, reference: str, *, timeout: Duration | None = None) -> Settlement | None:
+        """Return the settlement with this party's reference, or None. A write in flight may still use the reference."""
+        found = run(self._limited(timeout).lookup(reference))
+        return None if found is None else Settlement(found)
+
+    def balance(self, asset: Asset, *, timeout: Duration | None = None) -> Balance:
+        """Return the party's balance of one asset.
+
+        >>> alice.balance(usd).available.decimal
+        Decimal('10000.00')
+        """
+        return balance_from(run(self._limited(timeout).balance(str(asset))))
+
+    def balances(self, *, timeout: Duration | None = None) -> list[Balance]:
+        """Return the balance of every asset that the party holds."""
+        return [balance_from(fields) for fields in run(self._limited(timeout).balances())]
+
+    def proposals(self, *, timeout: Duration | None = None) -> list[Settlement]:
+        """Return the open, unexpired proposals from and to this party."""
+        return [Settlement(found) for found in run(self._limited(timeout).proposals())]
+
+    def proof(self, reference: str, *, timeout: Duration | None = None) -> str:
+        """Return a settlement's proof as JSON, for `verify_proof`. Fetch it before the ledger prunes the settlement."""
+        return run(self._limited(timeout).proof(reference))
+
+    def events(self, after: Cursor | None = None) -> Events:
+        """Stream the party's events in log order, after a stored cursor or from the first batch.
+
+        >>> next(alice.events()).settlement.reference_of(alice.party)
+        'cash'
+        """
+        return Events(self._native.events(after))
+
+
+class Events(BaseEvents):
+    """An iterator over a party's events, which waits for new events until it or its ledger is closed.
+
+    The stream reconnects automatically. It raises `Unavailable` if no node responds within the timeout, and can then
+    be used again. It raises `Pruned` or `Restored` instead of skipping events.
+    """
+
+    def poll(self, timeout: Duration | None = None) -> Event | None:
+        """Return the next event, or None if the timeout passes or the stream is closed."""
+        timeout_ms = None if timeout is None else to_millis("timeout", timeout)
+        while (event := self._pop()) is None and run(self._native.fill(timeout_ms)):
+            pass
+        return event
+
+    def __iter__(self) -> Events:
+        return self
+
+    def __next__(self) -> Event:
+        if (event := self.poll()) is None:
+            raise StopIteration
+        return event

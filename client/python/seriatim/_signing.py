@@ -1,0 +1,230 @@
+"""Keys, and signers that keep their keys elsewhere."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import inspect
+import itertools
+import json
+import logging
+import os
+import threading
+from collections.abc import Awaitable, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Literal, NoReturn, Protocol
+
+from . import _native
+from ._calls import run
+from ._convert import FilePath, from_unix_millis, to_party
+from ._errors import Invalid
+from ._values import Party
+
+LOG = logging.getLogger("seriatim")
+IDLE_THREADS_MAX = 4
+TIMEOUT_CHECK_SECONDS = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class SigningRequest:
+    """A request for an external signer's signature.
+
+    One transaction can carry many settlements, or none if it only splits or merges the party's own funds.
+
+    Attributes:
+        kind: ``"transaction"``, or ``"read_credential"`` for reading a private ledger.
+        message: The 48 bytes to sign with Ed25519.
+        valid_until: The time at which the signature expires.
+        encoded: The canonical encoding, from which a remote signer can derive `message` itself.
+        body: The decoded content. A read credential has the keys ``ledger`` and ``party``. A transaction has
+            ``ledger``, ``transaction``, ``signers``, and these lists of dictionaries:
+
+            * ``references``: party, reference
+            * ``inputs`` and ``outputs``: type (position, allocation or grant), owner, asset, minor_units.
+              Allocations, which lock funds for a trade, also have terms, leg, return_to and expires_at.
+            * ``terms``: action (propose, settle or reject), id, legs (payer, receiver, asset, minor_units)
+            * ``command``: legs for which the ledger selects the inputs
+            * ``supply``: asset, minor_units
+            * ``assets``: asset, name, decimals
+    """
+
+    kind: Literal["transaction", "read_credential"]
+    message: bytes
+    valid_until: datetime
+    encoded: bytes = field(repr=False)
+    body: Mapping[str, Any] = field(hash=False)
+
+
+class Signer(Protocol):
+    """Signs for a party whose key is kept elsewhere, such as in an HSM or a key service."""
+
+    @property
+    def party(self) -> Party:
+        """The party for which the signer signs."""
+
+    def sign(self, request: SigningRequest, /) -> bytes | Awaitable[bytes]:
+        """Return the 64-byte Ed25519 signature of ``request.message``, or raise an exception to refuse.
+
+        A plain method runs on background threads, so it may block and must be thread-safe. With `seriatim.aio`, the
+        method may also be ``async``. It then runs in the event loop that opened the account.
+        """
+
+
+class Key:
+    """An Ed25519 private key in this process. Create one with `generate`, `load` or `from_seed`."""
+
+    __slots__ = ("_native",)
+
+    def __init__(self, native: _native.Key) -> None:
+        if not isinstance(native, _native.Key):
+            raise TypeError("create a key with Key.generate(), Key.load() or Key.from_seed()")
+        self._native = native
+
+    @classmethod
+    def generate(cls) -> Key:
+        """Create a random key."""
+        return cls.from_seed(os.urandom(32))
+
+    @classmethod
+    def from_seed(cls, seed: bytes) -> Key:
+        """Derive a key from 32 secret bytes."""
+        seed = bytes(memoryview(seed))
+        if len(seed) != 32:
+            raise Invalid(f"a seed must have 32 bytes, not {len(seed)}")
+        return cls(_native.Key(seed))
+
+    @classmethod
+    def load(cls, path: FilePath) -> Key:
+        """Read a file written by `save` or ``seriatim wallet keygen``.
+
+        Raises:
+            Invalid: The file is missing, malformed, or readable by other users.
+        """
+        return cls(_native.Key.load(os.fspath(path)))
+
+    def save(self, path: FilePath) -> None:
+        """Write the key to a new file that only its owner can read.
+
+        Raises:
+            Invalid: The file exists or cannot be written.
+        """
+        self._native.save(os.fspath(path))
+
+    @property
+    def party(self) -> Party:
+        """The party for which the key signs."""
+        return self._native.party()
+
+    def sign(self, request: SigningRequest, /) -> bytes:
+        """Sign a request. A `Signer` that enforces a policy can delegate to this method."""
+        return self._native.sign(request.message)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("pickling a Key would expose its secret: pass the path of its file and call Key.load()")
+
+    def __repr__(self) -> str:
+        return f"<Key of {self.party}>"
+
+
+class Signers:
+    """Serves one connection's signing requests on daemon threads, so that a hung signer cannot prevent an exit.
+
+    One thread always waits for the next request. The extension limits the concurrent requests of each signer.
+    """
+
+    def __init__(self, queue: _native.SigningQueue) -> None:
+        self.queue = queue
+        self.ids = itertools.count()
+        self.signers: dict[int, tuple[Signer, asyncio.AbstractEventLoop | None]] = {}
+        self.lock = threading.Lock()
+        self.idle_threads = 0
+
+    def open_account(
+        self, ledger: _native.Ledger, signer: Signer, party: Party | None, loop: asyncio.AbstractEventLoop | None
+    ) -> _native.Call[_native.Account]:
+        if not (hasattr(signer, "party") and callable(getattr(signer, "sign", None))):
+            raise TypeError(f"a signer must be a Key or have `party` and `sign(request)`, not {type(signer).__name__}")
+        owner = to_party(signer.party if party is None else party)
+        # A subclass may override sign().
+        if type(signer) is Key:
+            return ledger.account(owner, signer._native)
+        if loop is None and inspect.iscoroutinefunction(signer.sign):
+            raise TypeError("an async signer needs an event loop: connect with seriatim.aio")
+        signer_id = next(self.ids)
+        call = ledger.external_account(owner, to_party(signer.party), signer_id)
+        self.signers[signer_id] = signer, loop
+        with self.lock:
+            self.ensure_idle_thread()
+        return call
+
+    def ensure_idle_thread(self) -> None:
+        if self.idle_threads == 0:
+            threading.Thread(target=self.serve, name="seriatim-signer", daemon=True).start()
+            self.idle_threads = 1
+
+    def serve(self) -> None:
+        while (message := run(self.queue.receive())) is not None:
+            signer_id, request = message
+            if request is None:
+                self.signers.pop(signer_id, None)
+                continue
+            # Without another thread, for example during interpreter shutdown, requests wait for this thread.
+            with self.lock, contextlib.suppress(RuntimeError):
+                self.idle_threads -= 1
+                self.ensure_idle_thread()
+            self.respond(signer_id, request)
+            with self.lock:
+                if self.idle_threads >= IDLE_THREADS_MAX:
+                    return
+                self.idle_threads += 1
+
+    def respond(self, signer_id: int, request: _native.SigningRequest) -> None:
+        entry = self.signers.get(signer_id)
+        if entry is None or not request.is_awaited():
+            request.fail("the request timed out")
+            return
+        signer, loop = entry
+        try:
+            signature = signer.sign(decode(request))
+            if inspect.isawaitable(signature):
+                signature = await_signature(signature, loop, request)
+            if not isinstance(signature, (bytes, bytearray)) or len(signature) != 64:
+                raise TypeError("sign() must return the 64 bytes of an Ed25519 signature")
+            request.respond(bytes(signature))
+        except BaseException as error:
+            request.fail(f"the signer raised {error!r}")
+            LOG.info("An external signer failed", exc_info=True)
+
+
+def decode(request: _native.SigningRequest) -> SigningRequest:
+    def convert(fields: dict[str, Any]) -> dict[str, Any]:
+        if "minor_units" in fields:
+            fields["minor_units"] = int(fields["minor_units"])
+        if "expires_at" in fields:
+            fields["expires_at"] = from_unix_millis(fields["expires_at"])
+        return fields
+
+    body = json.loads(request.decoded, object_hook=convert)
+    kind, valid_until = body.pop("kind"), from_unix_millis(body.pop("valid_until"))
+    return SigningRequest(kind, request.message, valid_until, request.encoded, body)
+
+
+def await_signature(
+    signature: Awaitable[bytes], loop: asyncio.AbstractEventLoop | None, request: _native.SigningRequest
+) -> bytes:
+    """Await a signature in the loop, and cancel it if the request times out."""
+    if loop is None or loop.is_closed():
+        if inspect.iscoroutine(signature):
+            signature.close()
+        raise RuntimeError("an async signer needs an event loop: open the account with seriatim.aio in a running loop")
+
+    async def wait() -> bytes:
+        return await signature
+
+    future = asyncio.run_coroutine_threadsafe(wait(), loop)
+    while not future.done() and request.is_awaited():
+        concurrent.futures.wait([future], TIMEOUT_CHECK_SECONDS)
+    future.cancel()
+    return future.result()

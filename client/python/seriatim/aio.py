@@ -1,0 +1,366 @@
+"""The asyncio API. It has the same methods as the blocking API, and uses the same values and exceptions.
+
+Cancelling a write stops only the wait: repeat the call to learn its outcome. Cancelling a wait for an event loses no
+event.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Generator, Iterable
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from . import _native
+from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_trade
+from ._calls import run_async
+from ._convert import Duration, FilePath, to_millis, to_party
+from ._proofs import TrustedKeys, verification
+from ._signing import Signer
+from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, balance_from
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+__all__ = ["Account", "Connecting", "Events", "Ledger", "connect", "in_memory", "verify_proof"]
+
+
+def connect(
+    endpoints: str | Iterable[str],
+    *,
+    ledger: str,
+    ca: FilePath | None = None,
+    cert: FilePath | None = None,
+    key: FilePath | None = None,
+    timeout: Duration = 30,
+    strategy: str | None = None,
+) -> Connecting:
+    """Connect to a cluster.
+
+    See `seriatim.connect`.
+    """
+    return Connecting(ledger, connection(endpoints, ledger, ca, cert, key, timeout, strategy))
+
+
+def in_memory(*, timeout: Duration = 30) -> Connecting:
+    """Create an empty in-memory ledger and connect to it.
+
+    See `seriatim.in_memory`.
+    """
+    return Connecting("memory", _native.LocalLedger("memory").connect(to_millis("timeout", timeout)))
+
+
+async def verify_proof(proof: str | bytes, trusted: TrustedKeys | FilePath) -> Settlement:
+    """Verify a proof offline, and return the settlement that it proves.
+
+    See `seriatim.verify_proof`.
+    """
+    return Settlement(await run_async(verification(proof, trusted)))
+
+
+class Ledger(BaseLedger):
+    """A connection to a ledger, created by `connect`. Tasks can share it, but each process needs its own."""
+
+    async def account(self, signer: Signer, party: Party | None = None) -> Account:
+        """Open a party's account. Keep it for the lifetime of the connection.
+
+        See `seriatim.Ledger.account`.
+        """
+        return Account(
+            await run_async(self._signers.open_account(self._native, signer, party, asyncio.get_running_loop()))
+        )
+
+    async def asset(self, id: str) -> Asset:
+        """Look up an asset by its id, ``SYMBOL@ISSUER``.
+
+        See `seriatim.Ledger.asset`.
+        """
+        return Asset(*await run_async(self._native.asset(id)))
+
+    async def cursor(self) -> Cursor:
+        """Return the position at the end of the log, from which `Account.events` yields only new events."""
+        return await run_async(self._native.cursor())
+
+    async def wait_for_attestation(self, settlement: Settlement) -> None:
+        """Wait until the ledger's provers have attested a settlement, up to the connection's timeout."""
+        await run_async(self._attestation(settlement))
+
+    async def close(self) -> None:
+        """Refuse new calls, end event streams, and wait up to the timeout for writes in flight."""
+        if (call := self._native.close()) is not None:
+            await run_async(call)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if not self._close_if_interrupted(error):
+            await self.close()
+
+
+class Account(BaseAccount):
+    """A party with its signer, created by `Ledger.account`. Concurrent calls are batched automatically.
+
+    See `seriatim.Account`.
+    """
+
+    async def define_asset(
+        self,
+        symbol: str,
+        name: str,
+        decimals: int,
+        *,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Asset:
+        """Describe an asset that this party issues. The call can be repeated, but the description cannot change.
+
+        See `seriatim.Account.define_asset`.
+        """
+        return Asset(*await run_async(self._limited(timeout, not_after).define_asset(symbol, name, decimals)))
+
+    async def issue(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        amount: Amount,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Create units of an asset that this party issues, and credit them to a party.
+
+        See `seriatim.Account.issue`.
+        """
+        call = self._limited(timeout, not_after).issue(reference, to_party(to), to_amount(amount))
+        return Settlement(await run_async(call, reference))
+
+    async def pay(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        amount: Amount,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Pay another party, at most once per reference.
+
+        See `seriatim.Account.pay`.
+        """
+        call = self._limited(timeout, not_after).pay(reference, to_party(to), to_amount(amount))
+        return Settlement(await run_async(call, reference))
+
+    async def propose(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        deliver: Amount,
+        receive: Amount,
+        expires_in: Duration | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Propose a trade and lock the amount to deliver. A repeat returns the trade's current state.
+
+        See `seriatim.Account.propose`.
+        """
+        trade = to_trade(deliver, receive, expires_in)
+        return Settlement(
+            await run_async(self._limited(timeout, not_after).propose(reference, to_party(to), trade), reference)
+        )
+
+    async def accept(
+        self,
+        reference: str,
+        *,
+        from_: Party,
+        deliver: Amount,
+        receive: Amount,
+        their_reference: str | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Settle a counterparty's proposal if it has exactly these terms.
+
+        See `seriatim.Account.accept`.
+        """
+        trade = to_trade(deliver, receive, None, their_reference)
+        return Settlement(
+            await run_async(self._limited(timeout, not_after).accept(reference, to_party(from_), trade), reference)
+        )
+
+    async def reject(
+        self, their_reference: str, *, from_: Party, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
+        """Reject a counterparty's proposal and release its funds.
+
+        See `seriatim.Account.reject`.
+        """
+        call = self._limited(timeout, not_after).reject(their_reference, to_party(from_))
+        return Settlement(await run_async(call, their_reference))
+
+    async def withdraw(
+        self, reference: str, *, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
+        """Withdraw this party's proposal and release its funds.
+
+        See `seriatim.Account.withdraw`.
+        """
+        return Settlement(await run_async(self._limited(timeout, not_after).withdraw(reference), reference))
+
+    async def offer(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        deliver: Amount,
+        receive: Amount,
+        expires_in: Duration | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> bytes | Settlement:
+        """Start a swap that both parties sign in one transaction.
+
+        See `seriatim.Account.offer`.
+        """
+        trade = to_trade(deliver, receive, expires_in)
+        return step_from(
+            await run_async(self._limited(timeout, not_after).offer(reference, to_party(to), trade), reference)
+        )
+
+    async def countersign(
+        self,
+        reference: str,
+        offer: bytes,
+        *,
+        from_: Party,
+        deliver: Amount,
+        receive: Amount,
+        expires_in: Duration | None = None,
+        their_reference: str | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> bytes | Settlement:
+        """Sign a counterparty's offer if it has exactly these terms. Call `wait` to learn the outcome.
+
+        See `seriatim.Account.countersign`.
+        """
+        trade = to_trade(deliver, receive, expires_in, their_reference)
+        call = self._limited(timeout, not_after).countersign(reference, to_party(from_), trade, offer)
+        return step_from(await run_async(call, reference))
+
+    async def complete(
+        self,
+        reference: str,
+        acceptance: bytes,
+        *,
+        to: Party,
+        deliver: Amount,
+        receive: Amount,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Check, sign and submit the acceptance of this party's offer. This also works after a restart.
+
+        See `seriatim.Account.complete`.
+        """
+        trade = to_trade(deliver, receive)
+        call = self._limited(timeout, not_after).complete(reference, to_party(to), trade, acceptance)
+        return Settlement(await run_async(call, reference))
+
+    async def wait(self, reference: str, *, timeout: Duration | None = None) -> Settlement:
+        """Wait until a proposal ends or a countersigned swap settles. Check the state of the result.
+
+        See `seriatim.Account.wait`.
+        """
+        return Settlement(await run_async(self._limited(timeout).wait(reference), reference))
+
+    async def lookup(self, reference: str, *, timeout: Duration | None = None) -> Settlement | None:
+        """Return the settlement with this party's reference, or None. A write in flight may still use the reference."""
+        found = await run_async(self._limited(timeout).lookup(reference))
+        return None if found is None else Settlement(found)
+
+    async def balance(self, asset: Asset, *, timeout: Duration | None = None) -> Balance:
+        """Return the party's balance of one asset.
+
+        See `seriatim.Account.balance`.
+        """
+        return balance_from(await run_async(self._limited(timeout).balance(str(asset))))
+
+    async def balances(self, *, timeout: Duration | None = None) -> list[Balance]:
+        """Return the balance of every asset that the party holds."""
+        return [balance_from(fields) for fields in await run_async(self._limited(timeout).balances())]
+
+    async def proposals(self, *, timeout: Duration | None = None) -> list[Settlement]:
+        """Return the open, unexpired proposals from and to this party."""
+        return [Settlement(found) for found in await run_async(self._limited(timeout).proposals())]
+
+    async def proof(self, reference: str, *, timeout: Duration | None = None) -> str:
+        """Return a settlement's proof as JSON, for `verify_proof`. Fetch it before the ledger prunes the settlement."""
+        return await run_async(self._limited(timeout).proof(reference))
+
+    def events(self, after: Cursor | None = None) -> Events:
+        """Stream the party's events in log order, after a stored cursor or from the first batch.
+
+        See `seriatim.Account.events`.
+        """
+        return Events(self._native.events(after))
+
+
+class Events(BaseEvents):
+    """An async iterator over a party's events, which waits for new events until it or its ledger is closed.
+
+    See `seriatim.Events`.
+    """
+
+    async def poll(self, timeout: Duration | None = None) -> Event | None:
+        """Return the next event, or None if the timeout passes or the stream is closed."""
+        timeout_ms = None if timeout is None else to_millis("timeout", timeout)
+        while (event := self._pop()) is None and await run_async(self._native.fill(timeout_ms)):
+            pass
+        return event
+
+    def __aiter__(self) -> Events:
+        return self
+
+    async def __anext__(self) -> Event:
+        if (event := await self.poll()) is None:
+            raise StopAsyncIteration
+        return event
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.close()
+
+
+class Connecting(Coroutine[Any, Any, Ledger]):
+    """A coroutine that returns a `Ledger`. Await it, or use it directly in ``async with``."""
+
+    def __init__(self, name: str, call: _native.Call[_native._Connection]) -> None:
+        async def connect() -> Ledger:
+            return Ledger(name, await run_async(call))
+
+        self._coroutine = connect()
+
+    def send(self, value: Any) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *exception: Any) -> Any:
+        return self._coroutine.throw(*exception)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __await__(self) -> Generator[Any, None, Ledger]:
+        return self._coroutine.__await__()
+
+    async def __aenter__(self) -> Ledger:
+        self._ledger = await self
+        return self._ledger
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        await self._ledger.__aexit__(kind, error, traceback)

@@ -1,0 +1,243 @@
+//! The binding of [`settle::Account`].
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use client::settle::{self, ErrorKind, SwapStep};
+use pyo3::prelude::*;
+
+use crate::call::Call;
+use crate::connection::Connection;
+use crate::events::Events;
+use crate::failure::{Failure, Fallible};
+use crate::runtime::{self, ProcessBound};
+use crate::values::{AmountFields, Party, Settlement, amount_fields};
+
+/// The asset's id, the decimals with which the amount was converted, and the minor units.
+type AmountArgument = (String, Option<u8>, String);
+/// The amounts to deliver and receive, the expiry in milliseconds, and the counterparty's reference.
+type TradeArgument = (AmountArgument, AmountArgument, Option<u64>, Option<String>);
+
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Account(ProcessBound<Arc<Handle>>);
+
+struct Handle {
+    connection: Arc<Connection>,
+    account: settle::Account,
+    /// Set if it differs from the connection's timeout.
+    timeout: Option<Duration>,
+}
+
+impl Handle {
+    async fn amount(&self, (id, decimals, minor_units): AmountArgument) -> Fallible<settle::Amount> {
+        let matches = |asset: &settle::Asset| decimals.is_none() || asset.decimals() == decimals;
+        let asset = match self.connection.cached_asset(&id).filter(matches) {
+            Some(asset) => asset,
+            None => Box::pin(self.fetch_asset_for_write(&id)).await?,
+        };
+        if !matches(&asset) {
+            return Err(Failure::invalid(format_args!(
+                "{id} has different decimals on this ledger: create the amount from ledger.asset()"
+            )));
+        }
+        let minor_units = minor_units.parse().map_err(|_overflow| Failure::invalid(client::AmountFault::TooLarge))?;
+        Ok(asset.minor_units(minor_units)?)
+    }
+
+    /// An unavailable ledger leaves the outcome unknown, because an earlier call may have used the write's reference.
+    async fn fetch_asset_for_write(&self, id: &str) -> Fallible<settle::Asset> {
+        match tokio::time::timeout(self.timeout.unwrap_or(Duration::MAX), self.connection.fetch_asset(id)).await {
+            Ok(Err(failure)) if failure.kind == ErrorKind::Unavailable => {
+                Err(Failure::outcome_unknown(failure.message))
+            }
+            Ok(result) => result,
+            Err(_elapsed) => Err(Failure::outcome_unknown("no node responded in time")),
+        }
+    }
+
+    async fn trade(&self, counterparty: ledger::Party, argument: TradeArgument) -> Fallible<settle::Trade> {
+        let (deliver, receive, expires_in_ms, their_reference) = argument;
+        let mut trade = settle::Trade::new(counterparty, self.amount(deliver).await?, self.amount(receive).await?);
+        if let Some(millis) = expires_in_ms {
+            trade = trade.expires_in(Duration::from_millis(millis));
+        }
+        if let Some(reference) = their_reference {
+            trade = trade.their_reference(&reference);
+        }
+        Ok(trade)
+    }
+}
+
+#[derive(IntoPyObject)]
+enum Step {
+    Send(Vec<u8>),
+    Settled(Settlement),
+}
+
+impl From<SwapStep> for Step {
+    fn from(step: SwapStep) -> Self {
+        match step {
+            SwapStep::Send(message) => Self::Send(message),
+            SwapStep::Settled(settlement) => Self::Settled(Settlement(settlement)),
+        }
+    }
+}
+
+fn balance_fields(balance: &settle::Balance) -> (AmountFields, AmountFields) {
+    (amount_fields(balance.available()), amount_fields(balance.locked()))
+}
+
+impl Account {
+    pub(crate) fn new(connection: Arc<Connection>, account: settle::Account) -> Self {
+        Self(ProcessBound::new(Arc::new(Handle { connection, account, timeout: None })))
+    }
+
+    fn handle(&self) -> Fallible<Arc<Handle>> {
+        self.0.get().cloned()
+    }
+}
+
+#[pymethods]
+impl Account {
+    fn party(&self) -> Fallible<String> {
+        Ok(self.0.get()?.account.party().to_string())
+    }
+
+    fn with_limits(&self, timeout_ms: Option<u64>, not_after_ms: Option<u64>) -> Fallible<Self> {
+        let (handle, timeout) = (self.0.get()?, timeout_ms.map(Duration::from_millis));
+        let mut account = handle.account.clone();
+        if let Some(timeout) = timeout {
+            account = account.timeout(timeout);
+        }
+        if let Some(millis) = not_after_ms {
+            account = account.not_after(UNIX_EPOCH + Duration::from_millis(millis));
+        }
+        Ok(Self(self.0.sibling(Arc::new(Handle {
+            connection: Arc::clone(&handle.connection),
+            account,
+            timeout,
+        }))))
+    }
+
+    fn define_asset(&self, symbol: String, name: String, decimals: i64) -> Fallible<Call> {
+        // the SDK refuses u8::MAX with a message that states the limit
+        let decimals = u8::try_from(decimals).unwrap_or(u8::MAX);
+        let handle = self.handle()?;
+        Ok(Call::write(async move {
+            let asset = handle.account.define_asset(&symbol, &name, decimals).await?;
+            Ok(handle.connection.cache_asset(&asset))
+        }))
+    }
+
+    fn issue(&self, reference: String, to: &Party, amount: AmountArgument) -> Fallible<Call> {
+        let (handle, to) = (self.handle()?, to.0);
+        Ok(Call::write(async move {
+            let amount = handle.amount(amount).await?;
+            Ok(Settlement(handle.account.issue(&reference, to, amount).await?))
+        }))
+    }
+
+    fn pay(&self, reference: String, to: &Party, amount: AmountArgument) -> Fallible<Call> {
+        let (handle, to) = (self.handle()?, to.0);
+        Ok(Call::write(async move {
+            let amount = handle.amount(amount).await?;
+            Ok(Settlement(handle.account.pay(&reference, to, amount).await?))
+        }))
+    }
+
+    fn propose(&self, reference: String, party: &Party, trade: TradeArgument) -> Fallible<Call> {
+        let (handle, party) = (self.handle()?, party.0);
+        Ok(Call::write(async move {
+            let trade = handle.trade(party, trade).await?;
+            Ok(Settlement(handle.account.propose(&reference, &trade).await?))
+        }))
+    }
+
+    fn accept(&self, reference: String, party: &Party, trade: TradeArgument) -> Fallible<Call> {
+        let (handle, party) = (self.handle()?, party.0);
+        Ok(Call::write(async move {
+            let trade = handle.trade(party, trade).await?;
+            Ok(Settlement(handle.account.accept(&reference, &trade).await?))
+        }))
+    }
+
+    fn offer(&self, reference: String, party: &Party, trade: TradeArgument) -> Fallible<Call> {
+        let (handle, party) = (self.handle()?, party.0);
+        Ok(Call::write(async move {
+            let trade = handle.trade(party, trade).await?;
+            Ok(Step::from(handle.account.offer(&reference, &trade).await?))
+        }))
+    }
+
+    fn countersign(&self, reference: String, party: &Party, trade: TradeArgument, offer: Vec<u8>) -> Fallible<Call> {
+        let (handle, party) = (self.handle()?, party.0);
+        Ok(Call::write(async move {
+            let trade = handle.trade(party, trade).await?;
+            Ok(Step::from(handle.account.countersign(&reference, &trade, &offer).await?))
+        }))
+    }
+
+    fn complete(&self, reference: String, party: &Party, trade: TradeArgument, acceptance: Vec<u8>) -> Fallible<Call> {
+        let (handle, party) = (self.handle()?, party.0);
+        Ok(Call::write(async move {
+            let trade = handle.trade(party, trade).await?;
+            Ok(Settlement(handle.account.complete(&reference, &trade, &acceptance).await?))
+        }))
+    }
+
+    fn reject(&self, their_reference: String, proposer: &Party) -> Fallible<Call> {
+        let (handle, proposer) = (self.handle()?, proposer.0);
+        Ok(Call::write(async move { Ok(Settlement(handle.account.reject(&their_reference, proposer).await?)) }))
+    }
+
+    fn withdraw(&self, reference: String) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::write(async move { Ok(Settlement(handle.account.withdraw(&reference).await?)) }))
+    }
+
+    fn wait(&self, reference: String) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::read(async move { Ok(Settlement(handle.account.wait(&reference).await?)) }))
+    }
+
+    fn lookup(&self, reference: String) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::read(async move { Ok(handle.account.lookup(&reference).await?.map(Settlement)) }))
+    }
+
+    fn proof(&self, reference: String) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::read(async move { Ok(handle.account.proof(&reference).await?) }))
+    }
+
+    fn proposals(&self) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::read(async move {
+            Ok(handle.account.proposals().await?.into_iter().map(Settlement).collect::<Vec<_>>())
+        }))
+    }
+
+    fn balances(&self) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::read(async move {
+            Ok(handle.account.balances().await?.iter().map(balance_fields).collect::<Vec<_>>())
+        }))
+    }
+
+    fn balance(&self, id: String) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::read(async move {
+            let asset = match handle.connection.cached_asset(&id).filter(|asset| asset.decimals().is_some()) {
+                Some(asset) => asset,
+                None => handle.connection.fetch_asset(&id).await?,
+            };
+            Ok(balance_fields(&handle.account.balance(&asset).await?))
+        }))
+    }
+
+    fn events(&self, py: Python<'_>, after: Option<&str>) -> PyResult<Events> {
+        let handle = self.0.get()?;
+        let after = after.map(str::parse::<settle::Cursor>).transpose().map_err(Failure::from)?;
+        Ok(Events::start(runtime::current(py)?, handle.account.clone(), after))
+    }
+}

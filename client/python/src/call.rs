@@ -1,0 +1,101 @@
+//! Asynchronous operations, and the blocking way to run them.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{AbortHandle, BoxFuture, abortable};
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+
+use crate::failure::{Failure, Fallible};
+use crate::lock;
+use crate::runtime::{self, ProcessBound};
+
+/// Converts a result on the Python thread that receives it.
+pub(crate) type Completion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+
+/// An operation that runs once it is started or submitted to a port.
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Call {
+    future: Mutex<Option<BoxFuture<'static, Completion>>>,
+    abort: Option<ProcessBound<AbortHandle>>,
+}
+
+impl Call {
+    /// An operation that continues when its caller stops waiting.
+    pub(crate) fn write<T>(future: impl Future<Output = Fallible<T>> + Send + 'static) -> Self
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let future = AssertUnwindSafe(future).catch_unwind().map(|result| -> Completion {
+            let result = result.unwrap_or_else(|panic| Err(Failure::from_panic(&*panic)));
+            Box::new(move |py| result?.into_py_any(py))
+        });
+        Self { future: Mutex::new(Some(future.boxed())), abort: None }
+    }
+
+    /// An operation that ends when its caller stops waiting.
+    pub(crate) fn read<T>(future: impl Future<Output = Fallible<T>> + Send + 'static) -> Self
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let (future, abort) = abortable(future);
+        let future = future.map(|result| result.unwrap_or_else(|aborted| Err(Failure::invalid(aborted))));
+        Self { abort: Some(ProcessBound::new(abort)), ..Self::write(future) }
+    }
+
+    pub(crate) fn take(&self) -> Fallible<BoxFuture<'static, Completion>> {
+        lock(&self.future).take().ok_or_else(|| Failure::invalid("the call has already been started"))
+    }
+}
+
+#[pymethods]
+impl Call {
+    fn start(&self, py: Python<'_>) -> PyResult<Running> {
+        let (future, slot) = (self.take()?, Arc::new(Slot::default()));
+        let running = Running(ProcessBound::new(Arc::clone(&slot)));
+        runtime::current(py)?.spawn(future.map(move |completion| {
+            *lock(&slot.completion) = Some(completion);
+            slot.filled.notify_one();
+        }));
+        Ok(running)
+    }
+
+    fn abandon(&self) {
+        if let Some(Ok(abort)) = self.abort.as_ref().map(ProcessBound::get) {
+            abort.abort();
+        }
+    }
+}
+
+#[derive(Default)]
+struct Slot {
+    completion: Mutex<Option<Completion>>,
+    filled: Condvar,
+}
+
+/// A started call for which a thread waits.
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Running(ProcessBound<Arc<Slot>>);
+
+#[pymethods]
+impl Running {
+    /// Waits without the GIL. Returns the result in a tuple, or `None` if the call has not finished.
+    fn wait(&self, py: Python<'_>, timeout_ms: u64) -> PyResult<Option<(Py<PyAny>,)>> {
+        let (slot, timeout) = (self.0.get()?, Duration::from_millis(timeout_ms));
+        let completion = py.detach(|| {
+            let waited = slot.filled.wait_timeout_while(lock(&slot.completion), timeout, |slot| slot.is_none());
+            waited.unwrap_or_else(PoisonError::into_inner).0.take()
+        });
+        completion.map(|completion| Ok((completion(py)?,))).transpose()
+    }
+}
+
+/// Lets tests check how a panic is reported. Release builds omit it.
+#[cfg(debug_assertions)]
+#[pyfunction]
+pub(crate) fn panicking_call() -> Call {
+    Call::write::<()>(async { panic!("injected by a test") })
+}

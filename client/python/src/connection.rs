@@ -1,0 +1,138 @@
+//! The binding of [`settle::Ledger`].
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::settle::{self, LedgerBuilder};
+use client::{Signer, TlsFiles, TlsOwnFiles};
+use futures::channel::mpsc;
+use pyo3::prelude::*;
+
+use crate::account::Account;
+use crate::call::Call;
+use crate::failure::{Failure, Fallible};
+use crate::lock;
+use crate::runtime::ProcessBound;
+use crate::signer::{ExternalSigner, Message, SigningQueue};
+use crate::values::{AssetFields, Key, Party, Settlement, asset_fields};
+
+/// The asset cache is cleared when it reaches this size.
+const ASSETS_MAX: usize = 100_000;
+
+#[pyfunction]
+pub(crate) fn connect(
+    endpoints: Vec<String>,
+    name: &str,
+    authority: Option<PathBuf>,
+    own: Option<(PathBuf, PathBuf)>,
+    timeout_ms: u64,
+    strategy: Option<&str>,
+) -> Fallible<Call> {
+    let mut builder = settle::Ledger::builder(name).endpoints(endpoints);
+    if let Some(authority) = authority {
+        let own = own.map(|(certificate, key)| TlsOwnFiles { certificate, key });
+        builder = builder.tls(TlsFiles { authority, own });
+    }
+    if let Some(strategy) = strategy {
+        builder = builder.strategy(strategy.parse().map_err(Failure::invalid)?);
+    }
+    Ok(Ledger::open(builder, timeout_ms))
+}
+
+/// The state that a ledger shares with its accounts.
+pub(crate) struct Connection {
+    ledger: settle::Ledger,
+    /// Python's assets are plain values, so that they can be pickled. This maps their ids back to the SDK's assets.
+    assets: Mutex<HashMap<String, settle::Asset>>,
+    signing: mpsc::UnboundedSender<Message>,
+}
+
+impl Connection {
+    pub(crate) fn cache_asset(&self, asset: &settle::Asset) -> AssetFields {
+        let mut assets = lock(&self.assets);
+        if assets.len() >= ASSETS_MAX {
+            assets.clear();
+        }
+        assets.insert(asset.to_string(), asset.clone());
+        asset_fields(asset)
+    }
+
+    pub(crate) fn cached_asset(&self, id: &str) -> Option<settle::Asset> {
+        lock(&self.assets).get(id).cloned()
+    }
+
+    pub(crate) async fn fetch_asset(&self, id: &str) -> Fallible<settle::Asset> {
+        let asset = Box::pin(self.ledger.asset(id)).await?;
+        self.cache_asset(&asset);
+        Ok(asset)
+    }
+}
+
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Ledger(ProcessBound<Arc<Connection>>);
+
+impl Ledger {
+    pub(crate) fn open(builder: LedgerBuilder, timeout_ms: u64) -> Call {
+        Call::read(async move {
+            let ledger = Box::pin(builder.timeout(Duration::from_millis(timeout_ms)).connect()).await?;
+            let (signing, queue) = SigningQueue::open();
+            let connection = Connection { ledger, assets: Mutex::default(), signing };
+            Ok((Self(ProcessBound::new(Arc::new(connection))), queue))
+        })
+    }
+
+    fn connection(&self) -> Fallible<Arc<Connection>> {
+        self.0.get().cloned()
+    }
+
+    fn open_account(&self, party: ledger::Party, signer: Arc<dyn Signer>) -> Fallible<Call> {
+        let connection = self.connection()?;
+        Ok(Call::read(async move {
+            let account = Box::pin(connection.ledger.account_for(party, signer)).await?;
+            Ok(Account::new(connection, account))
+        }))
+    }
+}
+
+#[pymethods]
+impl Ledger {
+    fn account(&self, party: &Party, key: &Key) -> Fallible<Call> {
+        self.open_account(party.0, Arc::new(key.0.clone()))
+    }
+
+    fn external_account(&self, party: &Party, signer_party: &Party, signer_id: u64) -> Fallible<Call> {
+        let signer = ExternalSigner::new(signer_id, signer_party.0, self.0.get()?.signing.clone());
+        self.open_account(party.0, Arc::new(signer))
+    }
+
+    fn asset(&self, id: String) -> Fallible<Call> {
+        let connection = self.connection()?;
+        Ok(Call::read(async move { Ok(asset_fields(&connection.fetch_asset(&id).await?)) }))
+    }
+
+    fn now(&self) -> Fallible<u64> {
+        Ok(self.0.get()?.ledger.client().now().unix_millis())
+    }
+
+    fn cursor(&self) -> Fallible<Call> {
+        let connection = self.connection()?;
+        Ok(Call::read(async move { Ok(connection.ledger.cursor().await?.to_string()) }))
+    }
+
+    fn wait_for_attestation(&self, settlement: &Settlement) -> Fallible<Call> {
+        let (connection, settlement) = (self.connection()?, settlement.0.clone());
+        Ok(Call::read(async move { Ok(connection.ledger.wait_for_attestation(&settlement).await?) }))
+    }
+
+    /// Returns `None` in a forked child, which has nothing to close.
+    fn close(&self) -> Option<Call> {
+        let connection = self.connection().ok()?;
+        Some(Call::write(async move {
+            connection.ledger.close().await;
+            connection.signing.close_channel();
+            Ok(())
+        }))
+    }
+}

@@ -1,0 +1,96 @@
+//! The binding of the in-memory ledger.
+
+use std::iter::repeat_n;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::settle;
+use client::testkit::{self, LocalNode, Mishap};
+use pyo3::prelude::*;
+use seams::{Clock, SystemClock};
+
+use crate::call::Call;
+use crate::connection::Ledger;
+use crate::failure::Fallible;
+use crate::runtime::ProcessBound;
+
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct LocalLedger(ProcessBound<Local>);
+
+struct Local {
+    name: String,
+    ledger: testkit::LocalLedger,
+    node: Arc<LocalNode>,
+}
+
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Backup(testkit::LocalBackup);
+
+#[pymethods]
+impl LocalLedger {
+    #[new]
+    fn new(name: String) -> Self {
+        let ledger = testkit::LocalLedger::new(&name);
+        // without an incarnation, clients cannot detect a restore
+        ledger.set_incarnation([1; 16]);
+        // applications compute `not_after` from the system's clock
+        let behind = SystemClock.unix_millis().saturating_sub(ledger.clock().unix_millis());
+        ledger.clock().advance(Duration::from_millis(behind));
+        Self(ProcessBound::new(Local { name, node: ledger.node(), ledger }))
+    }
+
+    fn connect(&self, timeout_ms: u64) -> Fallible<Call> {
+        let local = self.0.get()?;
+        let (node, clock) = (Arc::clone(&local.node), local.ledger.clock());
+        let builder = settle::Ledger::builder(&local.name).client(|client| client.node(node).clock(clock));
+        Ok(Ledger::open(builder, timeout_ms))
+    }
+
+    fn trusted(&self) -> Fallible<String> {
+        self.0.get().map(|local| local.ledger.trusted().to_string())
+    }
+
+    fn now(&self) -> Fallible<u64> {
+        self.0.get().map(|local| local.ledger.clock().unix_millis())
+    }
+
+    fn advance(&self, millis: u64) -> Fallible<()> {
+        self.0.get().map(|local| local.ledger.clock().advance(Duration::from_millis(millis)))
+    }
+
+    fn lose_responses(&self, count: u16) -> Fallible<()> {
+        self.0.get().map(|local| local.node.plan(repeat_n(Mishap::LoseAnswer, count.into())))
+    }
+
+    fn lose_requests(&self, count: u16) -> Fallible<()> {
+        self.0.get().map(|local| local.node.plan(repeat_n(Mishap::LoseRequest, count.into())))
+    }
+
+    fn hold_writes(&self) -> Fallible<()> {
+        self.0.get().map(|local| local.node.hold_submissions())
+    }
+
+    fn backup(&self) -> Fallible<Backup> {
+        self.0.get().map(|local| Backup(local.ledger.backup()))
+    }
+
+    fn restore(&self, backup: &Backup) -> Fallible<()> {
+        self.0.get().map(|local| local.ledger.restore(&backup.0))
+    }
+
+    fn stop(&self) -> Fallible<()> {
+        self.0.get().map(|local| local.node.stop())
+    }
+
+    fn recover(&self) -> Fallible<()> {
+        let node = &self.0.get()?.node;
+        node.forget_plans();
+        node.release_submissions();
+        node.start();
+        Ok(())
+    }
+
+    fn prune(&self, references: bool) -> Fallible<()> {
+        self.0.get().map(|local| if references { local.ledger.prune_history() } else { local.ledger.prune_batches() })
+    }
+}

@@ -1,0 +1,86 @@
+//! Runs calls for one asyncio event loop.
+//!
+//! Waking a thread costs more than the rest of the bridge, so both directions are batched. The loop submits many calls as
+//! one task. Completions collect in a queue, and only the first writes to the socket that the loop watches. The queue holds
+//! at most one entry for each submitted call.
+
+use std::io::{Read, Write};
+use std::mem;
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex};
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use pyo3::prelude::*;
+
+use crate::call::{Call, Completion};
+use crate::lock;
+use crate::runtime::{self, ProcessBound};
+
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Port(ProcessBound<Arc<Queue>>);
+
+/// Owns both ends of the socket, so that a write cannot raise SIGPIPE after the loop has closed.
+struct Queue {
+    completed: Mutex<Vec<(u64, Completion)>>,
+    reader: UnixStream,
+    writer: UnixStream,
+}
+
+impl Queue {
+    fn push(&self, completions: Vec<(u64, Completion)>) {
+        let mut completed = lock(&self.completed);
+        let was_empty = completed.is_empty();
+        completed.extend(completions);
+        drop(completed);
+        if was_empty {
+            // if the socket is full, the loop wakes anyway
+            drop((&self.writer).write(&[0]));
+        }
+    }
+}
+
+#[pymethods]
+impl Port {
+    #[new]
+    fn new() -> PyResult<Self> {
+        let (reader, writer) = UnixStream::pair()?;
+        reader.set_nonblocking(true)?;
+        writer.set_nonblocking(true)?;
+        Ok(Self(ProcessBound::new(Arc::new(Queue { completed: Mutex::default(), reader, writer }))))
+    }
+
+    fn fileno(&self) -> PyResult<RawFd> {
+        Ok(self.0.get()?.reader.as_raw_fd())
+    }
+
+    /// Starts calls, each with a token that identifies its completion.
+    fn submit(&self, py: Python<'_>, calls: Vec<(u64, Bound<'_, Call>)>) -> PyResult<()> {
+        let (queue, running) = (Arc::clone(self.0.get()?), FuturesUnordered::new());
+        let chunk = calls.len().max(1);
+        for (token, call) in calls {
+            running.push(call.get().take()?.map(move |completion| (token, completion)));
+        }
+        runtime::current(py)?.spawn(async move {
+            let mut chunks = running.ready_chunks(chunk);
+            while let Some(completions) = chunks.next().await {
+                queue.push(completions);
+            }
+        });
+        Ok(())
+    }
+
+    /// For each finished call: its token, whether it succeeded, and its result or exception.
+    fn drain(&self, py: Python<'_>) -> PyResult<Vec<(u64, bool, Py<PyAny>)>> {
+        let queue = self.0.get()?;
+        // Reading after the queue is emptied could discard the wake-up of a later completion.
+        drop((&queue.reader).read(&mut [0; 64]));
+        let completed = mem::take(&mut *lock(&queue.completed));
+        let convert = |(token, completion): (u64, Completion)| match completion(py) {
+            Ok(value) => (token, true, value),
+            Err(error) => (token, false, error.into_value(py).into_any()),
+        };
+        Ok(completed.into_iter().map(convert).collect())
+    }
+}

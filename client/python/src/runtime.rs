@@ -1,0 +1,108 @@
+//! The Tokio runtime, which starts on first use in each process.
+//!
+//! A forked child inherits the parent's memory but not its threads, so it starts a runtime of its own. That also reseeds
+//! nonces: their generators are thread-local, and only runtime threads use them.
+
+use std::sync::{Mutex, mpsc};
+use std::time::Duration;
+use std::{mem, process, thread};
+
+use pyo3::prelude::*;
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use crate::failure::{Failure, Fallible};
+use crate::lock;
+
+/// One interpreter cannot keep more threads busy, and a host often runs one interpreter per core.
+const WORKERS_MAX: usize = 4;
+/// How long a fork waits for each worker to finish its current poll.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Locked only with the GIL held.
+static CURRENT: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
+
+struct ProcessRuntime {
+    process: u32,
+    /// Never dropped, because a shutdown would delay the interpreter's exit.
+    runtime: &'static Runtime,
+    /// Several Python threads may be about to fork.
+    forks: usize,
+    /// Dropping a sender resumes its worker.
+    paused: Vec<mpsc::Sender<()>>,
+}
+
+pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
+    let (mut current, process) = (lock(&CURRENT), process::id());
+    if let Some(own) = current.as_ref().filter(|current| current.process == process) {
+        return Ok(own.runtime);
+    }
+    let workers = thread::available_parallelism().map_or(1, usize::from).min(WORKERS_MAX);
+    let runtime = Builder::new_multi_thread().worker_threads(workers).thread_name("seriatim").enable_all().build()?;
+    let runtime = &*Box::leak(Box::new(runtime));
+    mem::forget(current.replace(ProcessRuntime { process, runtime, forks: 0, paused: Vec::new() }));
+    Ok(runtime)
+}
+
+/// Pauses the workers between tasks, so that the child inherits no process-wide lock in a locked state.
+#[pyfunction]
+pub(crate) fn before_fork() {
+    let mut current = lock(&CURRENT);
+    let Some(own) = current.as_mut().filter(|current| current.process == process::id()) else { return };
+    own.forks += 1;
+    while own.paused.len() < own.runtime.metrics().num_workers() {
+        let ((arrive, arrived), (resume, resumed)) = (mpsc::channel::<()>(), mpsc::channel());
+        own.paused.push(resume);
+        own.runtime.spawn(async move {
+            drop(arrive);
+            let _disconnected = resumed.recv();
+        });
+        let _disconnected = arrived.recv_timeout(PAUSE_TIMEOUT);
+    }
+}
+
+#[pyfunction]
+pub(crate) fn after_fork_in_parent() {
+    let mut current = lock(&CURRENT);
+    let Some(own) = current.as_mut().filter(|current| current.process == process::id()) else { return };
+    own.forks = own.forks.saturating_sub(1);
+    if own.forks == 0 {
+        own.paused.clear();
+    }
+}
+
+/// A value that only the process that created it may use or drop. In a forked child, its destructor could wait for
+/// threads that do not exist, or deregister the parent's sockets.
+pub(crate) struct ProcessBound<T> {
+    process: u32,
+    /// Destructors may spawn tasks.
+    runtime: Option<Handle>,
+    value: Option<T>,
+}
+
+impl<T> ProcessBound<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Self { process: process::id(), runtime: Handle::try_current().ok(), value: Some(value) }
+    }
+
+    /// Binds another value to the same process and runtime.
+    pub(crate) fn sibling<U>(&self, value: U) -> ProcessBound<U> {
+        ProcessBound { process: self.process, runtime: self.runtime.clone(), value: Some(value) }
+    }
+
+    pub(crate) fn get(&self) -> Fallible<&T> {
+        self.value.as_ref().filter(|_| self.process == process::id()).ok_or_else(|| {
+            Failure::invalid("this connection was inherited through fork(): connect again in the child process")
+        })
+    }
+}
+
+impl<T> Drop for ProcessBound<T> {
+    fn drop(&mut self) {
+        if self.process == process::id() {
+            let _context = self.runtime.as_ref().map(Handle::enter);
+            drop(self.value.take());
+        } else {
+            mem::forget(self.value.take());
+        }
+    }
+}

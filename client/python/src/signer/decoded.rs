@@ -1,0 +1,97 @@
+//! The content of a signing request as JSON. The docstring of `seriatim.SigningRequest` describes the fields.
+
+use ledger::{
+    Body, Command, Contract, Intent, Leg, Movements, Note, SupplyChange, Terms, TermsAction, TermsEntry, UnsignedPass,
+};
+use serde_json::{Value, json};
+
+pub(super) fn credential(pass: &UnsignedPass) -> Value {
+    json!({
+        "kind": "read_credential",
+        "valid_until": pass.valid_until.unix_millis(),
+        "ledger": pass.cluster.to_string(),
+        "party": pass.party.to_string(),
+    })
+}
+
+pub(super) fn transaction(body: &Body) -> Value {
+    let none = Movements { inputs: vec![], references: vec![], outputs: vec![], supply: vec![], terms: vec![] };
+    let (movements, command) = match &body.intent {
+        Intent::Movements(movements) => (movements, Vec::new()),
+        Intent::Command(Command::Settle { terms }) => (&none, legs(terms)),
+        &Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
+            (&none, vec![leg(&Leg { payer: from, receiver: to, asset, quantity })])
+        }
+    };
+    let (mut references, mut assets) = (Vec::new(), Vec::new());
+    for note in &body.notes {
+        match note {
+            Note::Reference { party, reference, .. } => {
+                references.push(json!({ "party": party.to_string(), "reference": reference.as_str() }));
+            }
+            Note::Description(description) => assets.push(json!({
+                "asset": description.asset.to_string(),
+                "name": description.name.as_str(),
+                "decimals": description.decimals,
+            })),
+        }
+    }
+    json!({
+        "kind": "transaction",
+        "valid_until": body.valid_until.unix_millis(),
+        "ledger": body.cluster.to_string(),
+        "transaction": body.id().to_string(),
+        "signers": body.signers.iter().map(ToString::to_string).collect::<Value>(),
+        "references": references,
+        "assets": assets,
+        "inputs": movements.inputs.iter().map(|input| contract(&input.contract)).collect::<Value>(),
+        "outputs": movements.outputs.iter().map(contract).collect::<Value>(),
+        "supply": movements.supply.iter().map(supply).collect::<Value>(),
+        "terms": movements.terms.iter().map(terms).collect::<Value>(),
+        "command": command,
+    })
+}
+
+fn contract(contract: &Contract) -> Value {
+    let mut fields = match contract {
+        Contract::Position(position) => json!({ "type": "position", "owner": position.owner.to_string() }),
+        Contract::Grant(grant) => json!({ "type": "grant", "owner": grant.owner.to_string() }),
+        Contract::Allocation(allocation) => json!({
+            "type": "allocation",
+            "owner": allocation.payer.to_string(),
+            "terms": allocation.terms.to_string(),
+            "leg": allocation.leg,
+            "return_to": allocation.return_to.to_string(),
+            "expires_at": allocation.expires_at.unix_millis(),
+        }),
+    };
+    fields["asset"] = contract.asset().to_string().into();
+    fields["minor_units"] = contract.value().map_or(0, |(_, quantity)| quantity.minor_units()).to_string().into();
+    fields
+}
+
+fn supply(change: &SupplyChange) -> Value {
+    json!({ "asset": change.asset.to_string(), "minor_units": change.quantity.minor_units().to_string() })
+}
+
+fn terms(entry: &TermsEntry) -> Value {
+    let action = match entry.action {
+        TermsAction::Propose => "propose",
+        TermsAction::Settle => "settle",
+        TermsAction::Reject => "reject",
+    };
+    json!({ "action": action, "id": entry.terms.id().to_string(), "legs": legs(&entry.terms) })
+}
+
+fn legs(terms: &Terms) -> Vec<Value> {
+    terms.legs.iter().map(leg).collect()
+}
+
+fn leg(leg: &Leg) -> Value {
+    json!({
+        "payer": leg.payer.to_string(),
+        "receiver": leg.receiver.to_string(),
+        "asset": leg.asset.to_string(),
+        "minor_units": leg.quantity.minor_units().to_string(),
+    })
+}

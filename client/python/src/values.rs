@@ -1,0 +1,122 @@
+//! Parties, keys, and the tuples from which Python builds its own value classes.
+
+use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
+
+use client::{DecimalAmount, KeyFault, settle};
+use pyo3::prelude::*;
+
+use crate::failure::{Failure, Fallible};
+
+/// The id, decimals and name.
+pub(crate) type AssetFields = (String, Option<u8>, Option<String>);
+/// The asset and the minor units.
+pub(crate) type AmountFields = (AssetFields, String);
+/// The payer, receiver and amount.
+type TransferFields = (String, String, AmountFields);
+/// The state, transaction, batch, terms, transfers, references, expiry in Unix milliseconds, and whether it is a repeat.
+type SettlementFields = (
+    &'static str,
+    String,
+    Option<u64>,
+    Option<String>,
+    Vec<TransferFields>,
+    Vec<(String, String)>,
+    Option<u128>,
+    bool,
+);
+
+pub(crate) fn asset_fields(asset: &settle::Asset) -> AssetFields {
+    (asset.to_string(), asset.decimals(), asset.name().map(str::to_owned))
+}
+
+pub(crate) fn amount_fields(amount: &settle::Amount) -> AmountFields {
+    (asset_fields(amount.asset()), amount.minor_units())
+}
+
+pub(crate) fn settlement_fields(settlement: &settle::Settlement) -> SettlementFields {
+    let transfer = |transfer: &settle::Transfer| {
+        (transfer.payer().to_string(), transfer.receiver().to_string(), amount_fields(transfer.amount()))
+    };
+    (
+        settlement.state().name(),
+        settlement.transaction().to_string(),
+        settlement.batch(),
+        settlement.terms().map(|terms| terms.to_string()),
+        settlement.transfers().iter().map(transfer).collect(),
+        settlement.references().iter().map(|(party, reference)| (party.to_string(), reference.to_string())).collect(),
+        settlement.expires_at().map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()),
+        settlement.is_repeat(),
+    )
+}
+
+/// Converts a decimal text to minor units.
+#[pyfunction]
+pub(crate) fn parse_amount(text: &str, decimals: u8) -> Fallible<String> {
+    let quantity = text.parse::<DecimalAmount>().and_then(|amount| amount.quantity(Some(decimals)));
+    let quantity = quantity.map_err(|fault| Failure::invalid(format_args!("invalid amount '{text:.60}': {fault}")))?;
+    Ok(quantity.minor_units().to_string())
+}
+
+/// A settlement whose fields are converted only if Python reads them.
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Settlement(pub(crate) settle::Settlement);
+
+#[pymethods]
+impl Settlement {
+    fn transaction(&self) -> String {
+        self.0.transaction().to_string()
+    }
+
+    fn fields(&self) -> SettlementFields {
+        settlement_fields(&self.0)
+    }
+}
+
+/// A validated party. Python caches these, because validation decompresses a curve point.
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Party(pub(crate) ledger::Party);
+
+#[pymethods]
+impl Party {
+    #[new]
+    fn new(text: &str) -> Fallible<Self> {
+        text.parse().map(Self).map_err(|fault| Failure::invalid(format_args!("invalid party: {fault}")))
+    }
+
+    fn __str__(&self) -> String {
+        self.0.to_string()
+    }
+}
+
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct Key(pub(crate) client::Key);
+
+#[pymethods]
+impl Key {
+    #[new]
+    fn new(seed: [u8; 32]) -> Self {
+        Self(client::Key::from_seed(seed))
+    }
+
+    #[staticmethod]
+    fn load(path: PathBuf) -> Fallible<Self> {
+        client::Key::load(&path).map(Self).map_err(key_failure)
+    }
+
+    fn save(&self, path: PathBuf) -> Fallible<()> {
+        self.0.save(&path).map_err(key_failure)
+    }
+
+    fn party(&self) -> String {
+        self.0.party().to_string()
+    }
+
+    fn sign(&self, message: [u8; 48]) -> [u8; 64] {
+        *self.0.signing_key().sign(&message).as_bytes()
+    }
+}
+
+fn key_failure(fault: KeyFault) -> Failure {
+    settle::Error::from(fault).into()
+}

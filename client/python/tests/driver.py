@@ -1,0 +1,223 @@
+#!/usr/bin/env python3
+"""Translates JSON lines into calls of the public API, for the conformance scenarios and `chaos run --driver`."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import concurrent.futures
+import json
+import os
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+import seriatim as s
+
+Json = dict[str, Any]
+EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+
+
+class BlockingSigner:
+    def __init__(self, key: s.Key, fault: str | None) -> None:
+        self.party, self.key, self.fault = key.party, key, fault
+
+    def sign(self, request: s.SigningRequest) -> bytes:
+        if self.fault == "error":
+            raise ConnectionError("the key service is down")
+        if self.fault == "hang":
+            threading.Event().wait()
+        return bytes(64) if self.fault == "invalid_signature" else self.key.sign(request)
+
+
+class AsyncSigner:
+    def __init__(self, key: s.Key, fault: str | None) -> None:
+        self.party, self.blocking = key.party, BlockingSigner(key, fault)
+
+    async def sign(self, request: s.SigningRequest) -> bytes:
+        await (asyncio.Event().wait() if self.blocking.fault == "hang" else asyncio.sleep(0))
+        return self.blocking.sign(request)
+
+
+async def in_thread(function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    """Like asyncio.to_thread, but without a limit on concurrency, and without delaying the exit."""
+    future: concurrent.futures.Future[Any] = concurrent.futures.Future()
+    future.set_running_or_notify_cancel()
+
+    def work() -> None:
+        try:
+            future.set_result(function(*arguments, **options))
+        except Exception as error:  # noqa: BLE001 (the caller receives it)
+            future.set_exception(error)
+
+    threading.Thread(target=work, daemon=True).start()
+    return await asyncio.wrap_future(future)
+
+
+def encode(value: object) -> Json:
+    match value:
+        case s.Asset():
+            return {"id": value.id, "decimals": value.decimals, "name": value.name}
+        case s.Amount():
+            decimal = None if value.decimal is None else f"{value.decimal:f}"
+            return {"asset": value.asset.id, "decimal": decimal, "minor_units": str(value.minor_units)}
+        case s.Balance():
+            return {"available": value.available, "locked": value.locked}
+        case s.Transfer():
+            return {"payer": value.payer, "receiver": value.receiver, "amount": value.amount}
+        case s.Event():
+            return {"settlement": value.settlement, "cursor": value.cursor}
+        case s.Settlement():
+            fields = {name: getattr(value, name) for name in ("state", "transaction", "batch", "terms", "transfers")}
+            references = [{"party": party, "reference": reference} for party, reference in value.references]
+            return fields | {"references": references, "repeat": value.is_repeat}
+    raise TypeError(f"cannot encode {value!r}")
+
+
+class Driver:
+    def __init__(self, use_asyncio: bool) -> None:
+        self.use_asyncio = use_asyncio
+        self.api: Any = s.aio if use_asyncio else s
+        self.ledger: Any = None
+        self.accounts: dict[str, Any] = {}
+        self.assets: dict[str, s.Asset] = {}
+
+    async def serve(self) -> None:
+        tasks = set()
+        while line := await asyncio.to_thread(sys.stdin.buffer.readline):
+            if line.strip():
+                task = asyncio.create_task(self.respond(line))
+                tasks.add(task)
+                task.add_done_callback(tasks.discard)
+
+    async def respond(self, line: bytes) -> None:
+        try:
+            request = {name: value for name, value in json.loads(line).items() if value is not None}
+            print(json.dumps({"id": request["id"]} | await self.outcome(request), default=encode), flush=True)
+        except Exception:  # noqa: BLE001 (any other exception is a bug, which must fail the run)
+            traceback.print_exc()
+            os._exit(1)
+
+    async def outcome(self, request: Json) -> Json:
+        task = asyncio.create_task(self.execute(request))
+        if "cancel_after_ms" in request:
+            await asyncio.wait([task], timeout=request["cancel_after_ms"] / 1000)
+            if task.cancel():
+                return {"error": {"kind": "cancelled", "code": 0, "message": "the wait was cancelled"}}
+        try:
+            return {"ok": await task}
+        except s.Error as error:
+            fields = {name: getattr(error, name, None) for name in ("kind", "code", "reference", "original")}
+            return {"error": fields | {"message": str(error)}}
+
+    async def call(self, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+        if self.use_asyncio:
+            return await function(*arguments, **options)
+        return await in_thread(function, *arguments, **options)
+
+    async def execute(self, request: Json) -> object:
+        match request["op"]:
+            case "connect":
+                options = {name: request.get(name) for name in ("endpoints", "ledger", "ca", "cert", "key")}
+                timeout = request.get("timeout_ms", 30_000) / 1000
+                self.ledger = await self.call(self.api.connect, timeout=timeout, **options)
+                self.accounts, self.assets = {}, {}
+                return None
+            case "verify_proof":
+                proof = request["proof"] if "proof" in request else bytes.fromhex(request["proof_hex"])
+                provers = request.get("provers", [])
+                trusted = s.TrustedKeys(request["trusted"]).with_provers(provers, required=len(provers))
+                return await self.call(self.api.verify_proof, proof, trusted)
+            case _ if self.ledger is None:
+                raise s.Invalid("the driver is not connected")
+            case "account":
+                key = s.Key.from_seed(bytes.fromhex(request["seed"]))
+                external = (AsyncSigner if self.use_asyncio else BlockingSigner)(key, request.get("signer_fault"))
+                account = await self.call(self.ledger.account, external if request.get("external") else key)
+                self.accounts[request["account"]] = account
+                return account.party
+            case "cursor":
+                return await self.call(self.ledger.cursor)
+            case "close":
+                return await self.call(self.ledger.close)
+            case "asset":
+                return self.cache(await self.call(self.ledger.asset, request["asset"]))
+            case _ if request["account"] not in self.accounts:
+                raise s.Invalid("the account is not open")
+            case "wait_for_attestation":
+                settlement = await self.account_method(request | {"op": "wait"})
+                return await self.call(self.ledger.wait_for_attestation, settlement)
+            case "events":
+                return await self.events(request)
+        return await self.account_method(request)
+
+    async def account_method(self, request: Json) -> object:
+        op = request["op"]
+        arguments = [request[name] for name in ("reference", "symbol", "name", "decimals") if name in request]
+        options: Json = {
+            name: await self.amount(request[name]) for name in ("amount", "deliver", "receive") if name in request
+        }
+        if op == "balance":
+            arguments.append(await self.asset(request["asset"]))
+        if op in ("issue", "pay"):
+            options["to"] = request["to"]
+        if op in ("propose", "offer", "complete"):
+            options["to"] = request["counterparty"]
+        if op in ("accept", "countersign", "reject"):
+            options["from_"] = request["counterparty"]
+        if op in ("accept", "countersign"):
+            options["their_reference"] = request.get("their_reference")
+        if op in ("countersign", "complete"):
+            arguments.append(bytes.fromhex(request["message"]))
+        if op in ("propose", "offer", "countersign") and "expires_in_ms" in request:
+            options["expires_in"] = request["expires_in_ms"] / 1000
+        if op not in ("wait", "proof", "balance", "balances", "proposals", "lookup") and "not_after_ms" in request:
+            options["not_after"] = EPOCH + timedelta(milliseconds=request["not_after_ms"])
+        if "timeout_ms" in request:
+            options["timeout"] = request["timeout_ms"] / 1000
+        result = await self.call(getattr(self.accounts[request["account"]], op), *arguments, **options)
+        if op in ("offer", "countersign"):
+            return {"send": result.hex()} if isinstance(result, bytes) else {"settled": result}
+        return self.cache(result) if op == "define_asset" else result
+
+    async def events(self, request: Json) -> list[s.Event]:
+        found: list[s.Event] = []
+        deadline = time.monotonic() + request["wait_ms"] / 1000
+        with self.accounts[request["account"]].events(after=request.get("after")) as events:
+            try:
+                while len(found) < request["limit"]:
+                    if (event := await self.call(events.poll, max(0, deadline - time.monotonic()))) is None:
+                        break
+                    found.append(event)
+            except s.Error:
+                if not found:
+                    raise
+        return found
+
+    async def amount(self, fields: Json) -> s.Amount:
+        try:
+            asset = await self.asset(fields["asset"])
+        except s.Unavailable as error:
+            # From a write, Unavailable would claim that the reference is unused.
+            raise s.OutcomeUnknown(str(error)) from error
+        if fields.get("decimal") is not None:
+            return asset(fields["decimal"])
+        return asset.minor_units(int(fields["minor_units"]))
+
+    async def asset(self, id: str) -> s.Asset:
+        return self.assets.get(id) or self.cache(await self.call(self.ledger.asset, id))
+
+    def cache(self, asset: s.Asset) -> s.Asset:
+        if asset.decimals is not None:
+            self.assets[asset.id] = asset
+        return asset
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--asyncio", action="store_true", help="use seriatim.aio instead of threads")
+    asyncio.run(Driver(parser.parse_args().asyncio).serve())
