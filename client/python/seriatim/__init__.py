@@ -57,7 +57,18 @@ __all__ = [
     "verify_proof",
 ]
 
-# Tracebacks and pickles use the public names, so stored pickles do not depend on the private modules.
-for _name in __all__:
-    if getattr(globals()[_name], "__module__", "").startswith("seriatim._"):
-        globals()[_name].__module__ = __name__
+
+def _use_public_names() -> None:
+    """Keep the private modules' names out of tracebacks and stored pickles."""
+    from dataclasses import is_dataclass
+    from typing import get_type_hints
+
+    for item in (globals()[name] for name in __all__):
+        if is_dataclass(item):
+            # Serialisation libraries would look up the annotations in the wrong module.
+            item.__annotations__ = get_type_hints(item)
+        if getattr(item, "__module__", "").startswith("seriatim._"):
+            item.__module__ = __name__
+
+
+_use_public_names()

@@ -109,9 +109,9 @@ class Account(BaseAccount):
     Every write also accepts these arguments:
 
     * ``timeout``: how long to wait before raising `OutcomeUnknown`, in seconds or as a timedelta.
-    * ``not_after``: an aware datetime, at most 30 days ahead, from which the write can no longer commit. Pass the
-      same time in every repeat. `Rejected` with code 200 is then final, and a repeat that is too late to be checked
-      raises `Pruned`.
+    * ``not_after``: an aware datetime from which the write can no longer commit. It must be within the retention
+      period, and at most 30 days ahead. Pass the same time in every repeat. `Rejected` with code 200 is then final,
+      and a repeat that is too late to be checked raises `Pruned`.
 
     Interrupting or cancelling a write stops only the wait. The exception's ``reference`` attribute names the write.
     """

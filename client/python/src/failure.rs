@@ -59,7 +59,8 @@ impl From<settle::Error> for Failure {
         Self {
             kind: error.kind(),
             code: error.code(),
-            message: error.to_string(),
+            // the remedies for TLS errors name the settings of the CLI and of the Rust SDK
+            message: error.to_string().replace(" or `ClientBuilder::tls`", "").replace("--tls-ca", "the `ca` argument"),
             reference: error.reference().map(str::to_owned),
             original: error.original().cloned().map(Box::new),
         }

@@ -18,6 +18,9 @@ use crate::call::{Call, Completion};
 use crate::lock;
 use crate::runtime::{self, ProcessBound};
 
+/// A call's token, whether it succeeded, and its result or exception.
+type Finished = (u64, bool, Py<PyAny>);
+
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Port(ProcessBound<Arc<Queue>>);
 
@@ -71,8 +74,7 @@ impl Port {
         Ok(())
     }
 
-    /// For each finished call: its token, whether it succeeded, and its result or exception.
-    fn drain(&self, py: Python<'_>) -> PyResult<Vec<(u64, bool, Py<PyAny>)>> {
+    fn drain(&self, py: Python<'_>) -> PyResult<Vec<Finished>> {
         let queue = self.0.get()?;
         // Reading after the queue is emptied could discard the wake-up of a later completion.
         drop((&queue.reader).read(&mut [0; 64]));

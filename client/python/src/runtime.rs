@@ -17,6 +17,8 @@ use crate::lock;
 const WORKERS_MAX: usize = 4;
 /// How long a fork waits for each worker to finish its current poll.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Workers resume after this time, in case another library's fork handler is waiting for a call to finish.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Locked only with the GIL held.
 static CURRENT: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
@@ -54,7 +56,7 @@ pub(crate) fn before_fork() {
         own.paused.push(resume);
         own.runtime.spawn(async move {
             drop(arrive);
-            let _disconnected = resumed.recv();
+            let _disconnected = resumed.recv_timeout(RESUME_TIMEOUT);
         });
         let _disconnected = arrived.recv_timeout(PAUSE_TIMEOUT);
     }
