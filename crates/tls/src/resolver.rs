@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -34,6 +35,8 @@ const REPORTED_FOR: Duration = Duration::from_secs(60);
 const FIRST_LOOKUP_MAX: Duration = Duration::from_secs(30);
 
 static NAMES: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new());
+/// The id of the process that filled [`NAMES`].
+static NAMES_PROCESS: AtomicU32 = AtomicU32::new(0);
 static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
 
 /// The addresses of a host, for libraries that open their own connections. If the lookup is slow or fails, these are the last
@@ -93,7 +96,13 @@ pub fn lookup_problems() -> Vec<String> {
 }
 
 fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
-    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
+    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let process = std::process::id();
+    if NAMES_PROCESS.swap(process, Ordering::Relaxed) != process {
+        // A forked child has none of its parent's threads, so inherited lookups would never finish.
+        std::mem::forget(std::mem::take(&mut *names));
+    }
+    names
 }
 
 fn known_name(address: &str) -> Option<Arc<HostName>> {
