@@ -1,0 +1,52 @@
+//! Runs each Python test module against the package that `client/python/develop` builds.
+
+use std::path::Path;
+use std::process::Command;
+
+fn run(module: &str) {
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it is inside the target directory");
+    assert!(target.join("python/seriatim").exists(), "the package is not built: run ./test seriatim-python");
+    let status = Command::new("python3")
+        .args(["-m", "unittest", "--verbose", module])
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests"))
+        .env("PYTHONPATH", target.join("python"))
+        .env("SERIATIM_PROGRAM", target.join("debug/seriatim"))
+        .status()
+        .expect("python3 is installed");
+    assert!(status.success(), "{module} failed: {status}");
+}
+
+#[test]
+fn python_sdk_values() {
+    run("test_values");
+}
+
+#[test]
+fn python_sdk_api() {
+    run("test_api");
+}
+
+#[test]
+fn python_sdk_aio() {
+    run("test_aio");
+}
+
+#[test]
+fn python_sdk_signers() {
+    run("test_signers");
+}
+
+#[test]
+fn python_sdk_process() {
+    run("test_process");
+}
+
+#[test]
+fn python_sdk_cluster() {
+    run("test_cluster");
+}
+
+#[test]
+fn python_sdk_docs() {
+    run("test_docs");
+}
