@@ -121,6 +121,8 @@ packages() {
     SERIATIM_PROGRAM="$target_dir/optimised/seriatim" deploy/package/test
 }
 
+sdk_packages() { scripts/check-sdk-packages; }
+
 # the second takes the image that the first builds
 deployments() { deploy/docker/with-engine bash -c 'deploy/compose/test && deploy/kubernetes/test'; }
 
