@@ -56,10 +56,7 @@ impl Driver {
                 *lock(&self.connection) = Some(connection);
                 Ok(Value::Null)
             }
-            "verify_proof" => {
-                let mut trusted = FixedKeys::new(request.parsed("trusted")?);
-                Ok(settlement_json(&settle::verify_proof(request.text("proof")?.as_bytes(), &mut trusted)?))
-            }
+            "verify_proof" => verify_proof(request),
             operation => {
                 let connection = lock(&self.connection).clone();
                 let connection = connection.ok_or_else(|| Failure::driver("send `connect` first".to_owned()))?;
@@ -200,6 +197,18 @@ async fn connect(request: Fields<'_>) -> Result<Ledger, Failure> {
         builder = builder.tls(TlsFiles { authority, own });
     }
     Ok(builder.connect().await?)
+}
+
+fn verify_proof(request: Fields<'_>) -> Response {
+    let proof = match request.get::<Option<String>>("proof")? {
+        Some(text) => text.into_bytes(),
+        None => request.bytes("proof_hex")?,
+    };
+    let provers = request.get::<Option<Vec<String>>>("provers")?.unwrap_or_default();
+    let keys = provers.iter().map(|key| key.parse::<ledger::Party>()).collect::<Result<_, _>>();
+    let keys = keys.map_err(|fault| Failure::driver(format!("invalid field provers: {fault}")))?;
+    let mut trusted = FixedKeys::new(request.parsed("trusted")?).with_provers(keys, provers.len());
+    Ok(settlement_json(&settle::verify_proof(&proof, &mut trusted)?))
 }
 
 async fn read_events(account: &Account, request: Fields<'_>) -> Response {

@@ -1,0 +1,81 @@
+//! Runs the files in `scenarios` and the proof vectors against every driver. README.md describes the format.
+
+mod scenario;
+mod observation;
+mod drivers;
+mod venue;
+mod runner;
+mod vectors;
+
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use futures::{StreamExt, stream};
+
+use drivers::Language::{self, Asyncio, Python, Rust};
+
+/// Scenarios that run at once. Many of them wait for a timeout.
+const CONCURRENT_SCENARIOS: usize = 4;
+
+/// Runs the scenarios with each pair of languages as the drivers A and B.
+async fn run_scenarios(pairs: &[[Language; 2]]) -> Result<()> {
+    let filter = std::env::var("SCENARIO").unwrap_or_default();
+    let mut scenarios = scenario::load()?;
+    scenarios.retain(|scenario| scenario.name.contains(&filter));
+    ensure!(!scenarios.is_empty(), "no scenario has {filter:?} in its name");
+    let pool = Arc::default();
+    let mut runs = Vec::new();
+    for &[a, b] in pairs {
+        for scenario in scenarios.iter().filter(|scenario| a == b || scenario.uses_driver_b()) {
+            let run = Box::pin(runner::run(scenario, [a, b], Arc::clone(&pool)));
+            runs.push(async move {
+                run.await.map_err(|fault| format!("{} (A: {a:?}, B: {b:?})\n  {fault:#}", scenario.name))
+            });
+        }
+    }
+    let count = runs.len();
+    let results: Vec<_> = stream::iter(runs).buffer_unordered(CONCURRENT_SCENARIOS).collect().await;
+    let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+    ensure!(failures.is_empty(), "{} of {count} runs failed:\n{}", failures.len(), failures.join("\n"));
+    println!("{count} runs passed");
+    pool.finish().await
+}
+
+#[tokio::test]
+async fn rust_passes_the_scenarios() -> Result<()> {
+    run_scenarios(&[[Rust, Rust]]).await
+}
+
+#[tokio::test]
+async fn blocking_python_passes_the_scenarios() -> Result<()> {
+    run_scenarios(&[[Python, Python]]).await
+}
+
+#[tokio::test]
+async fn asyncio_python_passes_the_scenarios() -> Result<()> {
+    run_scenarios(&[[Asyncio, Asyncio]]).await
+}
+
+#[tokio::test]
+async fn python_passes_the_scenarios_in_every_mixed_pair() -> Result<()> {
+    let pairs = [[Rust, Python], [Rust, Asyncio], [Python, Asyncio]];
+    run_scenarios(pairs.map(|[a, b]| [[a, b], [b, a]]).as_flattened()).await
+}
+
+#[tokio::test]
+async fn the_runner_fails_a_scenario_whose_expectation_is_false() -> Result<()> {
+    for (step, reason) in [
+        (r#"alice balances -> value="999.00 USD""#, "but got"),
+        (r#"alice pay P to=bob amount="1 USD" -> error=rejected"#, "but got"),
+        (r#"alice pay P to=bob amount="1001 USD""#, "unexpected error"),
+        (r#"2x alice pay P{n} to=bob amount="600 USD" -> state=settled"#, "unexpected error"),
+        (r#"alice pay P to=bob amuont="1 USD""#, "unknown argument"),
+        ("start alice balances", "never awaited"),
+        ("node lose_response", "never happened"),
+    ] {
+        let scenarios = scenario::parse("inline", &format!("== false\n{step}"))?;
+        let result = Box::pin(runner::run(&scenarios[0], [Rust, Rust], Arc::default())).await;
+        ensure!(format!("{result:?}").contains(reason), "{step}: {result:?}");
+    }
+    Ok(())
+}

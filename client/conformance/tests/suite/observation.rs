@@ -1,0 +1,117 @@
+//! Converts responses to the notation of scenario files, and selects parts of them.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use conformance::Response;
+use serde_json::{Map, Value, json};
+
+use crate::venue::{PARTIES, key};
+
+/// Rewrites responses with the names of parties and assets.
+pub(crate) struct Notation {
+    names: BTreeMap<String, &'static str>,
+}
+
+impl Notation {
+    pub(crate) fn new() -> Result<Self> {
+        let names = PARTIES.into_iter().map(|name| Ok((key(name)?.party().to_string(), name)));
+        Ok(Self { names: names.collect::<Result<_>>()? })
+    }
+
+    pub(crate) fn observe(&self, response: Response) -> Result<Value> {
+        self.rewrite(response.unwrap_or_else(|failure| {
+            json!({
+                "error": failure.kind,
+                "code": failure.code,
+                "message": failure.message,
+                "reference": failure.reference,
+                "original": failure.original,
+            })
+        }))
+    }
+
+    fn rewrite(&self, value: Value) -> Result<Value> {
+        Ok(match value {
+            Value::String(text) => self.name(&text).unwrap_or(text).into(),
+            Value::Array(items) => {
+                let mut items = items.into_iter().map(|item| self.rewrite(item)).collect::<Result<Vec<_>>>()?;
+                // transfers, references and balances have become strings, and their order is not specified
+                items.sort_by(|one, other| one.as_str().cmp(&other.as_str()));
+                items.into()
+            }
+            Value::Object(fields) => {
+                let fields = fields.into_iter().map(|(name, value)| Ok((name, self.rewrite(value)?)));
+                abbreviate(fields.collect::<Result<_>>()?)?
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => value,
+        })
+    }
+
+    fn name(&self, id: &str) -> Option<String> {
+        let Some((symbol, issuer)) = id.split_once('@') else { return self.names.get(id).map(ToString::to_string) };
+        Some(format!("{symbol}@{}", self.names.get(issuer)?).replace("@bank", ""))
+    }
+}
+
+fn abbreviate(fields: Map<String, Value>) -> Result<Value> {
+    let field = |name: &str| text(&fields[name]);
+    let mut names: Vec<&str> = fields.keys().map(String::as_str).collect();
+    names.sort_unstable();
+    Ok(match names[..] {
+        ["asset", "decimal", "minor_units"] if fields["decimal"].is_null() => {
+            format!("{} minor {}", field("minor_units"), field("asset")).into()
+        }
+        ["asset", "decimal", "minor_units"] => {
+            let digits = |name| field(name).replace('.', "").trim_start_matches('0').to_owned();
+            ensure!(digits("decimal") == digits("minor_units"), "an amount contradicts itself: {fields:?}");
+            format!("{} {}", field("decimal"), field("asset")).into()
+        }
+        ["available", "locked"] if field("locked").trim_start_matches(['0', '.']).starts_with(' ') => {
+            field("available").into()
+        }
+        ["available", "locked"] => format!("{} + {} locked", field("available"), field("locked")).into(),
+        ["amount", "payer", "receiver"] => {
+            format!("{}>{} {}", field("payer"), field("receiver"), field("amount")).into()
+        }
+        ["party", "reference"] => format!("{}:{}", field("party"), field("reference")).into(),
+        ["cursor", "settlement"] => {
+            let mut event = fields["settlement"].clone();
+            event["cursor"] = fields["cursor"].clone();
+            event
+        }
+        _ => fields.into(),
+    })
+}
+
+/// The values at a path such as `0.transfers` or `error.tally`, separated by commas.
+pub(crate) fn select(value: &Value, path: &str) -> String {
+    let mut values = flatten(value);
+    for segment in path.split('.') {
+        values = match (segment, segment.parse::<usize>()) {
+            (_, Ok(index)) => values.get(index).cloned().into_iter().collect(),
+            ("value", _) => values,
+            ("count", _) => vec![values.len().into()],
+            ("distinct", _) => vec![tally(&values).len().into()],
+            ("tally", _) => tally(&values).iter().map(|(text, count)| format!("{count} {text}").into()).collect(),
+            (name, _) => values.iter().filter_map(|value| value.get(name)).flat_map(flatten).collect(),
+        };
+    }
+    values.iter().map(text).collect::<Vec<_>>().join(", ")
+}
+
+fn flatten(value: &Value) -> Vec<Value> {
+    value.as_array().map_or_else(|| vec![value.clone()], |items| items.iter().flat_map(flatten).collect())
+}
+
+fn tally(values: &[Value]) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for value in values {
+        *counts.entry(text(value)).or_default() += 1;
+    }
+    counts
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}

@@ -1,0 +1,210 @@
+//! Executes the steps of one scenario and checks their expectations.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use conformance::{DriverProcess, NoResponse, Response};
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+use crate::drivers::{DriverPool, Language};
+use crate::observation::{Notation, select};
+use crate::scenario::{Scenario, Step};
+use crate::venue::{LEDGER_NAME, Venue, asset, key};
+
+/// Longer than the SDK's default timeout, so that only a call that hangs reaches it.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long `events` waits by default. It returns as soon as it has reached its limit.
+const EVENTS_WAIT_MS: u64 = 40_000;
+/// The fields that `same=` compares.
+const SETTLEMENT_FIELDS: [&str; 6] = ["state", "transaction", "batch", "terms", "transfers", "references"];
+
+type Call = JoinHandle<Result<Response, NoResponse>>;
+
+struct Run {
+    venue: Venue,
+    notation: Notation,
+    pool: Arc<DriverPool>,
+    languages: [Language; 2],
+    sessions: [Option<Session>; 2],
+    /// Calls that were started and not yet awaited, with the index of their driver.
+    started: Vec<(usize, Call)>,
+    variables: BTreeMap<String, Value>,
+}
+
+/// A driver that is connected to this scenario's ledger.
+struct Session {
+    driver: DriverProcess,
+    accounts: BTreeSet<String>,
+}
+
+pub(crate) async fn run(scenario: &Scenario, languages: [Language; 2], pool: Arc<DriverPool>) -> Result<()> {
+    let started_at = Instant::now();
+    let mut run = Run {
+        venue: Venue::start().await?,
+        notation: Notation::new()?,
+        pool,
+        languages,
+        sessions: [None, None],
+        started: Vec::new(),
+        variables: BTreeMap::new(),
+    };
+    for step in &scenario.steps {
+        let result = timeout(STEP_TIMEOUT, Box::pin(run.step(step))).await;
+        result.context("the step hangs").flatten().with_context(|| step.source.clone())?;
+    }
+    ensure!(run.started.is_empty(), "a call was started and never awaited");
+    ensure!(run.venue.node.planned_failures() == 0, "a planned failure never happened");
+    println!("{:5} ms {languages:?} {}", started_at.elapsed().as_millis(), scenario.name);
+    for (language, session) in languages.into_iter().zip(run.sessions) {
+        if let Some(session) = session {
+            run.pool.put(language, session.driver).await;
+        }
+    }
+    Ok(())
+}
+
+impl Run {
+    async fn step(&mut self, step: &Step) -> Result<()> {
+        let mut words = step.command.iter().peekable();
+        let is_background = words.next_if(|word| *word == "start").is_some();
+        let count =
+            words.next_if(|word| word.ends_with('x')).map_or(Ok(1), |word| word.trim_end_matches('x').parse())?;
+        let (mut calls, mut results) = (Vec::new(), Vec::new());
+        for number in 1..=count {
+            let words = words.clone().map(|word| self.substitute(&word.replace("{n}", &u32::to_string(&number))));
+            let words = words.collect::<Result<Vec<_>>>()?;
+            match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+                ["await"] => calls.append(&mut self.started),
+                ["node", ref rest @ ..] => self.venue.node_step(rest).await?,
+                ["ledger", ref rest @ ..] => results.push(self.venue.ledger_step(rest).await?),
+                [caller, "kill"] => self.kill(parse_caller(caller).1).await?,
+                [caller, operation, ref arguments @ ..] => calls.push(self.call(caller, operation, arguments).await?),
+                _ => bail!("unknown step"),
+            }
+        }
+        if is_background {
+            self.started.append(&mut calls);
+        }
+        for (_, call) in calls {
+            results.push(self.notation.observe(call.await??)?);
+        }
+        self.check(&step.expectations, &results.into())
+    }
+
+    async fn kill(&mut self, driver: usize) -> Result<()> {
+        let session = self.sessions[driver].take().context("the driver is not running")?;
+        session.driver.signal(conformance::Signal::KILL);
+        session.driver.finish().await?;
+        self.started.retain(|(owner, _)| *owner != driver);
+        Ok(())
+    }
+
+    /// Sends a request, after connecting the driver and opening the account if necessary.
+    async fn call(&mut self, caller: &str, operation: &str, arguments: &[&str]) -> Result<(usize, Call)> {
+        let (party, index) = parse_caller(caller);
+        let request = self.request(party, operation, arguments)?;
+        let mut session = match self.sessions[index].take() {
+            Some(session) => session,
+            None => {
+                let driver = self.pool.take(self.languages[index]).await?;
+                driver.call(self.request("sdk", "connect", &[])?).await??;
+                Session { driver, accounts: BTreeSet::new() }
+            }
+        };
+        if operation == "connect" {
+            session.accounts.clear();
+        } else if party != "sdk" && session.accounts.insert(party.to_owned()) && operation != "account" {
+            session.driver.call(self.request(party, "account", &[])?).await??;
+        }
+        Ok((index, tokio::spawn(self.sessions[index].insert(session).driver.call(request))))
+    }
+
+    fn request(&self, party: &str, operation: &str, arguments: &[&str]) -> Result<Value> {
+        let mut request = match operation {
+            "connect" => json!({ "endpoints": [self.venue.address.to_string()], "ledger": LEDGER_NAME }),
+            "account" => json!({ "seed": hex::encode(key(party)?.signing_key().seed()) }),
+            "events" => json!({ "after": null, "limit": 1, "wait_ms": EVENTS_WAIT_MS }),
+            "verify_proof" => json!({ "trusted": self.venue.ledger.trusted().to_string() }),
+            _ => json!({}),
+        };
+        request["op"] = operation.into();
+        if party != "sdk" {
+            request["account"] = party.into();
+        }
+        for argument in arguments {
+            let (name, text) = argument.split_once('=').unwrap_or(("reference", argument));
+            let (field, value) = request_field(name, text)?;
+            request[field] = value;
+        }
+        Ok(request)
+    }
+
+    /// Replaces `$variable` or `$variable.path` at the end of a word.
+    fn substitute(&self, word: &str) -> Result<String> {
+        let Some((prefix, variable)) = word.split_once('$') else { return Ok(word.to_owned()) };
+        let (name, path) = variable.split_once('.').unwrap_or((variable, "value"));
+        Ok(format!(
+            "{prefix}{}",
+            select(self.variables.get(name).with_context(|| format!("${name} is not set"))?, path)
+        ))
+    }
+
+    fn check(&mut self, expectations: &[String], result: &Value) -> Result<()> {
+        let shown = || format!("{:.900}", result.to_string());
+        let expects_error = expectations.iter().any(|expectation| expectation.starts_with("error"));
+        ensure!(
+            expects_error || select(result, "error").is_empty(),
+            "unexpected error: {:.900}",
+            select(result, "message")
+        );
+        let mut comparisons = Vec::new();
+        for expectation in expectations {
+            if let Some(name) = expectation.strip_prefix('$') {
+                self.variables.insert(name.to_owned(), result.clone());
+                continue;
+            }
+            let (path, expected) = expectation.split_once('=').context("expected PATH=VALUE or $variable")?;
+            match path.strip_suffix("same") {
+                Some(prefix) => comparisons
+                    .extend(SETTLEMENT_FIELDS.map(|it| (format!("{prefix}{it}"), format!("{expected}.{it}")))),
+                None => comparisons.push((path.to_owned(), expected.to_owned())),
+            }
+        }
+        for (path, expected) in comparisons {
+            let (expected, actual) = (self.substitute(&expected)?, select(result, &path));
+            ensure!(actual == expected, "expected {path}={expected:?}, but got {actual:?} in {}", shown());
+        }
+        Ok(())
+    }
+}
+
+/// The party and the index of its driver.
+fn parse_caller(caller: &str) -> (&str, usize) {
+    caller.strip_suffix("@B").map_or((caller, 0), |party| (party, 1))
+}
+
+fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
+    let value = match name {
+        "with" => return Ok(("counterparty".to_owned(), key(text)?.party().to_string().into())),
+        "not_after" => return Ok(("not_after_ms".to_owned(), text.parse::<u64>()?.into())),
+        "timeout" | "cancel_after" | "expires_in" | "wait" => {
+            return Ok((format!("{name}_ms"), u64::try_from(humantime::parse_duration(text)?.as_millis())?.into()));
+        }
+        "to" => key(text)?.party().to_string().into(),
+        "asset" => asset(text)?.to_string().into(),
+        "amount" | "deliver" | "receive" => {
+            let (number, symbol) = text.rsplit_once(' ').context("expected a number and an asset")?;
+            let (unit, number) = number.strip_suffix(" minor").map_or(("decimal", number), |it| ("minor_units", it));
+            json!({ "asset": asset(symbol)?.to_string(), unit: number })
+        }
+        "decimals" | "limit" | "external" => serde_json::from_str(text)?,
+        "reference" | "their_reference" | "message" | "after" | "proof" | "symbol" | "name" | "ledger"
+        | "signer_fault" => text.into(),
+        _ => bail!("unknown argument {name}"),
+    };
+    Ok((name.to_owned(), value))
+}

@@ -1,0 +1,195 @@
+//! The ledger of one scenario, and the `ledger` and `node` steps that manipulate it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use client::testkit::{LocalBackup, LocalLedger, LocalNode, Mishap, serve_grpc};
+use client::{Account, Client, DecimalAmount, Key, Outcome, Prepared, Problem, ProblemKind};
+use futures::TryStreamExt;
+use humantime::parse_duration;
+use ledger::{AssetDescription, AssetType, Leg, Limits, LogTime, Quantity, Terms, TermsId};
+use seams::{Clock, SystemClock};
+use serde_json::Value;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval};
+
+pub(crate) const LEDGER_NAME: &str = "conformance";
+pub(crate) const PARTIES: [&str; 4] = ["bank", "alice", "bob", "carol"];
+/// The assets that the bank has described when a scenario starts, with their decimals.
+const ASSETS: [(&str, u8); 2] = [("USD", 2), ("BOND", 0)];
+const CLOCK_TICK: Duration = Duration::from_millis(20);
+
+pub(crate) fn key(name: &str) -> Result<Key> {
+    let (seed, _) = (1..).zip(PARTIES).find(|(_, party)| *party == name).with_context(|| format!("no party {name}"))?;
+    Ok(Key::from_seed([seed; 32]))
+}
+
+/// Reads `SYMBOL@issuer`, or `SYMBOL` for an asset of the bank.
+pub(crate) fn asset(text: &str) -> Result<AssetType> {
+    let (symbol, issuer) = text.split_once('@').unwrap_or((text, "bank"));
+    Ok(AssetType { issuer: key(issuer)?.party(), symbol: symbol.parse()? })
+}
+
+fn amount(text: &str) -> Result<(AssetType, Quantity)> {
+    let (number, symbol) = text.split_once(' ').context("expected a number and an asset")?;
+    let decimals = ASSETS.iter().find(|(described, _)| *described == symbol).map(|(_, decimals)| *decimals);
+    Ok((asset(symbol)?, number.parse::<DecimalAmount>()?.quantity(decimals)?))
+}
+
+fn leg(payer: &str, receiver: &str, text: &str) -> Result<Leg> {
+    let (asset, quantity) = amount(text)?;
+    Ok(Leg { payer: key(payer)?.party(), receiver: key(receiver)?.party(), asset, quantity })
+}
+
+pub(crate) struct Venue {
+    pub(crate) ledger: LocalLedger,
+    pub(crate) node: Arc<LocalNode>,
+    pub(crate) address: SocketAddr,
+    /// Uses a node of its own, which is never disturbed.
+    client: Client,
+    backup: Option<LocalBackup>,
+    _clock: JoinSet<()>,
+}
+
+impl Venue {
+    pub(crate) async fn start() -> Result<Self> {
+        let ledger = LocalLedger::new(LEDGER_NAME);
+        ledger.set_incarnation([1; 16]);
+        let (node, listener) = (ledger.node(), TcpListener::bind("127.0.0.1:0").await?);
+        let address = listener.local_addr()?;
+        // keeps the port until the test ends, so that a late retry cannot reach another test's server
+        tokio::spawn(serve_grpc(Arc::clone(&node), listener));
+        let venue =
+            Self { _clock: follow_system_clock(&ledger), client: ledger.client(), ledger, node, address, backup: None };
+        let mut setup = venue.client.begin().await?;
+        for (symbol, decimals) in ASSETS {
+            setup.describe(AssetDescription { asset: asset(symbol)?, name: symbol.parse()?, decimals });
+        }
+        venue.commit(vec![setup.prepare()?]).await?;
+        venue.give("alice", "1000 USD", 1).await?;
+        venue.give("bob", "10 BOND", 1).await?;
+        Ok(venue)
+    }
+
+    pub(crate) async fn node_step(&self, words: &[&str]) -> Result<()> {
+        match *words {
+            ["lose_request"] => self.node.plan([Mishap::LoseRequest]),
+            ["lose_response"] => self.node.plan([Mishap::LoseAnswer]),
+            ["overload"] => {
+                self.node.plan([Mishap::Refuse(Problem::new(ProblemKind::Overloaded, "the queue is full"))])
+            }
+            ["hold"] => self.node.hold_submissions(),
+            ["held", count] => self.node.wait_until_held(count.parse()?).await,
+            ["release"] => self.node.release_submissions(),
+            ["stop"] => self.node.stop(),
+            ["start"] => self.node.start(),
+            _ => bail!("unknown step"),
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn ledger_step(&mut self, words: &[&str]) -> Result<Value> {
+        match *words {
+            ["time", offset] => return Ok(self.time(offset)?.unix_millis().into()),
+            ["advance", time] => self.ledger.clock().advance(parse_duration(time)?),
+            ["give", to, amount] => self.give(to, amount, 1).await?,
+            ["give", to, amount, outputs] => self.give(to, amount, outputs.parse()?).await?,
+            ["batch", to, amount, ref transactions @ ..] => self.batch(to, amount, transactions).await?,
+            ["propose", from, to, deliver, receive] => {
+                let legs = vec![leg(from, to, deliver)?, leg(to, from, receive)?];
+                return self.propose(from, &Terms { legs, nonce: self.ledger.size() }).await;
+            }
+            ["propose_again", from, terms] => {
+                return self.propose(from, &self.find_terms(terms.parse()?).await?).await;
+            }
+            ["prune", part @ ("batches" | "references")] => {
+                // pruning spares the newest batch
+                self.give("bank", "1 FILLER", 1).await?;
+                if part == "batches" { self.ledger.prune_batches() } else { self.ledger.prune_history() }
+            }
+            ["backup"] => self.backup = Some(self.ledger.backup()),
+            ["restore"] => {
+                self.ledger.restore(self.backup.as_ref().context("there is no backup")?);
+                self.client = self.ledger.client();
+            }
+            _ => bail!("unknown step"),
+        }
+        Ok(Value::Null)
+    }
+
+    /// The time at an offset from now, such as `+10s` or `-1m`.
+    fn time(&self, offset: &str) -> Result<LogTime> {
+        let millis = u64::try_from(parse_duration(offset.trim_start_matches(['+', '-']))?.as_millis())?;
+        let now = self.ledger.clock().unix_millis();
+        Ok(LogTime::from_unix_millis(if offset.starts_with('-') { now - millis } else { now + millis }))
+    }
+
+    /// Issues equal outputs without a reference, which produces no event.
+    async fn give(&self, to: &str, text: &str, outputs: usize) -> Result<()> {
+        let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
+        let mut transaction = self.client.begin().await?;
+        for _ in 0..outputs {
+            transaction.issue(asset, to, quantity);
+        }
+        self.commit(vec![transaction.prepare()?]).await
+    }
+
+    /// Commits one batch. Each transaction is a comma-separated list of references, and issues the amount once for each.
+    async fn batch(&self, to: &str, text: &str, transactions: &[&str]) -> Result<()> {
+        let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
+        let mut members = Vec::new();
+        for references in transactions {
+            let mut transaction = self.client.begin().await?;
+            for reference in references.split(',') {
+                transaction.issue(asset, to, quantity).reference(asset.issuer, reference.parse()?);
+            }
+            members.push(transaction.prepare()?);
+        }
+        self.commit(client::group(members, &Limits::V1)?).await
+    }
+
+    async fn commit(&self, members: Vec<Prepared>) -> Result<()> {
+        let bank = key("bank")?;
+        let signed = members.into_iter().map(|member| member.sign(&bank)?.finish()).collect::<Result<Vec<_>, _>>()?;
+        let outcomes = self.client.submit_group(&signed).await;
+        ensure!(outcomes.iter().all(Outcome::is_committed), "{outcomes:?}");
+        Ok(())
+    }
+
+    async fn find_terms(&self, id: TermsId) -> Result<Terms> {
+        let mut batches = self.client.events(1, &[]).await?;
+        while let Some(batch) = batches.try_next().await? {
+            if let Some(event) = batch.events.into_iter().find(|event| event.terms == Some(id)) {
+                return Ok(Terms { legs: event.legs, nonce: event.nonce });
+            }
+        }
+        bail!("the terms were never proposed")
+    }
+
+    /// Locks funds for an hour without a reference, as an application on the low-level API can. Returns the terms' id.
+    async fn propose(&self, from: &str, terms: &Terms) -> Result<Value> {
+        let account = Account::open(&self.client, key(from)?).await?;
+        let (outcome, _) = account.propose(terms, self.time("+1h")?).await?;
+        ensure!(outcome.is_committed(), "{outcome:?}");
+        Ok(terms.id().to_string().into())
+    }
+}
+
+/// Drivers use the system clock, so the ledger's clock has to run too. It stops when the result is dropped.
+fn follow_system_clock(ledger: &LocalLedger) -> JoinSet<()> {
+    let clock = ledger.clock();
+    clock.advance(Duration::from_millis(SystemClock.unix_millis().saturating_sub(clock.unix_millis())));
+    let mut ticks = interval(CLOCK_TICK);
+    ticks.reset_at(Instant::now() + CLOCK_TICK);
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        loop {
+            ticks.tick().await;
+            clock.advance(CLOCK_TICK);
+        }
+    });
+    task
+}
