@@ -47,17 +47,17 @@ async fn rust_passes_the_scenarios() -> Result<()> {
 }
 
 #[tokio::test]
-async fn blocking_python_passes_the_scenarios() -> Result<()> {
+async fn blocking_python_sdk_passes_the_scenarios() -> Result<()> {
     run_scenarios(&[[Python, Python]]).await
 }
 
 #[tokio::test]
-async fn asyncio_python_passes_the_scenarios() -> Result<()> {
+async fn asyncio_python_sdk_passes_the_scenarios() -> Result<()> {
     run_scenarios(&[[Asyncio, Asyncio]]).await
 }
 
 #[tokio::test]
-async fn python_passes_the_scenarios_in_every_mixed_pair() -> Result<()> {
+async fn python_sdk_passes_the_scenarios_in_every_mixed_pair() -> Result<()> {
     let pairs = [[Rust, Python], [Rust, Asyncio], [Python, Asyncio]];
     run_scenarios(pairs.map(|[a, b]| [[a, b], [b, a]]).as_flattened()).await
 }
