@@ -23,6 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// With less time left than this, a call reports why the cluster is unavailable instead of timing out in another attempt.
 pub(super) const REATTEMPT_MIN: Duration = Duration::from_secs(2);
+/// How often slow writes check whether the ledger was restored.
+pub(super) const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Bounds the cache, because anyone can send a party new assets.
 const ASSETS_MAX: usize = 100_000;
 const STRATEGY: StrategyConfig = StrategyConfig::Shards { target: 4, batch: 200, linger: Duration::from_millis(10) };
@@ -40,9 +42,16 @@ pub(super) struct Connection {
     /// Only assets with a description, which never changes.
     assets: Mutex<BTreeMap<AssetType, Asset>>,
     accounts: Mutex<Vec<Weak<AccountState>>>,
+    restore_check: Mutex<RestoreCheck>,
     pub(super) is_closed: watch::Sender<bool>,
     /// Each write in flight holds a receiver.
     pub(super) writes: watch::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct RestoreCheck {
+    is_running: bool,
+    finding: Option<Error>,
 }
 
 /// The settings of a [`Ledger`].
@@ -87,7 +96,7 @@ impl LedgerBuilder {
     /// ```
     pub fn timeout(self, timeout: Duration) -> Self {
         let timeout = timeout.min(TIMEOUT_MAX);
-        Self { timeout, client: self.client.deadline(timeout), ..self }
+        Self { timeout, client: self.client.deadline(timeout).signer_timeout(timeout), ..self }
     }
 
     /// Selects the accounts' [contention strategy](crate::strategy). The default is `shards:4:200`.
@@ -155,6 +164,7 @@ impl LedgerBuilder {
             timeout,
             assets: Mutex::default(),
             accounts: Mutex::default(),
+            restore_check: Mutex::default(),
             is_closed: watch::Sender::new(false),
             writes: watch::Sender::new(()),
         })))
@@ -171,7 +181,7 @@ impl Ledger {
     /// ```
     pub fn builder(name: &str) -> LedgerBuilder {
         let client = Client::builder().ledger(ClusterId::of_name(name)).sign_observed_head(true);
-        LedgerBuilder { client, tls: None, timeout: TIMEOUT, strategy: STRATEGY }
+        LedgerBuilder { client, tls: None, timeout: TIMEOUT, strategy: STRATEGY }.timeout(TIMEOUT)
     }
 
     /// Creates an empty ledger for tests, which applies the production rules. Its clock is stopped at the current time. To
@@ -295,6 +305,22 @@ impl Ledger {
 
     pub(super) fn expect_open(&self) -> Result<(), Error> {
         if *self.0.is_closed.borrow() { Err(Error::closed()) } else { Ok(()) }
+    }
+
+    /// The error, if the latest check found that the ledger was restored. Starts another check unless one is running.
+    /// Submissions keep looking for the old incarnation until their deadline, so only a read notices a restore in time.
+    pub(super) fn detect_restore(&self) -> Option<Error> {
+        let mut check = lock(&self.0.restore_check);
+        if !std::mem::replace(&mut check.is_running, true) {
+            let ledger = self.clone();
+            drop(seams::tasks::spawn(async move {
+                let failure = ledger.client().fetch_cluster().await.err().map(Error::from);
+                lock(&ledger.0.restore_check).finding = failure.filter(|error| error.kind() == ErrorKind::Restored);
+                sleep(RESTORE_CHECK_INTERVAL).await;
+                lock(&ledger.0.restore_check).is_running = false;
+            }));
+        }
+        check.finding.clone()
     }
 
     /// Runs an application's read.

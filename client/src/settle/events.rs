@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use flaws::{Flaw, is_planted};
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Body, Contract, EventKind, Intent, Sequence, SettlementEvent, TransactionId};
 use proto::convert::{BatchEvents, Consistency};
@@ -60,7 +60,12 @@ impl Account {
     #[must_use]
     pub fn events(&self, after: Option<Cursor>) -> Events {
         let reader = Reader { account: self.clone(), cursor: after.clone(), batches: None };
-        let pages = stream::unfold(reader, |mut reader| async move { Some((reader.next_page().await, reader)) });
+        let pages = stream::unfold(reader, |mut reader| {
+            // in its own task, a read neither times out nor blocks others while the caller is not polling
+            let (read, page) = async move { Some((reader.next_page().await, reader)) }.remote_handle();
+            drop(seams::tasks::spawn(read));
+            page
+        });
         Events { account: self.clone(), pages: Mutex::new(pages.boxed()), buffered: Page::new(), cursor: after }
     }
 }

@@ -11,6 +11,7 @@ use super::trade::Side;
 use super::write::{Call, Write};
 use super::{Account, Error, ErrorKind, Settlement, State, Trade, Transfer, millis};
 use crate::idempotency::{self, has_content, same_legs};
+use crate::legs::refundable_prefix;
 use crate::strategy::Request;
 use crate::{ReferenceForms, quoted_text};
 
@@ -209,13 +210,15 @@ impl Write for Cancel {
             |output: &LiveOutput| matches!(output.contract, Contract::Allocation(locked) if locked.payer == party);
         // anyone can lock further funds to the terms, and only a rejection returns those
         let withdraws = self.proposer == party && allocations.iter().all(is_own);
-        let inputs_max = account.client().cluster().await?.limits.inputs_max;
-        for (number, chunk) in allocations.chunks(inputs_max).enumerate() {
+        let mut rest = allocations.as_slice();
+        while !rest.is_empty() {
+            let chunk = refundable_prefix(rest);
             let sent = call.send(|transaction| match withdraws {
                 true => chunk.iter().for_each(|allocation| _ = transaction.withdraw(allocation)),
                 false => _ = transaction.reject(&terms, chunk, party),
             });
-            sent.await.map_err(|error| if number > 0 { error.transient(true) } else { error })?;
+            sent.await.map_err(|error| if rest.len() < allocations.len() { error.transient(true) } else { error })?;
+            rest = &rest[chunk.len()..];
         }
         let ended = self.find(call).await.map_err(Error::unchecked)?;
         let ended = ended.ok_or_else(|| Error::unknown("further funds were locked to the proposal").transient(true))?;

@@ -20,7 +20,7 @@ use proto::convert::Consistency;
 use seams::compiled_once;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::connection::{REATTEMPT_MIN, no_result};
+use super::connection::{REATTEMPT_MIN, RESTORE_CHECK_INTERVAL, no_result};
 use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer, lock};
 use crate::strategy::Request;
 use crate::{Outcome, Prepared, ReferenceForms, TransactionBuilder, idempotency};
@@ -65,13 +65,19 @@ impl Account {
         let call = Call { account: self.clone(), forms: parse_reference(reference)?, deadline };
         let in_flight = self.ledger().0.writes.subscribe();
         self.ledger().expect_open().map_err(|error| error.with_reference(reference))?;
-        let task = seams::tasks::spawn(async move {
+        let mut task = seams::tasks::spawn(async move {
             let _in_flight = in_flight;
             call.run_exclusively(&write).await
         });
-        let result = match timeout_at(deadline, task).await {
-            Ok(result) => result.unwrap_or_else(|stopped| Err(Error::unknown(stopped))),
-            Err(_elapsed) => Err(Error::unknown(no_result(self.timeout))),
+        let result = loop {
+            match timeout_at(deadline.min(Instant::now() + RESTORE_CHECK_INTERVAL), &mut task).await {
+                Ok(result) => break result.unwrap_or_else(|stopped| Err(Error::unknown(stopped))),
+                Err(_elapsed) => match self.ledger().detect_restore() {
+                    Some(restored) => break Err(restored),
+                    None if Instant::now() >= deadline => break Err(Error::unknown(no_result(self.timeout))),
+                    None => {}
+                },
+            }
         };
         result.map_err(|error| error.with_reference(reference))
     }
@@ -233,7 +239,8 @@ impl Call {
     #[compiled_once]
     pub(super) async fn sign_and_submit(&self, prepared: Prepared) -> Result<Committed, Error> {
         let client = self.account.client();
-        let signed = self.account.state.signer.add_signature(prepared).await?.finish().map_err(Error::unsettled)?;
+        let signed =
+            client.sign_with(&*self.account.state.signer, prepared).await?.finish().map_err(Error::unsettled)?;
         let mut outcome = self.account.ledger().0.submitter.submit(signed).await;
         loop {
             client.learn_time(&outcome);
