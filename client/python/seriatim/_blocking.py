@@ -306,15 +306,18 @@ class Account(BaseAccount):
         to: Party,
         deliver: Amount,
         receive: Amount,
+        expires_in: Duration | None = None,
         not_after: datetime | None = None,
         timeout: Duration | None = None,
     ) -> Settlement:
         """Check, sign and submit the acceptance of this party's offer. This also works after a restart.
 
+        Pass the same terms and `expires_in` as to `offer`.
+
         Raises:
             Rejected: The acceptance differs from the terms, or the offer has expired. Start again with `offer`.
         """
-        trade = to_trade(deliver, receive)
+        trade = to_trade(deliver, receive, expires_in)
         call = self._limited(timeout, not_after).complete(reference, to_party(to), trade, acceptance)
         return Settlement(run(call, reference))
 

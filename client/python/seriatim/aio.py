@@ -259,6 +259,7 @@ class Account(BaseAccount):
         to: Party,
         deliver: Amount,
         receive: Amount,
+        expires_in: Duration | None = None,
         not_after: datetime | None = None,
         timeout: Duration | None = None,
     ) -> Settlement:
@@ -266,7 +267,7 @@ class Account(BaseAccount):
 
         See `seriatim.Account.complete`.
         """
-        trade = to_trade(deliver, receive)
+        trade = to_trade(deliver, receive, expires_in)
         call = self._limited(timeout, not_after).complete(reference, to_party(to), trade, acceptance)
         return Settlement(await run_async(call, reference))
 

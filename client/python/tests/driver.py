@@ -173,7 +173,7 @@ class Driver:
             options["their_reference"] = request.get("their_reference")
         if op in ("countersign", "complete"):
             arguments.append(bytes.fromhex(request["message"]))
-        if op in ("propose", "offer", "countersign") and "expires_in_ms" in request:
+        if op in ("propose", "offer", "countersign", "complete") and "expires_in_ms" in request:
             options["expires_in"] = request["expires_in_ms"] / 1000
         if op not in ("wait", "proof", "balance", "balances", "proposals", "lookup") and "not_after_ms" in request:
             options["not_after"] = EPOCH + timedelta(milliseconds=request["not_after_ms"])
