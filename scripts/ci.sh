@@ -116,6 +116,13 @@ browser() {
     desk/tests/browser/run
 }
 
+java_clients() {
+    install_packages default-jdk-headless libjakarta-annotation-api-java
+    prepare --quick
+    build_quickly seriatim
+    SERIATIM_PROGRAM="$target_dir/debug/seriatim" desk/tests/outside/run java
+}
+
 packages() {
     deploy/package/build
     SERIATIM_PROGRAM="$target_dir/optimised/seriatim" deploy/package/test

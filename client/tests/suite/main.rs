@@ -15,6 +15,7 @@ mod refusals;
 mod safety;
 mod submitter;
 mod testkit;
+mod swap_vectors;
 mod text;
 mod trades;
 mod verdicts;

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use proto::Problem;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 use utoipa::openapi::{Content, Ref, ResponseBuilder};
 use utoipa_swagger_ui::Config;
@@ -58,7 +58,28 @@ fn complete(mut document: utoipa::openapi::OpenApi) -> Bytes {
     let operations = operations.filter_map(Value::as_object_mut).flat_map(|path| path.values_mut());
     let parameters = operations.filter_map(|operation| operation.get_mut("parameters")?.as_array_mut()).flatten();
     parameters.filter_map(|parameter| parameter.get_mut("schema")).for_each(widen_unsigned);
+    if let Some(schemas) = document["components"]["schemas"].as_object_mut() {
+        name_array_alternatives(schemas);
+    }
     format!("{document:#}").into()
+}
+
+/// Moves each array in a `oneOf` into a schema named `ITEMArray`, which describes the same JSON. For an inline array,
+/// OpenAPI Generator's `native` Java library emits `List<ITEM>.class`, which does not compile.
+fn name_array_alternatives(schemas: &mut Map<String, Value>) {
+    const PREFIX: &str = "#/components/schemas/";
+    let mut arrays = Map::new();
+    for alternative in schemas.values_mut().filter_map(|schema| schema.get_mut("oneOf")?.as_array_mut()).flatten() {
+        let Some(item) = alternative["items"]["$ref"].as_str().and_then(|path| path.strip_prefix(PREFIX)) else {
+            continue;
+        };
+        let name = format!("{item}Array");
+        let mut array = std::mem::replace(alternative, json!({ "$ref": format!("{PREFIX}{name}") }));
+        // Without this extension, the generator inlines the array again.
+        array["x-generate-alias-as-model"] = true.into();
+        arrays.insert(name, array);
+    }
+    schemas.extend(arrays);
 }
 
 /// utoipa gives unsigned integers the formats of signed ones, which hold only half of their range.

@@ -1,8 +1,10 @@
 //! The OpenAPI document of a node, generated from its handlers.
 
-use utoipa::OpenApi;
+use utoipa::openapi::security::{ApiKey, ApiKeyValue, SecurityScheme};
+use utoipa::{Modify, OpenApi};
 
 use super::query::ConsistencyText;
+use super::reader::PASS_HEADER;
 use super::{governance, proofs, reads, submit, updates};
 
 #[derive(OpenApi)]
@@ -14,6 +16,9 @@ use super::{governance, proofs, reads, submit, updates};
              desk. On a private ledger, send your parties' read credentials in the `Seriatim-Pass` header, \
              separated by commas."
     ),
+    // The empty requirement makes the credential optional. A header parameter would change generated signatures.
+    security((), ("read_credential" = [])),
+    modifiers(&ReadCredentialScheme),
     paths(
         submit::submit,
         reads::status,
@@ -40,3 +45,14 @@ use super::{governance, proofs, reads, submit, updates};
     components(schemas(ConsistencyText))
 )]
 pub(super) struct NodeDocument;
+
+struct ReadCredentialScheme;
+
+impl Modify for ReadCredentialScheme {
+    fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
+        let description = "Read credentials in hexadecimal, separated by commas. A private ledger requires a party's \
+            credential to read that party's data. Create one with `seriatim wallet pass`.";
+        let scheme = SecurityScheme::ApiKey(ApiKey::Header(ApiKeyValue::with_description(PASS_HEADER, description)));
+        document.components.get_or_insert_default().add_security_scheme("read_credential", scheme);
+    }
+}

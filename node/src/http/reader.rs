@@ -11,7 +11,7 @@ use service::access::peer_of;
 use crate::api::{Api, Reader};
 
 /// Has passes in hexadecimal, separated by commas. It may be repeated.
-const PASS_HEADER: &str = "Seriatim-Pass";
+pub(super) const PASS_HEADER: &str = "Seriatim-Pass";
 
 impl FromRequestParts<Api> for Reader {
     type Rejection = HttpFailure;

@@ -173,6 +173,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_files_in_the_swap_vectors_are_read() {
+        let vectors = include_str!("../../../../../../docs/swap-vectors.json");
+        let vectors: serde_json::Value = serde_json::from_str(vectors).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let [offer, acceptance] = ["offer_file", "acceptance_file"].map(|name| {
+            let path = directory.path().join(name);
+            std::fs::write(&path, vectors[name].as_str().unwrap()).unwrap();
+            path
+        });
+        let accepted = AcceptedOffer::read(&acceptance).unwrap();
+        assert_eq!(SignedOffer::read(&offer).unwrap(), accepted.signed);
+        assert_eq!(vectors["swaps"][0]["offer"], hex::encode(accepted.signed.offer.encode()));
+        assert_eq!(vectors["swaps"][0]["acceptance"], hex::encode(accepted.acceptance.encode()));
+    }
+
+    #[test]
     fn a_file_survives_mail_or_names_its_damage() {
         let content: Vec<u8> = (0..100).collect();
         let text = text_of(OFFER, &content);
