@@ -66,13 +66,13 @@ pub use audit::{
     Audit, AuditFault, AuditOptions, AuditReport, AuditStart, DismissedProvers, NodeLie, ProverRemoval, Replayed,
     UnprovedVerdict, compare, replay_batch,
 };
-pub use build_fault::BuildFault;
+pub use build_fault::{BuildFault, RejectionError};
 pub use builder::TransactionBuilder;
 pub use client::{
     Client, ClientBuilder, ConsistencyProof, NodeProbe, Numbered, SecondOpinion, ServedBatch, Watch, Witnesses, node_at,
 };
 pub use context::Context;
-pub use heads::{HeadFault, HeadTracker, TrustedNodes};
+pub use heads::{HeadFault, HeadTracker, TrustedNodes, TrustedNodesSyntax};
 pub use key::Key;
 pub use ledger::memory::{ForgottenReferences, ReferenceStatus};
 pub use legs::{allocations_to_settle, refundable_prefix};

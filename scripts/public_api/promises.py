@@ -5,6 +5,7 @@ list covers what the crate re-exports, and every type of the documented crates t
 """
 
 import json
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -15,6 +16,8 @@ from signatures import Json, Signatures, variant
 TYPES = ("struct", "enum", "trait", "type_alias")
 # rustdoc lists these, but no program can name them
 UNSTABLE_TRAITS = ("Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone")
+# The types in this module are documented as non-exhaustive. The workspace's own crates construct and match them in full.
+EXTENSIBLE = "::extensible::"
 
 
 class Item(NamedTuple):
@@ -34,8 +37,16 @@ class Api:
             for number, summary in crate["paths"].items()
             if summary["crate_id"] == 0 and number in crate["index"]
         }
+        self.hidden: set[str] = set()
         self.exports = list(self.exported(Item(root, self.crates[root]["root"]), root))
         self.names = {item: names[path] for path, item in self.exports if isinstance(item, Item) and path in names}
+        self.paths = {item: path for path, item in sorted(self.exports, key=lambda export: -len(export[0]))}
+        # A new type is named by its path if its name is ambiguous, as with `settle::Account` and `Account`.
+        # Extensible types keep the names under which releases listed them before they were exported.
+        uses = Counter(self.default_name(item) for item in self.paths if isinstance(item, Item))
+        for item, path in self.paths.items():
+            if isinstance(item, Item) and uses[self.default_name(item)] > 1 and EXTENSIBLE not in path:
+                self.names.setdefault(item, path.removeprefix(f"{root}::"))
         self.reached: list[Item] = []
 
     def read(self, item: Item) -> Json:
@@ -67,10 +78,18 @@ class Api:
             return item
         if item not in self.reached:
             self.reached.append(item)
-        return self.names.get(item, f"{item.crate}.{self.read(item)['name']}")
+        return self.names.get(item, self.default_name(item))
+
+    def default_name(self, item: Item) -> str:
+        return f"{item.crate}.{self.read(item)['name']}"
 
     def name_in(self, crate: str, path: Json) -> str:
-        return self.name(self.find(crate, path["id"]))
+        item = self.find(crate, path["id"])
+        if isinstance(item, str):
+            summary = self.crates[crate]["paths"].get(str(path["id"]))
+            if summary is None or summary["path"][0] in self.crates:
+                self.hidden.add(f"{path['path']} (private or hidden)")
+        return self.name(item)
 
     def signatures(self, item: Item) -> Signatures:
         return Signatures(partial(self.name_in, item.crate))
@@ -89,6 +108,11 @@ class Api:
         for item in self.reached:
             lines.update(self.of_type(item))
         return lines
+
+    def unimportable(self) -> list[str]:
+        """The types of the documented crates that the API exposes but does not export."""
+        self.promises()
+        return sorted(self.hidden | {self.name(item) for item in self.reached if item not in self.paths})
 
     def of_value(self, item: Item, path: str) -> Iterator[str]:
         write = self.signatures(item)
@@ -132,8 +156,8 @@ class Api:
 
     def is_exhaustive(self, *items: Item) -> bool:
         """Whether a program can list all parts of a type, or of a variant of it. For that, it must be able to name the type."""
-        has_path = any(item == items[0] for _, item in self.exports)
-        return has_path and "non_exhaustive" not in self.read(items[-1])["attrs"]
+        path = self.paths.get(items[0])
+        return path is not None and EXTENSIBLE not in path and "non_exhaustive" not in self.read(items[-1])["attrs"]
 
     def of_fields(self, item: Item, name: str, shape: Json, is_exhaustive: bool) -> Iterator[str]:
         content = variant(shape)[1]

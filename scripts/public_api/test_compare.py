@@ -1,11 +1,13 @@
-"""Plants each kind of break in a small SDK of two crates. The comparison must name it, and accept what breaks nothing."""
+"""Changes a small SDK of two crates. The checker must report every break and every unreviewed addition."""
 
+import contextlib
+import io
 import subprocess
 import tempfile
 import unittest
 from pathlib import Path
 
-from compare import broken
+from compare import broken, main
 from promises import Api
 
 RUSTDOC = Path(__file__).with_name("rustdoc")
@@ -61,27 +63,71 @@ COMPATIBLE = [
     ("pub enum Kind { One }", "pub enum Sort { One } pub use Sort as Kind;"),
     ("pub fn submit", "pub fn more() {} pub const fn submit"),
 ]
+# the text before, the text after, and the start of the reported addition
+ADDITIONS = [
+    ("pub fn submit", "pub fn more(&self) {} pub fn submit", "inner.Client::more"),
+    ("pub tries: u8", "pub tries: u8, pub pause: u8", "inner.Options.pause"),
+    ("{ One }", "{ One, Two }", "inner.Kind::Two"),
+    ("fn name(&self) {}", "fn name(&self) {} fn extra(&self) {}", "inner.Signer::extra"),
+    ("#[derive(Clone)]", "#[derive(Clone, Default)]", "inner.Body implements Default"),
+    ("pub mod limits {", "pub mod limits { pub fn check() {} pub struct Budget;", "sdk::limits::check"),
+]
+SETTLE = """
+pub mod settle {
+    #[derive(Clone)]
+    pub struct Client;
+    impl Client {
+        /// ```
+        /// let paid = true;
+        /// ```
+        pub fn pay() {}
+        /// ```text
+        /// a diagram
+        /// ```
+        /// ```no_run
+        /// let issued = true;
+        /// ```
+        pub fn issue() {}
+        pub const fn new() -> Self { Self }
+        fn private() {}
+    }
+    pub fn verify() {}
+}
+"""
 
 
 class Comparison(unittest.TestCase):
-    def setUp(self):
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.document(INNER)
-        self.released = sorted(Api(self.folder, "sdk", {}).promises())
+    @classmethod
+    def setUpClass(cls):
+        cls.folder = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        cls.document(INNER)
+        cls.released = sorted(Api(cls.folder, "sdk", {}).promises())
+        (cls.folder / "released").mkdir()
+        (cls.folder / "released/first.txt").write_text("\n".join(cls.released))
 
-    def document(self, inner):
+    def setUp(self):
+        (self.folder / "unreleased.txt").write_text("")
+
+    @classmethod
+    def document(cls, inner):
         def run(program, name, source, *more):
             command = [program, "-", "--edition=2024", "--crate-type=lib", f"--crate-name={name}", *more]
-            subprocess.run([*command, f"--out-dir={self.folder}"], input=source, text=True, check=True)
+            subprocess.run([*command, f"--out-dir={cls.folder}"], input=source, text=True, check=True)
 
         run("rustc", "inner", inner, "--emit=metadata", "--cap-lints=allow")
         run(RUSTDOC, "inner", inner)
-        run(RUSTDOC, "sdk", FACADE, f"--extern=inner={self.folder}/libinner.rmeta")
+        run(RUSTDOC, "sdk", FACADE, f"--extern=inner={cls.folder}/libinner.rmeta")
 
     def broken_by(self, before, after):
         self.assertIn(before, INNER)
         self.document(INNER.replace(before, after))
         return broken(self.folder, "sdk", self.released)
+
+    def findings(self, *options):
+        with contextlib.redirect_stderr(io.StringIO()) as errors, contextlib.redirect_stdout(io.StringIO()):
+            exit_code = main([str(self.folder), "sdk", str(self.folder), *options])
+        self.assertEqual(exit_code, 1 if errors.getvalue() else 0)
+        return errors.getvalue()
 
     def test_every_break_is_named(self):
         for before, after, words in BREAKS:
@@ -92,3 +138,39 @@ class Comparison(unittest.TestCase):
         for before, after in COMPATIBLE:
             with self.subTest(after):
                 self.assertEqual(self.broken_by(before, after), [])
+
+    def test_additions_fail_until_they_are_listed(self):
+        extended = INNER
+        for before, after, _ in ADDITIONS:
+            extended = extended.replace(before, after)
+        self.document(extended)
+        findings = self.findings()
+        for _, _, line in ADDITIONS:
+            self.assertIn(f"not reviewed: {line}", findings)
+        self.assertEqual(self.findings("--update"), "")
+        self.assertEqual(self.findings(), "")
+        self.document(INNER)
+        self.assertIn("listed but absent: sdk::limits::Budget", self.findings())
+
+    def test_a_new_type_with_the_same_name_does_not_hide_a_break(self):
+        self.document(INNER.replace("pub const fn new", "const fn new") + SETTLE)
+        self.assertIn("not reviewed: settle::Client::new", self.findings())
+        self.assertIn("no longer true: inner.Client::new", self.findings("--update"))
+
+    def test_exposed_types_must_be_importable(self):
+        types = "mod private { pub struct Effect; } #[doc(hidden)] pub struct Retry;"
+        self.document(INNER + types + "impl Client { pub fn effect(_: Retry) -> Option<private::Effect> { None } }")
+        for name in ["inner.Effect", "Retry"]:
+            self.assertIn(f"not importable: {name}", self.findings("--update"))
+
+    def test_extensible_types_can_gain_fields_but_not_lose_them(self):
+        self.document(INNER + "pub mod extensible { pub struct Request { pub old: u8 } }")
+        released = sorted(Api(self.folder, "sdk", {}).promises())
+        self.document(INNER + "pub mod extensible { pub struct Request { pub new: u8 } }")
+        self.assertEqual(broken(self.folder, "sdk", released), ["inner.Request.old: u8"])
+
+    def test_every_function_of_settle_needs_an_example_that_runs(self):
+        self.document(INNER + SETTLE)
+        reported = [line for line in self.findings("--update").splitlines() if line.startswith("no example")]
+        names = ["Client::issue", "Client::new", "verify"]
+        self.assertEqual(reported, [f"no example: sdk::settle::{name}" for name in names])

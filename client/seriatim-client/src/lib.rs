@@ -1,20 +1,13 @@
-//! The SDK of Seriatim for applications outside its repository: the only crate that they depend on.
-//!
-//! ```toml
-//! [dependencies]
-//! seriatim-client = { git = "…" }      # this repository
-//! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
-//! ```
-//!
-//! Contains everything in crate `client`, and the ledger's types that its interface uses. Less common types are in
-//! [`ledger`] and [`seams`].
+#![doc = include_str!("../README.md")]
 
-pub use client::*;
-pub use ledger;
-pub use ledger::{
-    AssetDescription, AssetType, Body, Command, Contract, EventKind, Intent, Leg, LogTime, OutcomeRecord, OutputId,
-    Party, Pass, Position, Quantity, Receipt, Rejection, Sequence, SettlementEvent, SettlementReference, Signature,
-    Symbol, Terms, TermsId, TransactionId, UnsignedPass,
-};
-pub use seams;
-pub use seams::{Clock, Entropy, OsEntropy, SystemClock};
+// Exports are permanent, so list items by name and never re-export a module that other workspace crates extend.
+// `scripts/check-sdk` compares the result with the released and reviewed lists.
+
+pub mod toolkit;
+
+pub use ::ledger::Party;
+pub use client::settle;
+pub use client::{Key, Signer, TlsFiles};
+// Provides the released paths without listing them on the front page.
+#[doc(no_inline)]
+pub use toolkit::*;

@@ -61,3 +61,23 @@ async fn a_swap_takes_one_transaction() -> Result<(), Box<dyn std::error::Error>
     assert_eq!(settled.retries, 0);
     Ok(())
 }
+
+#[test]
+fn an_application_can_match_on_the_effect_and_retry_advice_of_a_problem() {
+    use seriatim_client::{Effect, Problem, ProblemKind, Retry};
+
+    let problem = Problem::new(ProblemKind::OutcomeUnknown, "no response");
+    assert!(matches!(problem.effect(), Effect::Unknown));
+    assert!(!matches!(problem.retry(), Retry::Never));
+}
+
+/// The API check sees neither hidden paths nor the behaviour of copied items.
+#[test]
+#[expect(deprecated, reason = "released paths")]
+fn hidden_and_deprecated_paths_still_work() {
+    use seriatim_client::ledger::{self, change::DecodedChange};
+    use seriatim_client::seams::Method;
+
+    let _: Option<(ledger::Outcome, ledger::outcome::Outcome, DecodedChange<'_>)> = None;
+    assert_eq!((0..=u8::MAX).filter_map(Method::from_number).collect::<Vec<_>>(), Method::ALL);
+}

@@ -89,6 +89,7 @@ impl Client {
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
+    #[doc(hidden)]
     pub async fn for_each_attestation(&self, from: u64, mut visit: impl FnMut(Numbered)) -> Result<(), Problem> {
         let mut next = from;
         loop {
