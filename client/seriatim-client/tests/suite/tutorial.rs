@@ -115,9 +115,10 @@ fn the_tutorial_runs() -> Result<(), Box<dyn std::error::Error>> {
 fn the_manual_shows_this_code() {
     let compact = |code: &str| code.replace([' ', '\n'], "").replace("Ok(())}", "");
     let tested = compact(include_str!("tutorial.rs"));
-    for page in
-        [include_str!("../../../docs/applications/sdk.md"), include_str!("../../../docs/applications/integration.md")]
-    {
+    for page in [
+        include_str!("../../../../docs/applications/sdk.md"),
+        include_str!("../../../../docs/applications/integration.md"),
+    ] {
         let blocks: Vec<_> = page.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
         assert!(!blocks.is_empty());
         for block in blocks {
