@@ -3,6 +3,8 @@
 //! A node serves each page from its newest state. A transaction between two pages could therefore be counted twice, or not at
 //! all. The updates from the first page's head to the last page's head are applied to correct that.
 
+mod inputs;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
@@ -15,6 +17,9 @@ use seams::compiled_once;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::{Client, Watch};
+
+pub(crate) use inputs::summable;
+pub use inputs::{Merge, cover, quantity_of};
 
 /// Outputs per page: the most that a node returns, about 200 KiB.
 pub const PAGE_OUTPUTS: u32 = 1_000;

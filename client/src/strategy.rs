@@ -16,8 +16,8 @@
 //!    number of times, after pauses with jitter.
 //! 4. On a private ledger, the requests in one transaction all have the same parties. Only [`settle_netted`] leaves that to its caller.
 //!
-//! A strategy acts for one key, and expects that nothing else spends that party's positions. If something does, it loses
-//! races, and recovers. Deliberately absent: finding proposals (a [`crate::Wallet`] shows them), and prices.
+//! A strategy acts for one key. If it loses a race to another process with that key, it keeps to positions of its own.
+//! Deliberately absent: finding proposals (a [`crate::Wallet`] shows them), and prices.
 
 mod model;
 mod plan;
@@ -163,11 +163,12 @@ pub struct StrategyOptions {
 }
 
 impl Default for StrategyOptions {
-    /// Eight retries outlast any burst of lost races. Half a minute is also the client's default deadline.
+    /// The retries outlast the time that a process needs to get positions of its own from others with the same key.
+    /// Half a minute is also the client's default deadline.
     fn default() -> Self {
         Self {
             requests_max: REQUESTS_MAX,
-            retries_max: 8,
+            retries_max: 32,
             patience: Duration::from_secs(30),
             refresh_every: Duration::from_secs(15),
             outbox: None,

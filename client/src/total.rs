@@ -23,6 +23,20 @@ impl Total {
         self.high += units.div_euclid(BASE) + low / BASE;
         self.low = low % BASE;
     }
+
+    pub(crate) fn subtract(&mut self, quantity: Quantity) {
+        let units = quantity.minor_units();
+        let low = self.low - units.rem_euclid(BASE);
+        self.high += low.div_euclid(BASE) - units.div_euclid(BASE);
+        self.low = low.rem_euclid(BASE);
+    }
+
+    /// The sum, or the nearest quantity if it is out of range.
+    pub(crate) fn saturated(self) -> Quantity {
+        // give both parts the same sign, so that an overflow of the first is an overflow of the sum
+        let (high, low) = if self.high < 0 { (self.high + 1, self.low - BASE) } else { (self.high, self.low) };
+        Quantity::new(high.saturating_mul(BASE).saturating_add(low))
+    }
 }
 
 impl fmt::Display for Total {
@@ -46,6 +60,18 @@ mod tests {
         let mut total = Total::default();
         units.iter().for_each(|units| total.add(Quantity::new(*units)));
         total.to_string()
+    }
+
+    #[test]
+    fn a_sum_returns_from_beyond_128_bits() {
+        for units in [i128::MAX, i128::MIN, i128::MIN + 1, -1, BASE - 1] {
+            let (mut total, quantity) = (Total::default(), Quantity::new(units));
+            total.add(quantity);
+            total.add(quantity);
+            assert_eq!(total.saturated(), Quantity::new(units.saturating_mul(2)));
+            total.subtract(quantity);
+            assert_eq!(total.saturated(), quantity);
+        }
     }
 
     #[test]

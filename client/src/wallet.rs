@@ -19,13 +19,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Head, LogTime, OutputId, Party, Quantity, Sequence, TermsId};
-use proto::convert::Proposal;
+use proto::convert::{Consistency, Proposal};
 use proto::{Problem, ProblemKind};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
+use crate::account::AccountFault;
 use crate::client::Client;
 use crate::outcome::{Outcome, lost_input};
+use crate::prepared::Prepared;
 
 use index::{Hold, Index};
 
@@ -40,6 +42,8 @@ pub struct WalletOptions {
 }
 
 /// The live outputs of some parties. Clones share their state. The wallet stops following when the last one is dropped.
+///
+/// If the ledger is restored from a backup, the wallet becomes empty, and [`Self::status`] returns the reason.
 #[derive(Debug, Clone)]
 pub struct Wallet {
     shared: Arc<WalletInner>,
@@ -53,6 +57,7 @@ struct WalletInner {
     client: Client,
     index: Mutex<Index>,
     head: watch::Sender<Head>,
+    status: watch::Sender<Result<(), Problem>>,
 }
 
 #[derive(Debug)]
@@ -94,6 +99,7 @@ impl Wallet {
             client: client.clone(),
             index: Mutex::new(snapshot.index),
             head,
+            status: watch::Sender::new(Ok(())),
         });
         let task = seams::tasks::spawn(follow::follow(client.clone(), Arc::clone(&shared), from));
         let wallet = Self { shared, _follower: Arc::new(Follower(task)) };
@@ -107,6 +113,15 @@ impl Wallet {
         &self.shared.parties
     }
 
+    /// Checks that the wallet's ledger has not been replaced. This makes no request.
+    ///
+    /// # Errors
+    /// [`crate::LedgerMismatch::OtherIncarnation`] if the ledger was restored from a backup. The wallet then has no outputs,
+    /// balances or proposals. Reconcile your records, and open a new wallet with a new client.
+    pub fn status(&self) -> Result<(), Problem> {
+        self.shared.status.borrow().clone()
+    }
+
     /// The newest head that the wallet has applied.
     #[must_use]
     pub fn head(&self) -> Head {
@@ -116,7 +131,7 @@ impl Wallet {
     /// Waits until the wallet has applied a batch, at most until the client's deadline.
     ///
     /// # Errors
-    /// If the deadline passes first.
+    /// If the deadline passes first, or the ledger was restored.
     #[compiled_once]
     pub async fn wait_until_batch(&self, client: &Client, batch: u64) -> Result<Head, Problem> {
         self.wait_until(client, |head| head.batch >= batch).await
@@ -125,16 +140,31 @@ impl Wallet {
     /// Waits until the wallet has applied this many transactions, at most until the client's deadline.
     ///
     /// # Errors
-    /// If the deadline passes first.
+    /// If the deadline passes first, or the ledger was restored.
     #[compiled_once]
     pub async fn wait_until_size(&self, client: &Client, size: Sequence) -> Result<Head, Problem> {
         self.wait_until(client, |head| head.size >= size).await
     }
 
-    async fn wait_until(&self, client: &Client, reached: impl FnMut(&Head) -> bool) -> Result<Head, Problem> {
-        let mut heads = self.shared.head.subscribe();
-        match timeout_at(client.deadline(), heads.wait_for(reached)).await {
-            Ok(head) => Ok(*head.expect("the wallet holds the sender")),
+    async fn wait_until(&self, client: &Client, mut reached: impl FnMut(&Head) -> bool) -> Result<Head, Problem> {
+        let (mut heads, mut status) = (self.shared.head.subscribe(), self.shared.status.subscribe());
+        let waiting = async {
+            loop {
+                self.status()?;
+                let head = self.head();
+                if reached(&head) {
+                    return Ok(head);
+                }
+                // cancelling either loses nothing, and neither fails while the wallet holds the senders
+                tokio::select! {
+                    biased;
+                    _changed = status.changed() => {}
+                    _changed = heads.changed() => {}
+                }
+            }
+        };
+        match timeout_at(client.deadline(), waiting).await {
+            Ok(result) => result,
             Err(elapsed) => {
                 Err(Problem::new(ProblemKind::StaleRead, format!("the wallet has not caught up yet: {elapsed}")))
             }
@@ -207,11 +237,43 @@ impl Wallet {
     ///
     /// # Errors
     /// If the owner has too little, too much of it is in use, or it is spread over too many positions.
+    /// [`Shortage::Locked`] after a restore, because the funds are then unknown.
     pub fn select(&self, owner: &Party, asset: &AssetType, quantity: Quantity) -> Result<Claim, Shortage> {
         let mut index = self.shared.index();
+        if self.status().is_err() {
+            let (free, claimed, allocated) = Default::default();
+            return Err(Shortage::Locked { wanted: quantity, free, claimed, allocated });
+        }
         index.release_expired(self.shared.client.now());
         let chosen = index.select(owner, asset, quantity)?;
         Ok(self.claimed(&mut index, chosen))
+    }
+
+    /// Prepares a merge that `owner` must sign before it can pay `quantity`. Sign and submit it, [conclude](Claim::conclude) the
+    /// claim, and call this method again until it returns `None`.
+    ///
+    /// `None` means that the free funds are insufficient, or that [`Self::select`] needs at most half of a transaction's
+    /// inputs. The other half is left for a counterparty.
+    ///
+    /// # Errors
+    /// If no node responds in time, or the ledger was restored.
+    #[compiled_once]
+    pub async fn prepare_merge(
+        &self,
+        owner: &Party,
+        asset: &AssetType,
+        quantity: Quantity,
+    ) -> Result<Option<(Prepared, Claim)>, AccountFault> {
+        let client = &self.shared.client;
+        // the wallet must show the result of the previous merge
+        self.wait_until_size(client, client.position(Consistency::Linearizable).await?.size).await?;
+        let mut transaction = client.begin().await?;
+        let mut index = self.shared.index();
+        let Some(merge) = index.next_merge(owner, asset, quantity, transaction.context().limits.inputs_max / 2) else {
+            return Ok(None);
+        };
+        merge.add_to(&mut transaction);
+        Ok(Some((transaction.into_prepared()?, self.claimed(&mut index, merge.inputs))))
     }
 
     /// Claims exactly these outputs, or none if any of them is not free.

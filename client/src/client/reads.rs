@@ -168,20 +168,13 @@ impl Client {
         self.call_observing(attempt, |page| &page.head).await
     }
 
-    /// All live outputs of an owner. Each was live at some time between the first page and the last.
+    /// All unspent outputs of an owner at one point in time during the call, even if they change between pages.
     ///
     /// # Errors
     /// If no node answers in time.
     #[compiled_once]
     pub async fn all_holdings(&self, owner: &Party) -> Result<Vec<LiveOutput>, Problem> {
-        const PAGE_OUTPUTS: u32 = 1_000;
-        let mut page = self.holdings(owner, None, PAGE_OUTPUTS, Consistency::Linearizable).await?;
-        let mut outputs = Vec::new();
-        loop {
-            outputs.extend(page.outputs);
-            let Some(after) = page.next else { return Ok(outputs) };
-            page = self.holdings(owner, Some(&after), PAGE_OUTPUTS, Consistency::AtLeast(page.head.size)).await?;
-        }
+        Ok(crate::holdings::snapshot(self, owner).await?.0)
     }
 
     /// A page of the open proposals that name a party: the first one, or the one after a page whose `next` is `after`. Expired

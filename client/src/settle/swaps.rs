@@ -118,7 +118,7 @@ impl Side {
         let mut options = SwapOptions::default().with_reference(call.reference()?);
         options.validity = self.trade.expires_in.unwrap_or(options.validity);
         options.not_after = call.account.not_after;
-        Ok((call.account.strategy()?.swapper().map_err(Error::unsettled)?, options))
+        Ok((call.account.strategy()?.swapper().map_err(Error::unsettled)?.with_exact_claims(), options))
     }
 
     fn explain(&self, fault: SwapFault) -> Error {

@@ -21,6 +21,7 @@ use super::request::{Kept, Request, Settled, Settlement, Unsettled};
 use super::{Strategy, StrategyOptions, Swapper};
 use crate::Key;
 use crate::build_fault::BuildFault;
+use crate::holdings::{quantity_of, summable};
 use crate::outcome::{Outcome, REBUILDS_MAX};
 use crate::prepared::{Prepared, SignatureFault};
 use crate::wallet::Shortage;
@@ -221,9 +222,13 @@ impl CommandWorker {
         if funds.stock(asset).free < wanted {
             return Err(funds.shortage(asset, wanted, self.limits.inputs_max));
         }
-        let claim: Vec<LiveOutput> = funds.free(asset).rev().take(self.limits.inputs_max).copied().collect();
+        let claim: Vec<LiveOutput> = summable(funds.free(asset).filter(|it| quantity_of(it).is_positive()).copied())
+            .take(self.limits.inputs_max)
+            .collect();
         // with fewer positions than that, every leg can be paid: somebody has merged or spent them since the rejection
-        if claim.len() > self.limits.command_inputs_max / terms.legs.len().max(1) {
+        if claim.len() > 1
+            && funds.stock(asset).free_positions > self.limits.command_inputs_max / terms.legs.len().max(1)
+        {
             let merged = Arc::clone(&self.sender).execute(Draft { claim, ..Draft::default() }).await;
             if let (_, AttemptResult::Committed { .. }) = merged {
                 let mut metrics = self.sender.metrics.lock();

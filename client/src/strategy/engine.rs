@@ -13,6 +13,7 @@ mod queues;
 mod loans;
 mod upkeep;
 mod concealment;
+mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,6 +36,7 @@ use super::request::{Item, QueueKind, Unsettled};
 use super::selection::{Selection, Selector, SizedPool};
 use super::swapper::Pacing;
 use super::window::CongestionWindow;
+use sharing::AssetUse;
 use upkeep::refresh_result;
 
 /// The most requests taken from the channel at once.
@@ -140,19 +142,24 @@ pub(super) struct Engine {
     window: CongestionWindow,
     /// Requests that pause before they are retried.
     backing_off: FuturesUnordered<BoxFuture<'static, Vec<Item>>>,
-    upkeep: BTreeSet<AssetType>,
+    /// The assets that requests have paid or received. Only these get upkeep, because anybody can send the party others.
+    used: BTreeMap<AssetType, AssetUse>,
+    /// The assets with upkeep in flight, and the queue that needs it to be merged, if any.
+    upkeep: BTreeMap<AssetType, Option<QueueId>>,
     /// Assets whose upkeep failed. It is not tried again until the ledger has been read.
     upkeep_suspended: BTreeSet<AssetType>,
     /// Assets that are reserved for the first request of a queue, because it needs several assets or much of one. Requests that
     /// arrived later yield to it.
     reservations: BTreeMap<AssetType, QueueId>,
-    returning: BTreeSet<OutputId>,
+    returning: BTreeMap<OutputId, AssetType>,
     refresh: Option<HoldingsTask>,
     refresh_started_at: Instant,
     /// When the last completed refresh started.
     holdings_as_of: Instant,
-    /// When the balance last became uncertain: a position was given up that may still exist, or may have left change.
-    uncertain_since: Instant,
+    /// The number of refreshes that have started.
+    refreshes: u64,
+    /// The assets that may have unknown positions, such as the change of a lost race, and the first refresh that will show them.
+    uncertain: BTreeMap<AssetType, u64>,
     /// Why the last refresh failed, if it did.
     refresh_error: Option<Problem>,
     next_refresh_at: Instant,
@@ -184,14 +191,16 @@ impl Engine {
             in_flight: FuturesUnordered::new(),
             window: CongestionWindow::new(options.batch_max, options.open_max),
             backing_off: FuturesUnordered::new(),
-            upkeep: BTreeSet::new(),
+            used: BTreeMap::new(),
+            upkeep: BTreeMap::new(),
             upkeep_suspended: BTreeSet::new(),
             reservations: BTreeMap::new(),
-            returning: BTreeSet::new(),
+            returning: BTreeMap::new(),
             refresh: None,
             refresh_started_at: now,
             holdings_as_of: now,
-            uncertain_since: now,
+            refreshes: 0,
+            uncertain: BTreeMap::new(),
             refresh_error: None,
             next_refresh_at: now + options.refresh_every,
         };
@@ -225,9 +234,13 @@ impl Engine {
                         let open = self.queues.get(&id).map_or(1, |queue| queue.open);
                         self.window.ended(draft.items.len(), open, latency, Instant::now());
                     }
-                    self.finish(purpose, draft, result);
+                    self.finish(purpose, draft, result, latency);
                 }
-                Some(items) = self.backing_off.next() => self.requeue(items),
+                Some(items) = self.backing_off.next() => {
+                    // positions that were read before the pause are probably spent by now
+                    items.iter().for_each(|item| self.doubt_needs(item));
+                    self.requeue(items);
+                }
                 live = refresh_result(&mut self.refresh) => self.finish_refresh(live),
                 // a timer; `dispatch` checks what is due
                 () = sleep_until(due) => {}
@@ -257,6 +270,13 @@ impl Engine {
         let own = usize::from(!matches!(self.selector, Selector::Bookkeeping));
         if item.request.allocations().count() + own > self.limits.inputs_max {
             return self.fail(item, Unsettled::Unsupported("consume this many allocations in one transaction"));
+        }
+        for (asset, _) in &item.needs {
+            self.used.entry(*asset).or_default();
+        }
+        if item.arrived == self.refresh_started_at {
+            // a coarse or paused clock does not show that the refresh came first
+            self.doubt_needs(&item);
         }
         let kind = self.selector.queue_for(&item);
         item.queue = kind;

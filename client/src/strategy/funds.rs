@@ -1,19 +1,25 @@
 //! The positions that a strategy can use, free or claimed. A claim is made in one step, all or nothing, before anything is
 //! sent. It ends with its transaction: then the positions are spent or free again.
+//!
+//! A parked position is left to other processes with the same key. Only [`Funds::stocks`] counts it as free.
 
+use std::collections::btree_map::Values;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Contract, OutputId, Quantity};
+use ledger::{AssetType, Contract, OutputId, Party, Quantity};
 use seams::{Entropy, next_u64};
 
+use crate::holdings;
+pub(super) use crate::holdings::quantity_of;
+use crate::total::Total;
 use crate::wallet::Shortage;
 
 /// How many free positions of the largest size class one is drawn from: enough that processes which share a key rarely
 /// draw the same one.
 const CANDIDATES_MAX: usize = 8;
 
-/// The positions of one asset, summed up.
+/// The positions of one asset, summed up. A sum beyond the range of [`Quantity`] is capped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stock {
     /// The sum of the free positions.
@@ -44,10 +50,24 @@ impl Stock {
 
 #[derive(Debug, Default)]
 struct AssetFunds {
-    /// Ordered by quantity, ascending.
-    free: BTreeMap<(Quantity, OutputId), LiveOutput>,
+    free: BTreeMap<PositionKey, LiveOutput>,
+    parked: BTreeMap<PositionKey, LiveOutput>,
     claimed: BTreeMap<OutputId, LiveOutput>,
-    stock: Stock,
+    free_sum: Total,
+    claimed_sum: Total,
+    /// Whether positions that a refresh discovers are parked.
+    is_shared: bool,
+    /// The position that was last parked as a spare.
+    spare: Option<PositionKey>,
+    /// Whether a request has had to wait since then. The pool then grows by a position to replace the spare.
+    is_spare_missed: bool,
+}
+
+/// Orders positions by ascending quantity.
+type PositionKey = (Quantity, OutputId);
+
+fn key_of(position: &LiveOutput) -> PositionKey {
+    (quantity_of(position), position.id)
 }
 
 /// One party's positions by asset, and its grants.
@@ -69,33 +89,31 @@ pub(super) struct Funds {
 #[derive(Debug, Default)]
 struct Allocated {
     outputs: BTreeMap<OutputId, (AssetType, Quantity)>,
-    sums: BTreeMap<AssetType, Quantity>,
+    sums: BTreeMap<AssetType, Total>,
 }
 
 impl Allocated {
     fn insert(&mut self, id: OutputId, asset: AssetType, quantity: Quantity) {
         if self.outputs.insert(id, (asset, quantity)).is_none() {
-            let total = self.sums.entry(asset).or_default();
-            *total = sum(*total, quantity);
+            self.sums.entry(asset).or_default().add(quantity);
         }
     }
 
     fn remove(&mut self, id: &OutputId) {
         if let Some((asset, quantity)) = self.outputs.remove(id) {
-            let total = self.sums.entry(asset).or_default();
-            *total = difference(*total, quantity);
+            self.sums.entry(asset).or_default().subtract(quantity);
         }
     }
 
     fn sum_of(&self, asset: &AssetType) -> Quantity {
-        self.sums.get(asset).copied().unwrap_or_default()
+        self.sums.get(asset).copied().unwrap_or_default().saturated()
     }
 }
 
 /// A refresh from the ledger that is in progress.
 #[derive(Debug)]
 struct PendingRefresh {
-    /// The positions that were free when it started.
+    /// The positions that were free or parked when it started.
     free: BTreeSet<OutputId>,
     /// The allocations that existed when it started and have not been consumed since.
     allocated: Allocated,
@@ -104,7 +122,7 @@ struct PendingRefresh {
 }
 
 impl Funds {
-    /// Adds a live output, unless it is known already.
+    /// Adds a live output, unless it is known already. A parked position becomes free.
     pub(super) fn insert(&mut self, output: &LiveOutput) {
         match &output.contract {
             Contract::Position(held) => {
@@ -113,8 +131,8 @@ impl Funds {
                 {
                     let of_asset = self.assets.entry(held.asset).or_default();
                     of_asset.free.insert((held.quantity, output.id), *output);
-                    of_asset.stock.free = sum(of_asset.stock.free, held.quantity);
-                    of_asset.stock.free_positions += 1;
+                    of_asset.parked.remove(&key_of(output));
+                    of_asset.free_sum.add(held.quantity);
                 }
             }
             Contract::Grant(grant) => {
@@ -133,8 +151,9 @@ impl Funds {
     /// Notes that a refresh from the ledger starts.
     pub(super) fn begin_refresh(&mut self) {
         self.abandon_refresh();
+        let parked = self.assets.values().flat_map(|of_asset| of_asset.parked.keys().map(|(_, id)| id));
         self.refresh = Some(PendingRefresh {
-            free: self.free.keys().copied().collect(),
+            free: self.free.keys().chain(parked).copied().collect(),
             allocated: std::mem::take(&mut self.allocated),
             consumed: BTreeSet::new(),
         });
@@ -158,18 +177,94 @@ impl Funds {
         for gone in free.difference(&live_ids) {
             self.remove_free(gone);
         }
+        for of_asset in self.assets.values_mut() {
+            of_asset.parked.retain(|(_, id), _| live_ids.contains(id) || !free.contains(id));
+        }
         self.grants.retain(|_, grant| live_ids.contains(&grant.id));
         for output in live.iter().filter(|output| !consumed.contains(&output.id)) {
-            self.insert(output);
+            let Contract::Position(held) = &output.contract else {
+                self.insert(output);
+                continue;
+            };
+            if self.free.contains_key(&output.id) || self.claimed.contains_key(&output.id) {
+                continue;
+            }
+            let of_asset = self.assets.entry(held.asset).or_default();
+            if (of_asset.is_shared && held.quantity.is_positive()) || of_asset.parked.contains_key(&key_of(output)) {
+                of_asset.parked.insert(key_of(output), *output);
+            } else {
+                self.insert(output);
+            }
         }
+    }
+
+    fn park(&mut self, position: &LiveOutput) {
+        if self.free.contains_key(&position.id) && quantity_of(position).is_positive() {
+            self.remove_free(&position.id);
+            self.assets.entry(position.contract.asset()).or_default().parked.insert(key_of(position), *position);
+        }
+    }
+
+    /// Parks the positions of an asset that another process may be using: at first all free ones, and later the `suspect` ones.
+    pub(super) fn share(&mut self, asset: &AssetType, suspect: &[LiveOutput]) {
+        let was_shared = std::mem::replace(&mut self.assets.entry(*asset).or_default().is_shared, true);
+        let positions = if was_shared { suspect.to_vec() } else { self.free(asset).copied().collect() };
+        positions
+            .iter()
+            .filter(|position| position.contract.asset() == *asset)
+            .for_each(|position| self.park(position));
+    }
+
+    pub(super) fn unshare(&mut self, asset: &AssetType) {
+        self.assets.entry(*asset).and_modify(|of_asset| of_asset.is_shared = false);
+        self.unpark_smallest(asset, usize::MAX);
+    }
+
+    /// Frees up to `count` parked positions, and returns them.
+    pub(super) fn unpark_smallest(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
+        let positions: Vec<LiveOutput> = self.parked(asset).take(count).copied().collect();
+        positions.iter().for_each(|position| self.insert(position));
+        positions
+    }
+
+    /// Parked positions of an asset, ascending by quantity.
+    pub(super) fn parked(&self, asset: &AssetType) -> Values<'_, PositionKey, LiveOutput> {
+        self.assets.get(asset).map(|of_asset| of_asset.parked.values()).unwrap_or_default()
+    }
+
+    /// Parks a free position that holds at most half of the funds, and at least a quarter of the average.
+    pub(super) fn park_spare(&mut self, asset: &AssetType) {
+        let stock = self.stock(asset);
+        let total = stock.total().minor_units();
+        let average = total / i128::try_from(stock.positions().max(1)).unwrap_or(i128::MAX);
+        let largest = self.free(asset).rev().find(|position| quantity_of(position).minor_units() <= total / 2);
+        if let Some(spare) = largest.filter(|position| quantity_of(position).minor_units() >= average / 4).copied() {
+            self.park(&spare);
+            let of_asset = self.assets.entry(*asset).or_default();
+            (of_asset.spare, of_asset.is_spare_missed) = (Some(key_of(&spare)), false);
+        }
+    }
+
+    pub(super) fn has_spare(&self, asset: &AssetType) -> bool {
+        self.assets.get(asset).is_some_and(|funds| funds.spare.is_some_and(|spare| funds.parked.contains_key(&spare)))
+    }
+
+    /// Records that a request waits for claimed positions of this asset.
+    pub(super) fn miss_spare(&mut self, asset: &AssetType) {
+        self.assets.entry(*asset).and_modify(|of_asset| of_asset.is_spare_missed = true);
+    }
+
+    /// The number of positions that count towards the size of a pool.
+    pub(super) fn pool_size(&self, asset: &AssetType) -> usize {
+        let Some(funds) = self.assets.get(asset) else { return 0 };
+        funds.free.len() + funds.claimed.len() + usize::from(!funds.is_spare_missed && self.has_spare(asset))
     }
 
     fn remove_free(&mut self, id: &OutputId) {
         let Some((asset, quantity)) = self.free.remove(id) else { return };
         if let Some(of_asset) = self.assets.get_mut(&asset) {
             of_asset.free.remove(&(quantity, *id));
-            of_asset.stock.free = difference(of_asset.stock.free, quantity);
-            of_asset.stock.free_positions -= 1;
+            of_asset.free_sum.subtract(quantity);
         }
     }
 
@@ -187,12 +282,24 @@ impl Funds {
     pub(super) fn stock(&self, asset: &AssetType) -> Stock {
         let before = self.refresh.as_ref().map(|refresh| refresh.allocated.sum_of(asset)).unwrap_or_default();
         let allocated = sum(self.allocated.sum_of(asset), before);
-        Stock { allocated, ..self.assets.get(asset).map(|of_asset| of_asset.stock).unwrap_or_default() }
+        let Some(of_asset) = self.assets.get(asset) else { return Stock { allocated, ..Stock::default() } };
+        Stock {
+            free: of_asset.free_sum.saturated(),
+            claimed: of_asset.claimed_sum.saturated(),
+            free_positions: of_asset.free.len(),
+            claimed_positions: of_asset.claimed.len(),
+            allocated,
+        }
     }
 
     pub(super) fn stocks(&self) -> BTreeMap<AssetType, Stock> {
-        let held = self.assets.iter().filter(|(_, of_asset)| of_asset.stock.positions() > 0);
-        held.map(|(asset, _)| (*asset, self.stock(asset))).collect()
+        let with_parked = |asset: &AssetType| {
+            let mut stock = self.stock(asset);
+            stock.free = self.parked(asset).map(quantity_of).fold(stock.free, sum);
+            stock.free_positions += self.parked(asset).len();
+            (*asset, stock)
+        };
+        self.assets.keys().map(with_parked).filter(|(_, stock)| stock.positions() > 0).collect()
     }
 
     /// Free positions of an asset, ascending by quantity.
@@ -212,10 +319,8 @@ impl Funds {
             let quantity = quantity_of(output);
             if let Some(of_asset) = self.assets.get_mut(&output.contract.asset()) {
                 of_asset.free.remove(&(quantity, output.id));
-                of_asset.stock.free = difference(of_asset.stock.free, quantity);
-                of_asset.stock.claimed = sum(of_asset.stock.claimed, quantity);
-                of_asset.stock.free_positions -= 1;
-                of_asset.stock.claimed_positions += 1;
+                of_asset.free_sum.subtract(quantity);
+                of_asset.claimed_sum.add(quantity);
                 of_asset.claimed.insert(output.id, *output);
             }
             self.claimed.insert(output.id, output.contract.asset());
@@ -235,8 +340,9 @@ impl Funds {
     pub(super) fn spend(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
             match &output.contract {
-                Contract::Position(_) => {
+                Contract::Position(held) => {
                     if !self.unclaim(&output.id) {
+                        self.assets.entry(held.asset).and_modify(|funds| _ = funds.parked.remove(&key_of(output)));
                         self.remove_free(&output.id);
                     }
                 }
@@ -254,8 +360,7 @@ impl Funds {
         if let Some(of_asset) = self.assets.get_mut(&asset)
             && let Some(output) = of_asset.claimed.remove(id)
         {
-            of_asset.stock.claimed = difference(of_asset.stock.claimed, quantity_of(&output));
-            of_asset.stock.claimed_positions -= 1;
+            of_asset.claimed_sum.subtract(quantity_of(&output));
         }
         true
     }
@@ -267,16 +372,18 @@ impl Funds {
         wanted: Quantity,
         inputs_max: usize,
     ) -> Result<Vec<LiveOutput>, Shortage> {
-        let mut held = Quantity::ZERO;
-        let mut chosen = Vec::new();
-        for output in self.free(asset).rev().take_while(|output| quantity_of(output).is_positive()).take(inputs_max) {
-            if held >= wanted {
-                break;
-            }
-            held = sum(held, quantity_of(output));
-            chosen.push(*output);
-        }
-        if held >= wanted { Ok(chosen) } else { Err(self.shortage(asset, wanted, inputs_max)) }
+        holdings::cover(self.free(asset).rev().copied(), wanted, inputs_max)
+            .ok_or_else(|| self.shortage(asset, wanted, inputs_max))
+    }
+
+    /// The largest free positions that one transaction can spend together.
+    pub(super) fn largest(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+        holdings::summable(self.free(asset).rev().copied()).take(inputs_max).collect()
+    }
+
+    /// The smallest free positions that one transaction can spend together.
+    pub(super) fn smallest(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+        holdings::summable(self.free(asset).take(inputs_max).copied()).collect()
     }
 
     /// A random one of the largest free positions: those of more than half the size of the largest.
@@ -325,8 +432,9 @@ impl Funds {
     }
 }
 
-pub(super) fn quantity_of(output: &LiveOutput) -> Quantity {
-    output.contract.value().map(|(_, quantity)| quantity).unwrap_or_default()
+/// Whether an allocation funds a leg of this party. Others can lock their own funds so that they return to the party.
+pub(super) fn is_paid_by(output: &LiveOutput, party: &Party) -> bool {
+    matches!(&output.contract, Contract::Allocation(locked) if locked.payer == *party)
 }
 
 /// Adds for choosing positions. Saturates, because the exact value does not matter beyond 128 bits.

@@ -76,7 +76,7 @@ impl Strategy for RequestIntake {
     fn swapper(&self) -> Result<Swapper, Unsettled> {
         let pacing = self.pacing.map_err(Unsettled::Unsupported)?;
         let (sender, permits) = (Arc::clone(&self.sender), Arc::clone(&self.permits));
-        Ok(Swapper { sender, requests: self.requests.clone(), permits, pacing })
+        Ok(Swapper { sender, requests: self.requests.clone(), permits, pacing, has_exact_claims: false })
     }
 
     fn stocks(&self) -> BTreeMap<AssetType, Stock> {

@@ -14,6 +14,8 @@ pub(super) type Needs = Vec<(AssetType, Quantity)>;
 #[derive(Debug)]
 pub(super) struct LoanRequest {
     pub(super) swaps: Vec<Needs>,
+    /// Whether `shards` first splits off the exact amount.
+    pub(super) is_exact: bool,
     pub(super) reply: oneshot::Sender<Result<Loan, Unsettled>>,
 }
 

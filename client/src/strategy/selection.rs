@@ -12,6 +12,7 @@ use seams::Entropy;
 use super::funds::{Funds, difference, quantity_of, sum};
 use super::request::{Item, QueueKind};
 use super::sizes::SizeEstimate;
+use crate::holdings::{Merge, summable};
 use crate::wallet::Shortage;
 
 /// The most positions that a transaction merges in addition to those that it needs.
@@ -26,7 +27,7 @@ const REBALANCED_MAX: usize = 256;
 pub(super) enum Selector {
     /// All positions of an asset, so that they are merged whenever one is used.
     Everything,
-    /// The largest position, even if another transaction is using it.
+    /// The largest positions, even if another transaction is using them.
     Unclaimed,
     /// One of about `target` positions, which are kept about equally large.
     Shards {
@@ -86,8 +87,8 @@ pub(super) struct Selection {
 pub(super) enum NotSelected {
     /// Open transactions have claimed the funds. Wait until these are free again.
     Wait,
-    /// The funds are in too many positions. Merge these first.
-    Merge(Vec<LiveOutput>),
+    /// One transaction cannot spend enough of the positions. Send this one first.
+    Merge(Selection),
     /// Split off a position of this amount first. It pays for so many requests.
     Split { asset: AssetType, amount: Quantity, items: usize },
     /// The first request cannot be paid.
@@ -129,7 +130,7 @@ impl Selector {
         let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
         match self {
             Self::Everything => everything(funds, items, bounds),
-            Self::Unclaimed => unclaimed(funds, items),
+            Self::Unclaimed => covering(funds, items, bounds),
             Self::Bookkeeping => bookkeeping(funds, items),
             Self::Shards { target } => match of_one_asset(items) {
                 Some((asset, items)) => shards(funds, *target, asset, items, bounds, entropy),
@@ -205,11 +206,10 @@ fn needs_of(items: &[Demand<'_>]) -> Vec<(AssetType, Quantity)> {
 fn fitting(items: &[Demand<'_>], funds: Quantity) -> (usize, Quantity) {
     let mut total = Quantity::ZERO;
     for (count, item) in items.iter().enumerate() {
-        let more = sum(total, item.size());
-        if more > funds {
-            return (count, total);
+        match total.checked_add(item.size()).filter(|more| *more <= funds) {
+            Some(more) => total = more,
+            None => return (count, total),
         }
-        total = more;
     }
     (items.len(), total)
 }
@@ -223,11 +223,24 @@ pub(super) fn total_of(outputs: &[LiveOutput]) -> Quantity {
 fn not_covered(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: Bounds) -> NotSelected {
     match shortage {
         Shortage::Locked { wanted, free, claimed, .. } if sum(free, claimed) >= wanted => NotSelected::Wait,
-        Shortage::Fragmented { .. } => {
-            NotSelected::Merge(funds.free(asset).rev().take(bounds.inputs_max.max(2)).copied().collect())
+        Shortage::Fragmented { wanted, .. } => {
+            NotSelected::Merge(merge_towards(funds, asset, wanted, bounds.inputs_max))
         }
         Shortage::Locked { .. } | Shortage::Insufficient { .. } => NotSelected::Short(shortage),
     }
+}
+
+/// The next transaction that brings fragmented funds closer to paying `wanted`.
+pub(super) fn merge_towards(funds: &Funds, asset: &AssetType, wanted: Quantity, inputs_max: usize) -> Selection {
+    let Merge { inputs, piece } = Merge::towards(funds.free(asset).rev().copied(), wanted, inputs_max.max(2));
+    Selection { claim: inputs, pieces: Vec::from_iter(piece.map(|piece| (*asset, piece))), ..Selection::default() }
+}
+
+/// The next step if the positions of earlier assets use up all inputs: merge the asset that has the most.
+fn merge_most_numerous(claim: &[LiveOutput]) -> NotSelected {
+    let by_asset = claim.chunk_by(|one, next| one.contract.asset() == next.contract.asset());
+    let claim = by_asset.max_by_key(|positions| positions.len()).unwrap_or_default().to_vec();
+    NotSelected::Merge(Selection { claim, ..Selection::default() })
 }
 
 fn everything(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
@@ -243,24 +256,13 @@ fn everything(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Sel
     for (asset, needed) in needs {
         let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len());
         if inputs_left == 0 {
-            // the positions for the assets before use up all inputs, so merge those first
-            return Err(NotSelected::Merge(selection.claim));
+            return Err(merge_most_numerous(&selection.claim));
         }
-        let all: Vec<LiveOutput> = funds.free(&asset).rev().take(inputs_left).copied().collect();
+        let all = funds.largest(&asset, inputs_left);
         if total_of(&all) < needed {
             return Err(not_covered(funds, &asset, funds.shortage(&asset, needed, inputs_left), bounds));
         }
         selection.claim.extend(all);
-    }
-    Ok(selection)
-}
-
-fn unclaimed(funds: &Funds, items: &[Demand<'_>]) -> Result<Selection, NotSelected> {
-    let mut selection = Selection { items: 1, ..Selection::default() };
-    for (asset, needed) in needs_of(items.get(..1).unwrap_or_default()) {
-        let largest = funds.free(&asset).next_back().filter(|largest| quantity_of(largest) >= needed);
-        let largest = largest.ok_or_else(|| NotSelected::Short(funds.shortage(&asset, needed, 1)))?;
-        selection.claim.push(*largest);
     }
     Ok(selection)
 }
@@ -283,6 +285,7 @@ fn covering(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selec
         let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len());
         match funds.cover(&asset, needed, inputs_left) {
             Ok(claim) => selection.claim.extend(claim),
+            Err(Shortage::Fragmented { .. }) if inputs_left == 0 => return Err(merge_most_numerous(&selection.claim)),
             Err(shortage) => return Err(not_covered(funds, &asset, shortage, bounds)),
         }
     }
@@ -308,12 +311,12 @@ fn shards(
             (1, needed, claim.map_err(|shortage| not_covered(funds, &asset, shortage, bounds))?)
         }
     };
-    let live = funds.stock(&asset).positions();
+    let live = funds.pool_size(&asset);
     let inputs_left = bounds.inputs_max.saturating_sub(claim.len()).min(EXTRA_MERGED_MAX);
     let too_many = live.saturating_sub(target).min(inputs_left);
     let others: Vec<LiveOutput> =
         funds.free(&asset).filter(|output| !claim.contains(output)).take(too_many).copied().collect();
-    claim.extend(others);
+    claim = summable(claim.into_iter().chain(others)).collect();
     let change = difference(total_of(&claim), paid);
     let missing = target.saturating_sub(live.saturating_sub(claim.len())).clamp(1, PIECES_MAX);
     Ok(Selection { items: count, pieces: even_pieces(asset, change, missing), claim, grants: Vec::new() })
@@ -332,13 +335,8 @@ pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Resu
             needs.map(|(asset, amount)| holding(&asset, amount).ok_or(NotSelected::Split { asset, amount, items: 1 }));
         return Ok(Selection { items: 1, claim: claim.collect::<Result<_, _>>()?, ..Selection::default() });
     };
-    let reachable = funds
-        .free(&asset)
-        .rev()
-        .take(bounds.inputs_max)
-        .map(quantity_of)
-        .filter(|it| it.is_positive())
-        .fold(Quantity::ZERO, sum);
+    let largest = funds.largest(&asset, bounds.inputs_max);
+    let reachable = largest.iter().map(quantity_of).filter(|it| it.is_positive()).fold(Quantity::ZERO, sum);
     let (count, amount) = fitting(items, reachable);
     let mut paid = amount;
     for (index, last) in items.iter().enumerate().take(count).rev() {
@@ -420,7 +418,7 @@ impl SizedPool {
         };
         let free_remainder = funds.free(asset).next_back().filter(|output| Some(output.id) == remainder);
         let outside = funds.free(asset).rev().filter(|output| !in_range(output)).take((self.target / 4).max(1));
-        free_remainder.into_iter().chain(outside).take(inputs_max.min(REBALANCED_MAX)).copied().collect()
+        summable(free_remainder.into_iter().chain(outside).copied()).take(inputs_max.min(REBALANCED_MAX)).collect()
     }
 
     /// New positions that the pool lacks, as far as the change suffices. The rest of the change becomes the remainder.

@@ -20,11 +20,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::StrategyOptions;
 use super::attempt::{AttemptResult, Draft, TransactionSender, may_succeed_later};
 use super::engine::SharedFunds;
-use super::funds::{Funds, difference, quantity_of, sum};
+use super::funds::{difference, is_paid_by, quantity_of, sum};
 use super::intake::RequestIntake;
 use super::model::CostModel;
 use super::plan::{PlanBounds, SplitPlan, share};
 use super::request::{Item, Unsettled};
+use super::selection::{Selection, merge_towards, total_of};
 use crate::wallet::Shortage;
 
 /// The most requests in one burst.
@@ -126,7 +127,7 @@ impl Bursts {
     /// Settles the requests that the party's positions can pay. Returns requests for the next burst: those to be retried, and
     /// those that wait for positions which this burst uses.
     async fn settle_burst(&self, asset: AssetType, items: Vec<Item>) -> Vec<Item> {
-        let live = match self.sender.read_ledger().await {
+        let mut live = match self.sender.read_ledger().await {
             Ok(live) => live,
             Err(problem) => {
                 items.into_iter().for_each(|item| self.fail(item, Unsettled::Refused(problem.clone())));
@@ -138,10 +139,14 @@ impl Bursts {
             funds.begin_refresh();
             funds.end_refresh(&live);
         }
-        self.sender.return_expired(&live, |draft, result| _ = self.apply_result(draft, result)).await;
+        live.retain(|output| output.contract.asset() == asset || is_paid_by(output, &self.sender.party()));
+        self.sender.return_expired(&live, |draft, result| drop(self.apply_result(draft, result))).await;
         let items: Vec<Item> = items.into_iter().filter_map(|item| self.sender.unless_expired(item)).collect();
         let needed = items.iter().map(Item::size).fold(Quantity::ZERO, sum);
-        let claim = self.claim_funds(&asset, needed).await;
+        let claim = match self.claim_funds(&asset, needed).await {
+            Ok(claim) => claim,
+            Err(fault) => return self.tree(Arc::default(), 1).retry_or_fail_unsent(items, fault),
+        };
         let available = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum);
         let mut left = available;
         let (mut paid, mut later) = (Vec::new(), Vec::new());
@@ -167,15 +172,17 @@ impl Bursts {
         let plan = self.planner.plan.clone();
         let plan = plan.unwrap_or_else(|| SplitPlan::fastest(count, &self.planner.model, &bounds));
         tracing::debug!(?plan, count, "a burst begins");
-        let widths: Arc<[usize]> = plan.widths(count).into();
-        let tree =
-            Tree { sender: Arc::clone(&self.sender), widths, batch: plan.batch.max(1), retries_max: self.retries_max };
+        let tree = self.tree(plan.widths(count).into(), plan.batch.max(1));
         let left = Arc::new(tree).node(0, 0, claim.clone(), paid).await;
         let mut funds = self.funds.lock();
         funds.spend(&claim);
         left.positions.iter().for_each(|position| funds.insert(position));
         later.extend(left.items);
         later
+    }
+
+    fn tree(&self, widths: Arc<[usize]>, batch: usize) -> Tree {
+        Tree { sender: Arc::clone(&self.sender), widths, batch, retries_max: self.retries_max }
     }
 
     /// Why a burst cannot pay for a request. Only the burst itself uses the positions, so claimed ones count as free.
@@ -193,34 +200,28 @@ impl Bursts {
 
     /// Claims the largest positions, but only so many that inputs are left for requests. If they are not enough, and there are
     /// more, merges positions first.
-    async fn claim_funds(&self, asset: &AssetType, needed: Quantity) -> Vec<LiveOutput> {
-        let mut may_merge = true;
+    async fn claim_funds(&self, asset: &AssetType, needed: Quantity) -> Result<Vec<LiveOutput>, Unsettled> {
         loop {
-            let merged = {
+            let Selection { claim, pieces, .. } = {
                 let mut funds = self.funds.lock();
-                let largest = |funds: &Funds, count| funds.free(asset).rev().take(count).copied().collect::<Vec<_>>();
-                let claim = largest(&funds, self.limits.inputs_max / 2);
-                let covers = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum) >= needed;
-                let all = claim.len() == funds.stock(asset).free_positions;
-                if covers || all || !may_merge {
+                let (claim, payable) =
+                    (funds.largest(asset, self.limits.inputs_max / 2), needed.min(funds.stock(asset).free));
+                let merge =
+                    (total_of(&claim) < payable).then(|| merge_towards(&funds, asset, payable, self.limits.inputs_max));
+                let Some(merge) = merge.filter(|merge| merge.claim.len() + merge.pieces.len() > 1) else {
                     funds.claim(&claim);
-                    return claim;
-                }
-                let merged = largest(&funds, self.limits.inputs_max);
-                funds.claim(&merged);
-                merged
+                    return Ok(claim);
+                };
+                funds.claim(&merge.claim);
+                merge
             };
-            may_merge = self.run_upkeep(Draft { claim: merged, ..Draft::default() }).await;
+            let (draft, result) = Arc::clone(&self.sender).execute(Draft { claim, pieces, ..Draft::default() }).await;
+            self.apply_result(draft, result)?;
         }
     }
 
-    /// Sends a transaction without requests. Returns whether it is known to have happened.
-    async fn run_upkeep(&self, draft: Draft) -> bool {
-        let (draft, result) = Arc::clone(&self.sender).execute(draft).await;
-        self.apply_result(draft, result)
-    }
-
-    fn apply_result(&self, draft: Draft, result: AttemptResult) -> bool {
+    /// Applies the result of a transaction without requests.
+    fn apply_result(&self, draft: Draft, result: AttemptResult) -> Result<(), Unsettled> {
         let mut funds = self.funds.lock();
         match result {
             AttemptResult::Committed { own, .. } => {
@@ -230,16 +231,16 @@ impl Bursts {
                 let mut metrics = self.sender.metrics.lock();
                 metrics.committed += 1;
                 metrics.upkeep += 1;
-                true
+                Ok(())
             }
             // positions that still exist show up in the next refresh
             AttemptResult::LostRace(..) | AttemptResult::Unknown(..) => {
                 funds.spend(&draft.claim);
-                false
+                Err(fault_of(result))
             }
             AttemptResult::ItemFailed(..) | AttemptResult::Failed(_) => {
                 funds.release(&draft.claim);
-                false
+                Err(fault_of(result))
             }
         }
     }

@@ -89,6 +89,7 @@ pub struct Swapper {
     pub(super) requests: mpsc::UnboundedSender<Item>,
     pub(super) permits: Arc<Semaphore>,
     pub(super) pacing: Pacing,
+    pub(super) has_exact_claims: bool,
 }
 
 /// An offer whose funds are claimed. They are free again if it is released or dropped, or expires.
@@ -103,6 +104,12 @@ pub struct OpenOffer {
 }
 
 impl Swapper {
+    /// With `shards`, splits off the exact amount of each swap first. That costs a transaction, but a slow counterparty then
+    /// blocks no other funds.
+    pub(crate) fn with_exact_claims(self) -> Self {
+        Self { has_exact_claims: true, ..self }
+    }
+
     /// The party that it pays for.
     #[must_use]
     pub fn party(&self) -> Party {
@@ -220,7 +227,12 @@ impl Swapper {
     ) -> Result<Loan, Unsettled> {
         let (reply, loan) = oneshot::channel();
         // if the task is gone, the reply is dropped
-        let _sent = self.requests.send(Item::of_loan(first.clone(), LoanRequest { swaps, reply }, parties, arrived));
+        let _sent = self.requests.send(Item::of_loan(
+            first.clone(),
+            LoanRequest { swaps, is_exact: self.has_exact_claims, reply },
+            parties,
+            arrived,
+        ));
         loan.await.unwrap_or(Err(Unsettled::Stopped))
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::{Head, Party};
+use proto::addressee::LedgerMismatch;
 use proto::convert::{Consistency, Update};
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
@@ -13,9 +14,8 @@ use tokio::time::{sleep, timeout};
 use super::WalletInner;
 use super::index::Index;
 use crate::client::{Client, Watch};
+use crate::holdings::{catch_up, read_pages};
 
-/// Outputs per page, which makes a page of about 200 KiB.
-const PAGE_OUTPUTS: u32 = 1_000;
 /// If a stream is silent for this many attempt timeouts, the node may be cut off from the others, so the next endpoint is
 /// tried. On a quiet ledger, that costs one request each time.
 const SILENCE_ATTEMPTS: u32 = 6;
@@ -36,22 +36,11 @@ pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<
     let mut index = Index::new(parties, limits);
     let mut heads: Option<(Head, Head)> = None;
     for party in parties {
-        let mut after = None;
-        loop {
-            // no later page may be older than the first
-            let consistency = heads.map_or(Consistency::Linearizable, |(first, _)| Consistency::AtLeast(first.size));
-            let page = client.holdings(party, after.as_ref(), PAGE_OUTPUTS, consistency).await?;
-            let (first, last) = heads.unwrap_or((page.head, page.head));
-            if page.head.size < first.size {
-                return Err(Problem::new(ProblemKind::DoubtfulAnswer, "a page is older than requested"));
-            }
-            heads = Some((first, if page.head.batch > last.batch { page.head } else { last }));
-            page.outputs.iter().for_each(|output| index.insert(*output));
-            after = page.next;
-            if after.is_none() {
-                break;
-            }
-        }
+        let consistency = heads.map_or(Consistency::Linearizable, |(_, last)| Consistency::AtLeast(last.size));
+        let (first, last) =
+            read_pages(client, party, consistency, &mut |page| page.into_iter().for_each(|it| index.insert(it)))
+                .await?;
+        heads = Some((heads.map_or(first, |(first, _)| first), last));
     }
     let (first_head, mut last_head) = heads.ok_or_else(|| Problem::bad_request("parties", "none"))?;
     let mut has_proposals = true;
@@ -102,6 +91,10 @@ pub(super) async fn follow(client: Client, shared: Arc<WalletInner>, mut next: u
                 }
                 problem
             }
+            Err(problem) if LedgerMismatch::of(&problem) == Some(LedgerMismatch::OtherIncarnation) => {
+                next = Box::pin(suspend(&client, &shared, problem)).await;
+                continue;
+            }
             Err(problem) => problem,
         };
         failures = if next > before { 1 } else { failures.saturating_add(1) };
@@ -149,15 +142,30 @@ fn apply_update(shared: &WalletInner, update: &Update, next: &mut u64) {
     });
 }
 
-/// The updates needed were pruned: replaces the index by a new snapshot. Returns the first batch to apply to it.
-async fn resync(client: &Client, shared: &WalletInner) -> Result<u64, Problem> {
-    let mut snapshot = take_snapshot(client, &shared.parties).await?;
-    let mut index = shared.index();
-    snapshot.index.inherit(&mut index, snapshot.has_proposals);
-    *index = snapshot.index;
-    drop(index);
-    if snapshot.first_head.batch == snapshot.last_head.batch {
-        shared.head.send_replace(snapshot.last_head);
+/// The ledger was restored: empties the wallet. Returns the next batch only if the client's own incarnation responds again,
+/// which happens if an endpoint led to another cluster while the right nodes were down.
+async fn suspend(client: &Client, shared: &WalletInner, problem: Problem) -> u64 {
+    tracing::warn!(%problem, "the wallet has discarded its outputs");
+    shared.status.send_modify(|status| *status = Err(problem));
+    shared.index().clear();
+    loop {
+        sleep(client.jittered_pause(u32::MAX)).await;
+        if let Ok(next) = resync(client, shared).await {
+            shared.status.send_modify(|status| *status = Ok(()));
+            return next;
+        }
     }
-    Ok(snapshot.first_head.batch.saturating_add(1))
+}
+
+/// Replaces the index by a new snapshot. Returns the first batch to apply to it.
+async fn resync(client: &Client, shared: &WalletInner) -> Result<u64, Problem> {
+    let WalletSnapshot { mut index, has_proposals, first_head, last_head } =
+        take_snapshot(client, &shared.parties).await?;
+    let head = catch_up(client, &shared.parties, first_head, last_head.size, &mut |update| index.apply(update)).await?;
+    let mut current = shared.index();
+    index.inherit(&mut current, has_proposals);
+    *current = index;
+    drop(current);
+    shared.head.send_replace(head);
+    Ok(head.batch.saturating_add(1))
 }

@@ -8,6 +8,9 @@ use ledger::{AssetType, Contract, Limits, LogTime, OutputId, Party, Quantity, Te
 use proto::convert::{Proposal, Update};
 use proto::problem::explain;
 
+use crate::holdings::{Merge, cover};
+use crate::total::Total;
+
 /// How far a client's clock may be ahead of the ledger's, in milliseconds, before a hold is released too early. Then the
 /// ledger decides the race.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
@@ -26,7 +29,8 @@ pub(super) enum Hold {
     Spent,
 }
 
-/// An owner's balance of an asset.
+/// An owner's balance of an asset. A sum beyond the range of [`Quantity`] is capped: for the exact sum, add the
+/// [positions](crate::Wallet::positions) to a [`Total`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Balance {
     /// The sum of the free positions, including negative ones.
@@ -62,7 +66,8 @@ pub enum Shortage {
         /// The quantity that is locked to settlement terms.
         allocated: Quantity,
     },
-    /// The owner has it, but in more positions than one transaction may consume. Merge some first.
+    /// The owner has it, but in positions that are too many or too large for one transaction. See
+    /// [`crate::Wallet::prepare_merge`].
     #[error("402 Fragmented: {wanted} wanted, the largest {inputs_max} positions hold less")]
     Fragmented {
         /// The quantity that was asked for.
@@ -157,6 +162,13 @@ impl Index {
         if !has_proposals {
             self.proposals = std::mem::take(&mut earlier.proposals);
         }
+    }
+
+    /// Drops all outputs and proposals. Holds remain, in case a later snapshot has the same outputs.
+    pub(super) fn clear(&mut self) {
+        self.outputs.clear();
+        self.positions.clear();
+        self.proposals.clear();
     }
 
     /// Applies a batch. Applying it twice changes nothing.
@@ -306,11 +318,11 @@ impl Index {
     }
 
     pub(super) fn balance(&self, owner: &Party, asset: &AssetType) -> Balance {
-        let mut balance = Balance::default();
+        let [mut free, mut claimed, mut allocated] = [Total::default(); 3];
         for (quantity, id) in self.positions_of(owner, asset) {
             match self.holds.get(id) {
-                None => balance.free = sum(balance.free, *quantity),
-                Some(Hold::Claimed | Hold::Until(_)) => balance.claimed = sum(balance.claimed, *quantity),
+                None => free.add(*quantity),
+                Some(Hold::Claimed | Hold::Until(_)) => claimed.add(*quantity),
                 Some(Hold::Spent) => {}
             }
         }
@@ -319,10 +331,10 @@ impl Index {
                 && locked.return_to == *owner
                 && locked.asset == *asset
             {
-                balance.allocated = sum(balance.allocated, locked.quantity);
+                allocated.add(locked.quantity);
             }
         }
-        balance
+        Balance { free: free.saturated(), claimed: claimed.saturated(), allocated: allocated.saturated() }
     }
 
     pub(super) fn select(
@@ -331,25 +343,37 @@ impl Index {
         asset: &AssetType,
         wanted: Quantity,
     ) -> Result<Vec<LiveOutput>, Shortage> {
-        let positions = self.positions.get(&(*owner, *asset));
-        let free_from = |least: Quantity| {
-            let positions = positions.into_iter().flat_map(move |positions| positions.of_at_least(least));
-            positions.filter_map(|(_, id)| self.free(id))
-        };
-        let smallest = Quantity::new(1);
-        if let Some(single) = free_from(wanted.max(smallest)).next() {
+        let least = wanted.max(Quantity::new(1));
+        if let Some(single) = self.free_from(owner, asset, least).next() {
             return Ok(vec![single]);
         }
-        let mut held = Quantity::ZERO;
-        let mut chosen = Vec::new();
-        for output in free_from(smallest).rev().take(self.limits.inputs_max) {
-            held = sum(held, quantity_of(&output));
-            chosen.push(output);
-            if held >= wanted {
-                return Ok(chosen);
-            }
-        }
-        Err(self.shortage(owner, asset, wanted))
+        let chosen = cover(self.free_from(owner, asset, Quantity::ZERO).rev(), least, self.limits.inputs_max);
+        chosen.ok_or_else(|| self.shortage(owner, asset, wanted))
+    }
+
+    /// The next merge, if the free positions hold `wanted` but cannot pay it with `inputs_max` inputs.
+    pub(super) fn next_merge(
+        &self,
+        owner: &Party,
+        asset: &AssetType,
+        wanted: Quantity,
+        inputs_max: usize,
+    ) -> Option<Merge> {
+        let descending = || self.free_from(owner, asset, Quantity::ZERO).rev();
+        let is_needed =
+            cover(descending(), wanted, inputs_max.max(1)).is_none() && self.balance(owner, asset).free >= wanted;
+        is_needed.then(|| Merge::towards(descending(), wanted, self.limits.inputs_max))
+    }
+
+    /// The free positions of at least this quantity, ascending.
+    fn free_from(
+        &self,
+        owner: &Party,
+        asset: &AssetType,
+        least: Quantity,
+    ) -> impl DoubleEndedIterator<Item = LiveOutput> {
+        let positions = self.positions.get(&(*owner, *asset)).into_iter();
+        positions.flat_map(move |positions| positions.of_at_least(least)).filter_map(|(_, id)| self.free(id))
     }
 
     fn shortage(&self, owner: &Party, asset: &AssetType, wanted: Quantity) -> Shortage {
@@ -374,10 +398,6 @@ impl IndexedProposal {
     fn content(&self) -> Proposal {
         Proposal { terms: self.terms.clone(), allocations: self.allocations.values().copied().collect() }
     }
-}
-
-fn quantity_of(output: &LiveOutput) -> Quantity {
-    output.contract.value().map(|(_, quantity)| quantity).unwrap_or_default()
 }
 
 /// Adds for display and selection. Saturates, because the exact value does not matter beyond 128 bits.

@@ -1,6 +1,6 @@
 //! Endpoints that freeze, are slow, or lead to another ledger.
 
-mod host;
+pub(crate) mod host;
 mod frozen;
 mod ledgers;
 mod distant;

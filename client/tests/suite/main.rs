@@ -7,6 +7,7 @@ mod audit;
 mod everyday;
 mod evidence;
 mod grpc;
+mod holdings;
 mod limits;
 mod observed_heads;
 mod outcomes;

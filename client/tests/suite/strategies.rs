@@ -1,8 +1,10 @@
 //! Strategies against an in-process ledger, on simulated time.
 
-mod fixture;
+pub(crate) mod fixture;
 mod rates;
 mod pools;
+mod unsolicited;
+mod shared_key;
 mod rings;
 mod counterparties;
 mod failures;

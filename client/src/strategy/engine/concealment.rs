@@ -4,9 +4,9 @@
 //! shard ─► a split that only the payer can read ─► one position for each coming transaction ─► payments without change
 //! ```
 //! No position is reserved. A request takes any position of the right size, and one that is left over is an ordinary position.
+//! A loan can request the same treatment on any ledger.
 
 use ledger::{AssetType, Quantity};
-use tokio::time::Instant;
 
 use super::super::attempt::{AttemptResult, may_succeed_later};
 use super::super::funds::{difference, quantity_of, sum};
@@ -14,6 +14,7 @@ use super::super::request::{Item, QueueKind};
 use super::super::selection::{Selection, Selector, even_pieces, total_of};
 use super::queues::GATHERED_FROM_MAX;
 use super::{Engine, QueueId};
+use crate::holdings::summable;
 
 /// The transactions that one split prepares, and the shards that it makes of the rest.
 const PIECES_MAX: usize = 128;
@@ -25,16 +26,24 @@ impl Engine {
         matches!(self.selector, Selector::Shards { .. }) && self.sender.client.conceals_balances()
     }
 
+    /// Whether the first request of a queue must be paid without change.
+    pub(super) fn pays_exactly(&self, id: QueueId) -> bool {
+        let loan = self.queues.get(&id).and_then(|queue| queue.waiting.front()?.loan());
+        self.conceals_balance()
+            || (matches!(self.selector, Selector::Shards { .. }) && loan.is_some_and(|(loan, _)| loan.is_exact))
+    }
+
     /// Whether requests may be waiting for small positions of this asset, which must then not be merged.
     pub(super) fn awaits_pieces(&self, asset: &AssetType) -> bool {
-        let mut first = self.queues.values().filter_map(|queue| queue.waiting.front());
-        self.conceals_balance() && first.any(|item| item.needs.iter().any(|(needed, _)| needed == asset))
+        self.queues
+            .keys()
+            .any(|id| self.pays_exactly(*id) && self.first_needs(*id).iter().any(|(needed, _)| needed == asset))
     }
 
     /// Splits off `first` for the first `items` requests of a queue, and positions for the later ones as far as the funds reach.
     pub(super) fn launch_split(&mut self, id: QueueId, asset: AssetType, first: Quantity, items: usize) {
         let Selector::Shards { target } = self.selector else { return };
-        if self.upkeep.contains(&asset) {
+        if self.upkeep.contains_key(&asset) {
             return;
         }
         let funds = self.funds.lock();
@@ -55,7 +64,7 @@ impl Engine {
             .take(surplus)
             .copied()
             .collect();
-        claim.extend(merged);
+        claim = summable(claim.into_iter().chain(merged)).collect();
 
         let (mut rest, mut pieces) = (total_of(&claim), Vec::new());
         for amount in std::iter::once(first).chain(self.later_amounts(id, asset, items)) {
@@ -70,17 +79,19 @@ impl Engine {
         let large = others.filter(|it| quantity_of(it).minor_units() > rest.minor_units() / 8).count();
         pieces.extend(even_pieces(asset, rest, (target - large).min(PIECES_MAX)));
         drop(funds);
-        self.launch_upkeep(Selection { claim, pieces, ..Selection::default() });
+        self.launch_upkeep(Selection { claim, pieces, ..Selection::default() }, None);
     }
 
     /// Retries a failed split soon. If it cannot succeed, the requests that wait for it fail with its cause.
     pub(super) fn split_failed(&mut self, asset: AssetType, result: &AttemptResult) {
-        self.next_refresh_at = self.next_refresh_at.min(Instant::now() + self.sender.client.jittered_pause(1));
+        self.refresh_soon();
         if let AttemptResult::Failed(fault) = result
             && !may_succeed_later(fault)
         {
             for kind in [QueueKind::Main, QueueKind::Loans] {
-                (0..self.options.batch_max).for_each(|_| self.fail_first((Some(asset), kind), fault.clone()));
+                if self.pays_exactly((Some(asset), kind)) {
+                    (0..self.options.batch_max).for_each(|_| self.fail_first((Some(asset), kind), fault.clone()));
+                }
             }
         }
     }

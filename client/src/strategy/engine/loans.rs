@@ -60,7 +60,7 @@ impl Engine {
                 continue;
             }
             let bounds = Bounds { items_max: demands.len(), inputs_max: inputs_max.saturating_sub(loan.claim.len()) };
-            let selected = if self.conceals_balance() {
+            let selected = if self.pays_exactly(id) {
                 exact(&funds, &demands, bounds)
             } else {
                 self.selector.select_for_loan(&funds, &demands, bounds, self.sender.client.entropy())

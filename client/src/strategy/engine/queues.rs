@@ -93,7 +93,7 @@ impl Engine {
             let Some(queue) = self.queues.get_mut(&id) else { return next_refresh };
             let open_max = if id.1 == QueueKind::Remainder { 1 } else { self.window.limit() };
             // rebalancing uses the remainder, too
-            let rebalanced = id.1 == QueueKind::Remainder && id.0.is_some_and(|asset| self.upkeep.contains(&asset));
+            let rebalanced = id.1 == QueueKind::Remainder && id.0.is_some_and(|asset| self.upkeep.contains_key(&asset));
             queue.is_blocked = queue.open >= open_max || rebalanced;
             if queue.is_blocked {
                 return next_refresh;
@@ -143,8 +143,10 @@ impl Engine {
                     }
                     if let NotSelected::Split { asset, amount, items } = blocked {
                         self.launch_split(id, asset, amount, items);
-                    } else if let NotSelected::Merge(positions) = blocked {
-                        self.launch_upkeep(Selection { claim: positions, ..Selection::default() });
+                    } else if let NotSelected::Merge(merge) = blocked {
+                        self.launch_upkeep(merge, Some(id));
+                    } else {
+                        self.first_needs(id).iter().for_each(|(asset, _)| self.funds.lock().miss_spare(asset));
                     }
                     if let Some(due) = self.wait_or_time_out(id, now) {
                         if let Some(queue) = self.queues.get_mut(&id) {
@@ -167,6 +169,11 @@ impl Engine {
                 }
             }
         }
+    }
+
+    /// The funds that the first request of a queue needs.
+    pub(super) fn first_needs(&self, id: QueueId) -> &[(AssetType, Quantity)] {
+        self.queues.get(&id).and_then(|queue| queue.waiting.front()).map_or(&[], |first| &first.needs)
     }
 
     /// The age of a queue's first request: the smallest value is the oldest.
@@ -219,8 +226,14 @@ impl Engine {
     /// fail, returns when to check again.
     pub(super) fn fail_first_after_refresh(&mut self, id: QueueId, now: Instant, fault: Unsettled) -> Option<Instant> {
         let arrived = self.queues.get(&id)?.waiting.front()?.arrived;
-        let is_read = self.holdings_as_of >= arrived.max(self.uncertain_since);
-        if is_read && self.returning.is_empty() {
+        let needs = self.first_needs(id);
+        let is_read =
+            self.holdings_as_of >= arrived && !needs.iter().any(|(asset, _)| self.uncertain.contains_key(asset));
+        let is_returning = self.returning.values().any(|returned| needs.iter().any(|(asset, _)| asset == returned));
+        if is_read && self.adopt(id) {
+            return None;
+        }
+        if is_read && !is_returning {
             self.fail_first(id, fault);
             return None;
         }
@@ -239,12 +252,12 @@ impl Engine {
 
     /// Until when the first request of a queue waits for funds. The time it waited for requests ahead of it does not count.
     pub(super) fn funds_deadline(&self, id: QueueId) -> Option<Instant> {
+        Some(self.waiting_since(id)? + self.options.funds_timeout)
+    }
+
+    pub(super) fn waiting_since(&self, id: QueueId) -> Option<Instant> {
         let queue = self.queues.get(&id)?;
-        let arrived = queue.waiting.front()?.arrived;
-        Some(
-            queue.last_progress_at.map_or(arrived, |last_progress_at| last_progress_at.max(arrived))
-                + self.options.funds_timeout,
-        )
+        queue.last_progress_at.max(Some(queue.waiting.front()?.arrived))
     }
 
     /// Moves requests that have the parties of the first one up behind it, in their order. They overtake only as far as the free
@@ -298,8 +311,12 @@ impl Engine {
         let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
         let together = items.iter().take(selection.items);
         // after a lost race, claim nothing that is not needed; nor show it to a counterparty
-        if matches!(self.selector, Selector::Everything) && !separates && together.clone().all(|item| item.retries == 0)
-        {
+        let may_merge = |item: &&Item| {
+            // the proceeds are added to the merged positions, and the sum must not overflow
+            item.retries == 0
+                && item.request.terms().legs.iter().all(|leg| leg.quantity.checked_add(leg.quantity).is_some())
+        };
+        if matches!(self.selector, Selector::Everything) && !separates && together.clone().all(may_merge) {
             let party = self.sender.party();
             let received = together.flat_map(|item| item.request.assets_received_by(&party));
             let received = received.filter(|asset| !self.reservations.contains_key(asset)).collect();
@@ -308,7 +325,7 @@ impl Engine {
         Ok(selection)
     }
 
-    pub(super) fn launch_requests(&mut self, id: QueueId, selection: Selection) {
+    pub(super) fn launch_requests(&mut self, id: QueueId, mut selection: Selection) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         let items: Vec<Item> = queue.waiting.drain(..selection.items.min(queue.waiting.len())).collect();
         queue.open += 1;
@@ -316,18 +333,23 @@ impl Engine {
         if id.1 == QueueKind::Remainder {
             self.sender.metrics.lock().on_remainder += count(items.len());
         }
+        self.split_for_spare(&items, &mut selection);
         self.launch(Purpose::Requests(id), items, selection);
     }
 
     /// Lets the first request wait for claimed positions, and fails it at its deadline. Returns when that will be.
     pub(super) fn wait_or_time_out(&mut self, id: QueueId, now: Instant) -> Option<Instant> {
+        if let Some(at) = self.adoption_time(id) {
+            return (now < at || !self.adopt(id)).then_some(at);
+        }
         let until = self.funds_deadline(id)?;
         let first = self.queues.get(&id)?.waiting.front()?;
         if now < until {
             return Some(until.min(self.next_refresh_at));
         }
-        if self.conceals_balance() && first.needs.iter().any(|(asset, _)| self.upkeep.contains(asset)) {
-            // it waits for the ledger's response to a split, and not for funds
+        let mut upkeep = first.needs.iter().filter_map(|(asset, _)| self.upkeep.get(asset));
+        if upkeep.any(|needed_by| needed_by.is_some() || self.pays_exactly(id)) {
+            // it waits for the ledger's response to a merge or a split, and not for funds
             return Some(self.next_refresh_at);
         }
         let shortage = {

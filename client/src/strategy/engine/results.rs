@@ -1,6 +1,7 @@
 //! The end of a transaction: its requests are answered, or retried in another one.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::future::FutureExt;
 use ledger::view::LiveOutput;
@@ -10,9 +11,10 @@ use tokio::time::{Instant, sleep};
 use super::super::attempt::{AttemptResult, Draft, may_succeed_later, returnable};
 use super::super::request::{Item, Request, Unsettled};
 use super::{Engine, Purpose, count};
+use crate::outcome::lost_input;
 
 impl Engine {
-    pub(super) fn finish(&mut self, purpose: Purpose, mut draft: Draft, result: AttemptResult) {
+    pub(super) fn finish(&mut self, purpose: Purpose, mut draft: Draft, result: AttemptResult, latency: Duration) {
         if let Purpose::Requests(id) = purpose
             && let Some(queue) = self.queues.get_mut(&id)
         {
@@ -22,19 +24,17 @@ impl Engine {
         }
         let mut touched: BTreeSet<AssetType> = draft.claim.iter().map(|output| output.contract.asset()).collect();
         if let Purpose::Upkeep(asset) = purpose {
-            self.upkeep.remove(&asset);
-            if !matches!(result, AttemptResult::Committed { .. }) {
-                self.upkeep_suspended.insert(asset);
-                if self.awaits_pieces(&asset) {
-                    self.split_failed(asset, &result);
-                }
-            }
+            self.finish_upkeep(asset, &result);
         }
         for allocation in &draft.expired {
             self.returning.remove(&allocation.id);
             touched.insert(allocation.contract.asset());
         }
         if let AttemptResult::Failed(Unsettled::Rejected(rejection)) = &result {
+            if lost_input(rejection).is_some() {
+                // another process has returned an allocation, to a position that is not known here
+                draft.expired.iter().for_each(|allocation| self.doubt(allocation.contract.asset()));
+            }
             let others = returnable(&draft.expired, rejection);
             if !others.is_empty() {
                 self.return_expired(others);
@@ -53,6 +53,16 @@ impl Engine {
                         }
                     }
                     own.iter().chain(&locked).for_each(|output| funds.insert(output));
+                }
+                if matches!(purpose, Purpose::Requests(_) | Purpose::Loan) {
+                    let is_paid = |asset: &&AssetType| {
+                        purpose == Purpose::Loan
+                            || draft.items.iter().flat_map(|item| &item.needs).any(|(needed, _)| needed == *asset)
+                    };
+                    touched.iter().filter(is_paid).for_each(|asset| self.note_spending(*asset, latency));
+                    for output in &own {
+                        self.used.entry(output.contract.asset()).or_default();
+                    }
                 }
                 touched.extend(own.iter().map(|output| output.contract.asset()));
                 let settled = draft.settle(transaction, batch, locked);
@@ -81,7 +91,7 @@ impl Engine {
             AttemptResult::Unknown(token, problem) => {
                 // the next refresh shows which of these positions still exist
                 self.funds.lock().spend(&draft.claim);
-                self.uncertain_since = Instant::now();
+                touched.iter().for_each(|asset| self.doubt(*asset));
                 self.begin_refresh();
                 for item in draft.items {
                     self.fail(item, Unsettled::Unknown { token: token.clone(), problem: problem.clone() });
@@ -89,10 +99,6 @@ impl Engine {
             }
         }
         self.run_upkeep(&touched);
-        if purpose == Purpose::Return && self.returning.is_empty() {
-            // requests that were short of funds have waited for this
-            self.mark_all_dirty();
-        }
     }
 
     pub(super) fn count_committed(&self, purpose: Purpose) {
@@ -126,7 +132,10 @@ impl Engine {
             funds.spend(&gone);
             funds.release(&kept);
         }
-        self.uncertain_since = Instant::now();
+        for asset in gone.iter().map(|output| output.contract.asset()) {
+            self.doubt(asset);
+            self.note_sharing(asset, &kept);
+        }
         self.begin_refresh();
         self.retry(draft.items, &fault);
     }

@@ -131,6 +131,7 @@ impl LedgerApi for FreezableNode {
         get_consistency(GetConsistencyRequest) -> GetConsistencyResponse;
         list_holdings(ListHoldingsRequest) -> ListHoldingsResponse;
         list_proposals(ListProposalsRequest) -> ListProposalsResponse;
+        get_asset(GetAssetRequest) -> GetAssetResponse;
     }
 
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {

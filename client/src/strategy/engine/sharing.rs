@@ -1,0 +1,127 @@
+//! Lets processes that share a key make progress without communicating.
+//!
+//! A busy process spends its change before any other process can read it, so competing for the same positions would starve
+//! the others. Instead, each process *parks* some positions, which hides them from its own selection:
+//!
+//! * After a lost race, it parks all positions of the asset that it does not create itself.
+//! * While it is busy, it parks one position of its own as a spare, so that another process can start.
+//!
+//! A request that the other positions cannot pay adopts parked ones. It never fails for lack of an asset that has any.
+
+use std::time::Duration;
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Quantity};
+use seams::next_u64;
+use tokio::time::Instant;
+
+use super::super::funds::{difference, quantity_of};
+use super::super::request::Item;
+use super::super::selection::{Selection, Selector, even_pieces, total_of};
+use super::{Engine, QueueId};
+
+/// An asset is busy once it has been spent for this long without a pause of this length.
+const BUSY_AFTER: Duration = Duration::from_secs(1);
+/// An asset counts as shared for this long after a lost race. Finding out that it still is costs another lost race.
+const SHARED_FOR: Duration = Duration::from_secs(60);
+/// How long a request waits for claimed positions before it adopts parked ones. A swap offer may keep its claim much longer.
+const ADOPT_AFTER: Duration = Duration::from_secs(1);
+/// A random adoption chooses among this many of the largest positions.
+const CANDIDATES_MAX: usize = 16;
+
+/// The recent use of an asset that a request has paid or received.
+#[derive(Debug, Default)]
+pub(super) struct AssetUse {
+    /// When the latest uninterrupted series of transactions began and ended.
+    spending: Option<(Instant, Instant)>,
+    lost_race_at: Option<Instant>,
+}
+
+impl AssetUse {
+    fn is_busy(&self) -> bool {
+        self.spending.is_some_and(|(since, until)| until >= since + BUSY_AFTER && until.elapsed() < BUSY_AFTER)
+    }
+}
+
+impl Engine {
+    /// Records that another process has spent a position of this asset. `unspent` are the other inputs of the lost transaction.
+    pub(super) fn note_sharing(&mut self, asset: AssetType, unspent: &[LiveOutput]) {
+        if !matches!(self.selector, Selector::Bookkeeping) {
+            self.used.entry(asset).or_default().lost_race_at = Some(Instant::now());
+            self.funds.lock().share(&asset, unspent);
+        }
+    }
+
+    /// Records a transaction that has spent this asset, and parks a spare if the asset is busy.
+    pub(super) fn note_spending(&mut self, asset: AssetType, latency: Duration) {
+        let (used, now) = (self.used.entry(asset).or_default(), Instant::now());
+        let continued = used.spending.filter(|(_, until)| now < *until + latency + BUSY_AFTER);
+        used.spending = Some((continued.map_or(now, |(since, _)| since), now));
+        if self.lacks_spare(&asset) {
+            self.funds.lock().park_spare(&asset);
+        }
+    }
+
+    /// A sized pool needs no spare, because its remainder is rarely in use.
+    fn lacks_spare(&self, asset: &AssetType) -> bool {
+        matches!(self.selector, Selector::Everything | Selector::Shards { .. })
+            && self.used.get(asset).is_some_and(AssetUse::is_busy)
+            && !self.funds.lock().has_spare(asset)
+    }
+
+    /// Divides the change of a transaction that would leave only one position, so that one half can become the spare.
+    pub(super) fn split_for_spare(&self, items: &[Item], selection: &mut Selection) {
+        let Some(asset) = items.first().and_then(Item::asset).filter(|asset| self.lacks_spare(asset)) else { return };
+        let claim: Vec<LiveOutput> =
+            selection.claim.iter().filter(|it| it.contract.asset() == asset).copied().collect();
+        if selection.pieces.is_empty() && claim.len() == self.funds.lock().stock(&asset).positions() {
+            let paid = items.iter().flat_map(|item| &item.needs).filter(|(needed, _)| *needed == asset);
+            selection.pieces = even_pieces(asset, paid.map(|(_, paid)| *paid).fold(total_of(&claim), difference), 2);
+        }
+    }
+
+    /// When the first request of a queue stops waiting for claimed positions, if there are parked ones for it.
+    pub(super) fn adoption_time(&self, id: QueueId) -> Option<Instant> {
+        self.adoptable_need(id)?;
+        Some(self.waiting_since(id)? + ADOPT_AFTER.min(self.options.funds_timeout))
+    }
+
+    fn adoptable_need(&self, id: QueueId) -> Option<(AssetType, Quantity)> {
+        let (first, funds) = (self.queues.get(&id)?.waiting.front()?, self.funds.lock());
+        let mut needs = first.needs.iter().copied();
+        needs.find(|(asset, wanted)| funds.parked(asset).len() > 0 && funds.stock(asset).free < *wanted)
+    }
+
+    /// Frees one parked position that pays the first request of a queue, or else all of them. Returns whether there were any.
+    pub(super) fn adopt(&mut self, id: QueueId) -> bool {
+        let Some((asset, wanted)) = self.adoptable_need(id) else { return false };
+        let mut funds = self.funds.lock();
+        let sufficient: Vec<_> =
+            funds.parked(&asset).rev().take_while(|it| quantity_of(it) >= wanted).copied().collect();
+        // The oldest position is the least likely to be in use. A random one keeps the waiting processes apart.
+        let random = usize::from(next_u64(self.sender.client.entropy()).to_le_bytes()[0]);
+        let chosen = match random % 2 {
+            0 => sufficient.iter().min_by_key(|position| position.place.sequence),
+            _ => sufficient.get(random / 2 % sufficient.len().clamp(1, CANDIDATES_MAX)),
+        };
+        match chosen {
+            Some(position) => funds.insert(position),
+            None => _ = funds.unpark_smallest(&asset, usize::MAX),
+        }
+        drop(funds);
+        self.used.entry(asset).or_default().spending = None;
+        self.mark_dirty(asset);
+        true
+    }
+
+    /// Frees the parked positions of assets that are no longer shared or busy.
+    pub(super) fn end_parking(&mut self) {
+        let mut funds = self.funds.lock();
+        for (asset, used) in &mut self.used {
+            let was_shared = used.lost_race_at.take_if(|at| at.elapsed() >= SHARED_FOR).is_some();
+            if was_shared || (used.lost_race_at.is_none() && !used.is_busy()) {
+                funds.unshare(asset);
+            }
+        }
+    }
+}

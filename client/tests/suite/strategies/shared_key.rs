@@ -1,0 +1,83 @@
+//! Strategies in several processes that spend one party's funds.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use client::strategy::{CostModel, Request, Strategy, StrategyOptions, open};
+use futures::future::join_all;
+use seams::Entropy;
+use tokio::time::sleep;
+
+use super::fixture::StrategyFixture;
+use crate::endpoints::host::FreezableNode;
+
+/// A linear congruential generator.
+#[derive(Debug)]
+struct SeededEntropy(AtomicU64);
+
+impl Entropy for SeededEntropy {
+    fn fill(&self, buffer: &mut [u8]) {
+        for byte in buffer {
+            let state = self.0.load(Ordering::SeqCst).wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            self.0.store(state, Ordering::SeqCst);
+            *byte = state.to_be_bytes()[0];
+        }
+    }
+}
+
+/// A strategy with its own client. A higher number is further from the node, so it loses every close race.
+async fn process(fixture: &StrategyFixture, config: &str, number: u64) -> Arc<dyn Strategy> {
+    let node = FreezableNode::of(&fixture.ledger, None);
+    node.change(|behaviour| behaviour.answer_time = Duration::from_millis(1 + 5 * number));
+    let entropy = Arc::new(SeededEntropy(AtomicU64::new(1_000 + number)));
+    let client = fixture.ledger.client_builder().entropy(entropy).node(Arc::new(node)).connect().unwrap();
+    open(&client, fixture.hot.clone(), &config.parse().unwrap(), &StrategyOptions::default()).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn processes_spend_the_whole_balance_without_a_failure() {
+    for config in ["shards:4:200", "serial", "per-position:20", "p99:4:4", "split"] {
+        for (count, units) in [(1, 1_200), (1_200, 1)] {
+            let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
+            fixture.send(fixture.cash, count, units).await;
+            let run = async |number| {
+                let strategy = process(&fixture, config, number).await;
+                for _ in 0..5 {
+                    let paid = fixture.pay(&*strategy, fixture.cash, 60).await;
+                    assert!(paid.is_ok(), "{config}, {count} positions, process {number}: {paid:?}");
+                }
+            };
+            join_all((0..4).map(run)).await;
+            assert_eq!(fixture.held(fixture.hot.party(), fixture.cash).await, (0, 0), "{config}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn processes_that_never_pause_do_not_starve_later_ones() {
+    const PROCESSES: u64 = 4;
+    const CALLERS: u64 = 6;
+    for config in ["shards:4:200", "shards:4:1", "serial", "per-position:2", "p99:4:1"] {
+        let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
+        let (served, expires_at) = (Cell::new(0), fixture.client.now().plus_millis(60_000));
+        // every caller continues until all callers have been served three times
+        let call = async |strategy: &dyn Strategy| {
+            for round in (0..).take_while(|_| served.get() < PROCESSES * CALLERS) {
+                let proposed = strategy.settle(Request::Propose { terms: fixture.sale(5), expires_at }).await;
+                assert!(proposed.is_ok(), "{config}: {proposed:?}");
+                served.set(served.get() + u64::from(round == 2));
+            }
+        };
+        let run = async |number| {
+            sleep(Duration::from_millis(600 * number)).await;
+            let strategy = process(&fixture, config, number).await;
+            join_all((0..CALLERS).map(|_| call(&*strategy))).await;
+            strategy.metrics()
+        };
+        let metrics = join_all((0..PROCESSES).map(run)).await;
+        let (lost, committed) = metrics.iter().fold((0, 0), |sums, it| (sums.0 + it.lost_races, sums.1 + it.committed));
+        assert!(lost < committed, "{config}: {metrics:?}");
+    }
+}
