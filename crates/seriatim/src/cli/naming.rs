@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use client::{AddressBook, Client, Consistency, quoted_text, with_decimals};
+use client::{AddressBook, Client, holdings, quoted_text, with_decimals};
 use ledger::{AssetDescription, AssetType, Party};
-use proto::{Problem, ProblemKind};
+use proto::Problem;
 
 /// Writes parties and amounts. Without names and descriptions, these are keys and minor units.
 #[derive(Debug, Default)]
@@ -27,10 +27,7 @@ impl Naming {
         book: &AddressBook,
         assets: impl IntoIterator<Item = AssetType>,
     ) -> Result<Self, Problem> {
-        let mut descriptions = BTreeMap::new();
-        for asset in std::collections::BTreeSet::from_iter(assets) {
-            descriptions.extend(description(client, &asset).await?.map(|found| (asset, found)));
-        }
+        let descriptions = holdings::descriptions(client, assets.into_iter().collect()).await?;
         Ok(Self { book: book.clone(), descriptions, has_addresses: false })
     }
 
@@ -79,10 +76,6 @@ fn isolated(name: &str) -> String {
     }
 }
 
-/// Nodes before protocol version 5 know no descriptions.
 pub(super) async fn description(client: &Client, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
-    match client.description(asset, Consistency::Linearizable).await {
-        Err(problem) if problem.kind == ProblemKind::Unsupported => Ok(None),
-        found => found,
-    }
+    Ok(holdings::descriptions(client, [*asset].into()).await?.remove(asset))
 }

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use checker::Replay;
+use client::holdings::LOOKUPS_MAX;
 use client::{Client, Consistency, Total, TrustedNodes, with_decimals};
 use futures::{StreamExt, stream};
 use ledger::AssetType;
 use serde_json::{Value, json};
-
-/// Descriptions that are asked for at a time.
-const LOOKUPS_MAX: usize = 16;
 
 /// How much there is of an asset: the sum of its live positions and allocations.
 #[derive(Debug)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
+use client::holdings::LOOKUPS_MAX;
 use client::{Client, Consistency, Consumed, Update, Watch};
 use futures::{StreamExt, stream};
 use ledger::transaction::ReceivedTransaction;
@@ -13,9 +14,6 @@ use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 
 use crate::cli::naming::Naming;
-
-/// Concurrent requests for transactions.
-pub(super) const CONCURRENT_REQUESTS: usize = 32;
 
 /// The change of a party's holdings by one transaction.
 pub(super) struct HistoryEntry {
@@ -42,8 +40,7 @@ pub(super) async fn read(client: &Client, party: Party) -> anyhow::Result<(u64, 
             read => break read?,
         }
     };
-    let changes =
-        stream::iter(changes).map(|change| with_counterparties(client, party, change)).buffered(CONCURRENT_REQUESTS);
+    let changes = stream::iter(changes).map(|change| with_counterparties(client, party, change)).buffered(LOOKUPS_MAX);
     Ok((first, changes.collect::<Vec<_>>().await.into_iter().collect::<anyhow::Result<_>>()?))
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
+use client::holdings::LOOKUPS_MAX;
 use client::{AddressBook, Client, Consistency, Proposal};
 use futures::{StreamExt, stream};
 use ledger::{Contract, LogTime, Party, SettlementReference, TermsId};
@@ -52,7 +53,7 @@ async fn references_of(
     let locked = proposals.iter().flat_map(|proposal| &proposal.allocations);
     let transactions: BTreeSet<_> = locked.map(|output| output.origin.transaction).collect();
     let asked = stream::iter(&transactions).map(|id| client.transaction(id, Consistency::Linearizable, true));
-    let (mut asked, mut references) = (asked.buffered(history::CONCURRENT_REQUESTS), BTreeMap::<_, Vec<_>>::new());
+    let (mut asked, mut references) = (asked.buffered(LOOKUPS_MAX), BTreeMap::<_, Vec<_>>::new());
     while let Some(status) = asked.next().await {
         for event in status?.events() {
             event

@@ -187,24 +187,28 @@ impl WalletSession {
     }
 
     async fn balance(&self) -> anyhow::Result<ExitCode> {
-        let account = self.account().await?;
-        let (wallet, party) = (account.wallet(), account.party());
-        let locked = wallet.allocations();
-        let naming = Naming::of(&self.client, &self.book, wallet.assets(&party)).await?;
+        self.client.read_for(std::sync::Arc::new(self.key.clone()));
+        let mut held = std::collections::BTreeMap::<AssetType, (Total, Total, usize)>::new();
+        for output in self.client.all_holdings(&self.key.party()).await? {
+            let (free, allocated, positions) = held.entry(output.contract.asset()).or_default();
+            match output.contract {
+                Contract::Position(position) => {
+                    free.add(position.quantity);
+                    *positions += 1;
+                }
+                Contract::Allocation(locked) => allocated.add(locked.quantity),
+                Contract::Grant(_) => {}
+            }
+        }
+        let naming = Naming::of(&self.client, &self.book, held.keys().copied()).await?;
         let mut rows = Vec::new();
-        for asset in wallet.assets(&party) {
-            let positions = wallet.positions(&party, &asset);
-            let values = |output: &LiveOutput| output.contract.value();
-            let (mut free, mut allocated) = (Total::default(), Total::default());
-            positions.iter().filter_map(values).for_each(|(_, quantity)| free.add(quantity));
-            let of_asset = locked.iter().filter_map(values).filter(|(of, _)| *of == asset);
-            of_asset.for_each(|(_, quantity)| allocated.add(quantity));
+        for (&asset, &(free, allocated, positions)) in &held {
             if self.json {
                 rows.push(json!({
                     "asset": asset.to_string(),
                     "free": free.to_string(),
                     "allocated": allocated.to_string(),
-                    "positions": positions.len(),
+                    "positions": positions,
                     "name": naming.description(&asset).map(|known| known.name.as_str()),
                     "decimals": naming.description(&asset).map(|known| known.decimals),
                 }));
@@ -215,7 +219,7 @@ impl WalletSession {
         }
         if self.json {
             println!("{}", Value::from(rows));
-        } else if wallet.assets(&party).is_empty() {
+        } else if held.is_empty() {
             eprintln!("this party holds nothing");
         }
         Ok(ExitCode::SUCCESS)
