@@ -175,10 +175,10 @@ impl NamedStatement {
         let (statement, book) = (desk.engine.statements().statement(sight, request).await?, desk.engine.names().book());
         let moved = statement.movements().map(|(_, movement)| movement.asset);
         let assets: BTreeSet<AssetType> = statement.opening.keys().copied().chain(moved).collect();
+        let decimals = desk.engine.assets().decimals(assets.clone()).await?;
         let mut units = BTreeMap::new();
         for asset in &assets {
-            let decimals = desk.engine.assets().description(asset).await?.map_or(0, |described| described.decimals);
-            units.insert(*asset, (decimals, book.asset_text(asset)));
+            units.insert(*asset, (decimals.of(asset), book.asset_text(asset)));
         }
         let mut assets: Vec<AssetType> = assets.into_iter().collect();
         assets.sort_by_key(|asset| &units[asset].1);

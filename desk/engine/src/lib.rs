@@ -46,7 +46,7 @@ pub use files::{
     FileAnswer, FileFault, FileOptions, FileRun, FileSumView, Files, LineReport, Mappings, ReviewedFile, SavedMapping,
     Spool, SpooledFile,
 };
-pub use history::assets::Assets;
+pub use history::assets::{AssetDecimals, Assets};
 pub use history::follower::Follower;
 pub use history::holdings::{HeldAsset, HeldAssets, Holdings, KnownSums};
 pub use history::journal::{
@@ -91,7 +91,7 @@ pub use settle::settings::CashTolerance;
 pub use settle::settings::DaySettings;
 pub use settle::settings::NettingRate;
 pub use settle::settler::{PendingInstruction, Settler};
-pub use settle::signing::ExternalSigning;
+pub use settle::signing::{ExternalSigning, PreparedInstruction};
 pub use settle::strategies::StrategyChoice;
 pub use trades::{
     DateOrder, DecimalMark, FileQuestion, FileQuestions, LineStatus, QuestionReading, TableReading, workbook_limits,

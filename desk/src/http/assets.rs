@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use client::holdings::LOOKUPS_MAX;
 use desk_engine::WarningSubject;
+use futures::{StreamExt, TryStreamExt, stream};
 use ledger::note::DECIMALS_MAX;
 use ledger::{AssetDescription, AssetType};
 use proto::Problem;
@@ -87,11 +89,9 @@ async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
 /// List the assets in the address book
 #[utoipa::path(get, path = "/v1/assets", tag = "names", responses((status = 200, description = "The assets, sorted by symbol", body = Vec<AssetView>)))]
 pub(super) async fn list_assets(State(desk): DeskState, _: MaySee) -> Answered<Vec<AssetView>> {
-    let mut views = Vec::new();
-    for asset in desk.engine.names().book().assets().collect::<Vec<_>>() {
-        views.push(view(&desk, &asset).await?);
-    }
-    Ok(Json(views))
+    let (desk, assets) = (&desk, desk.engine.names().book().assets().collect::<Vec<_>>());
+    let views = stream::iter(assets).map(|asset| async move { view(desk, &asset).await });
+    Ok(Json(views.buffered(LOOKUPS_MAX).try_collect().await?))
 }
 
 /// Get an asset's description

@@ -157,11 +157,13 @@ pub(super) async fn get_balances(
             sums.into_iter().map(|(asset, held)| (asset, held.free.into(), held.locked.into())).collect()
         }
     };
+    let assets = sums.iter().map(|(asset, ..)| *asset).collect();
+    let decimals = desk.engine.assets().decimals(assets).await?;
     let mut balances = Vec::new();
     for (asset, free, locked) in sums {
         balances.push(BalanceView {
-            free: desk.engine.assets().amount_text(&asset, free).await?,
-            locked: desk.engine.assets().amount_text(&asset, locked).await?,
+            free: desk.engine.assets().amount_text_with(decimals.of(&asset), &asset, free),
+            locked: desk.engine.assets().amount_text_with(decimals.of(&asset), &asset, locked),
             asset: asset.to_string(),
             free_minor_units: free.to_string(),
             locked_minor_units: locked.to_string(),

@@ -35,10 +35,15 @@ pub(super) struct PreparedView {
     signers: Vec<String>,
     /// The time at which the transaction expires.
     valid_until: String,
-    /// Warnings that the reference may already have settled.
+    /// Warnings that the reference may already have settled, or that `merges` must be submitted first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     warnings: Vec<String>,
+    /// Present if one transaction cannot spend enough of the party's positions. Sign and submit these merges in order,
+    /// and then this transaction, which spends their outputs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false, no_recursion)]
+    merges: Vec<PreparedView>,
 }
 
 async fn prepared_view(desk: &Desk, prepared: &Prepared) -> Answered<PreparedView> {
@@ -51,6 +56,7 @@ async fn prepared_view(desk: &Desk, prepared: &Prepared) -> Answered<PreparedVie
         signers: body.signers.iter().map(ToString::to_string).collect(),
         valid_until: time_text(body.valid_until),
         warnings: desk.engine.presenter().warnings_of(body).await,
+        merges: Vec::new(),
     }))
 }
 
@@ -65,7 +71,15 @@ pub(super) async fn prepare(
     JsonBody(instruction): JsonBody<Instruction>,
 ) -> Answered<PreparedView> {
     let prepared = Box::pin(desk.engine.signing().prepare(&*by, &instruction)).await.map_err(http_failure)?;
-    prepared_view(&desk, &prepared).await
+    let Json(mut view) = prepared_view(&desk, &prepared.transaction).await?;
+    for merge in &prepared.merges {
+        view.merges.push(prepared_view(&desk, merge).await?.0);
+    }
+    if !view.merges.is_empty() {
+        view.warnings
+            .push("the party's positions must be merged first: sign and submit each of `merges` in order".to_owned());
+    }
+    Ok(Json(view))
 }
 
 /// Prepare an asset description for external signing

@@ -211,10 +211,11 @@ async fn remembered(visit: &Visit, asked: &FormValues, says_absence: bool) -> Re
         Ok(found) => found.record,
         Err(absent) => return Ok(html! { @if says_absence { p .empty { bdi { (absent.message) } } } }),
     };
+    let decimals = desk.engine.assets().decimals_in(std::slice::from_ref(&record)).await?;
     Ok(html! {
         section #remembered .summary {
             p { (status(record.status())) " " (time(record.time, desk.engine.client().now())) " UTC, in transaction " (super::parts::short(record.transaction)) }
-            (legs_markup(desk, &record.legs, 3).await?)
+            (legs_markup(desk, &decimals, &record.legs, 3))
             p .hint { "This settlement is not in the desk's journal, but the ledger retains its reference and will \
                 not settle it again." }
             (super::parts::warnings(&desk.engine.presenter().warnings().of_settlement(&record, None).await))
@@ -224,6 +225,7 @@ async fn remembered(visit: &Visit, asked: &FormValues, says_absence: bool) -> Re
 
 pub(super) async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Problem> {
     let now = desk.engine.client().now();
+    let decimals = desk.engine.assets().decimals_in(records).await?;
     Ok(html! {
         table .blotter {
             thead { tr { th { "Reference" } th { "Legs" } th { "Status" } th { "UTC" } } }
@@ -231,7 +233,7 @@ pub(super) async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<M
                 @for record in records {
                     tr {
                         td { a href=(path_of(record)) { (written(desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference"))) } }
-                        td { (legs_markup(desk, &record.legs, 3).await?) }
+                        td { (legs_markup(desk, &decimals, &record.legs, 3)) }
                         td { (status(record.status())) }
                         td { @if record.is_from_state() { "before " } (time(record.time, now)) }
                     }

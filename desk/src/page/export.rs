@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use client::with_decimals;
-use desk_engine::{ReadRequest, SettlementRecord, time_text};
+use desk_engine::{AssetDecimals, ReadRequest, SettlementRecord, time_text};
 use ledger::{EventKind, Leg};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
@@ -44,8 +44,9 @@ pub(super) async fn download(
     for _ in 0..PAGES_MAX {
         let request = ReadRequest { filter: filter.clone(), after, skip_gaps: true };
         let page = desk.engine.reader().page(request, true, PAGE_ROWS).await?;
+        let decimals = desk.engine.assets().decimals_in(&page.records).await?;
         for record in &page.records {
-            add_rows(desk, &mut table, record).await?;
+            add_rows(desk, &decimals, &mut table, record);
         }
         remarks.extend(page.warning.filter(|warning| !remarks.contains(warning)));
         remarks.extend(page.gaps.iter().filter(|_| after.is_none()).map(super::blotter::gap_text));
@@ -63,7 +64,7 @@ pub(super) async fn download(
 }
 
 /// One row for a payment and for a swap of two legs. Other terms have a row for each leg.
-async fn add_rows(desk: &Desk, table: &mut CsvWriter, record: &SettlementRecord) -> Result<(), Problem> {
+fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record: &SettlementRecord) {
     let book = desk.engine.names().book();
     let rows: Vec<(&Leg, Option<&Leg>)> = match record.legs.as_slice() {
         [leg, back] if (leg.payer, leg.receiver) == (back.receiver, back.payer) => vec![(leg, Some(back))],
@@ -74,9 +75,7 @@ async fn add_rows(desk: &Desk, table: &mut CsvWriter, record: &SettlementRecord)
     for (leg, back) in rows {
         let mut amounts = [const { (String::new(), String::new()) }; 2];
         for (cells, leg) in amounts.iter_mut().zip([leg].into_iter().chain(back)) {
-            let decimals =
-                desk.engine.assets().description(&leg.asset).await?.map_or(0, |described| described.decimals);
-            *cells = (with_decimals(&leg.quantity, decimals), book.asset_text(&leg.asset));
+            *cells = (with_decimals(&leg.quantity, decimals.of(&leg.asset)), book.asset_text(&leg.asset));
         }
         let (time, transaction) = (time_text(record.time), record.transaction.to_string());
         let [payer, receiver] = [leg.payer, leg.receiver].map(|party| book.party_text(&party));
@@ -97,5 +96,4 @@ async fn add_rows(desk: &Desk, table: &mut CsvWriter, record: &SettlementRecord)
                 .chain(last),
         );
     }
-    Ok(())
 }

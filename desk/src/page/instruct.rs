@@ -98,7 +98,7 @@ pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Resp
     let (desk, instruction) = (&visit.desk, instruction(values)?);
     if is_signed_elsewhere(visit, &instruction)? {
         let prepared = Box::pin(desk.engine.signing().prepare(&*visit.by, &instruction)).await.map_err(http_failure)?;
-        return signing::ask(visit, &prepared).await;
+        return signing::ask_instruction(visit, &prepared).await;
     }
     let settlement = desk.engine.settler().settle(visit.by.clone(), 0, instruction).await.map_err(http_failure)?;
     let is_in_journal = match settlement.position.parse().ok().and_then(desk_engine::ReaderPosition::place) {

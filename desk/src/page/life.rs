@@ -138,12 +138,14 @@ async fn side(desk: &Desk, contracts: Vec<&Contract>) -> Result<Option<Vec<Marku
         sum.add(quantity);
         *count += 1;
     }
+    let assets = sums.keys().take(POSITIONS_MAX).map(|(.., asset)| *asset).collect();
+    let decimals = desk.engine.assets().decimals(assets).await?;
     let mut shown = Vec::new();
     for ((is_free, _, holder, asset), (sum, count)) in sums.iter().take(POSITIONS_MAX) {
         shown.push(html! {
             li .locked[!is_free] {
                 span { (party_markup(desk, holder)) @if !is_free { ", locked" } @if *count > 1 { span .hint { " in " (count) " parts" } } }
-                (amount_markup(desk, asset, sum).await?)
+                (amount_markup(desk, &decimals, asset, sum))
             }
         });
     }

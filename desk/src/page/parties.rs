@@ -274,16 +274,18 @@ fn parties(visit: &Visit) -> Markup {
 
 async fn assets(desk: &Desk) -> Result<Markup, Problem> {
     let assets: Vec<_> = desk.engine.names().book().assets().take(ROWS_MAX).collect();
+    let lookups = assets.iter().map(|asset| desk.engine.assets().description(asset));
+    let descriptions = futures::future::try_join_all(lookups).await?;
     Ok(html! {
         @if assets.is_empty() { p .empty { "No assets yet." } } @else {
             table {
                 thead { tr { th { "Symbol" } th { "Issuer" } th { "Name" } th .right { "Decimals" } } }
                 tbody {
-                    @for asset in assets {
+                    @for (asset, description) in assets.into_iter().zip(descriptions) {
                         tr {
                             td { (asset.symbol) }
                             td { (party_markup(desk, &asset.issuer)) }
-                            @match desk.engine.assets().description(&asset).await? {
+                            @match description {
                                 Some(described) => { td { (written(described.name.as_str())) } td .right {
                                     (described.decimals)
                                     @if desk.engine.assets().needs_decimal_point(&asset).await? {

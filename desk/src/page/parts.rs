@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use client::{visible_text, with_decimals};
-use desk_engine::{SettlementRecord, SettlementStatus, time_text};
+use desk_engine::{AssetDecimals, SettlementRecord, SettlementStatus, time_text};
 use ledger::{AssetType, Leg, LogTime, Party};
 use maud::{Markup, html};
 use proto::Problem;
@@ -106,22 +106,20 @@ pub(super) fn asset_markup(desk: &Desk, asset: &AssetType) -> Markup {
     html! { span .asset { (asset.symbol) @if !is_named { "@" (party_markup(desk, &asset.issuer)) } } }
 }
 
-pub(super) async fn amount_markup(
+pub(super) fn amount_markup(
     desk: &Desk,
+    decimals: &AssetDecimals,
     asset: &AssetType,
     minor_units: impl Display,
-) -> Result<Markup, Problem> {
-    let decimals = desk.engine.assets().description(asset).await?.map_or(0, |description| description.decimals);
-    Ok(html! { span .amount { (number(with_decimals(&minor_units, decimals))) " " (asset_markup(desk, asset)) } })
+) -> Markup {
+    let amount = with_decimals(&minor_units, decimals.of(asset));
+    html! { span .amount { (number(amount)) " " (asset_markup(desk, asset)) } }
 }
 
 /// The first `most` legs, one a line.
-pub(super) async fn legs_markup(desk: &Desk, legs: &[Leg], most: usize) -> Result<Markup, Problem> {
-    let mut shown = Vec::new();
-    for leg in legs.iter().take(most) {
-        shown.push((leg, amount_markup(desk, &leg.asset, leg.quantity).await?));
-    }
-    Ok(html! {
+pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], most: usize) -> Markup {
+    let shown = legs.iter().take(most).map(|leg| (leg, amount_markup(desk, decimals, &leg.asset, leg.quantity)));
+    html! {
         ul .legs {
             @for (leg, amount) in shown {
                 li {
@@ -136,7 +134,7 @@ pub(super) async fn legs_markup(desk: &Desk, legs: &[Leg], most: usize) -> Resul
             }
             @if legs.len() > most { li .hint { "and " (counted(legs.len() - most, "more leg", "more legs")) } }
         }
-    })
+    }
 }
 
 /// Warnings that a reference may have settled before.

@@ -1,5 +1,6 @@
 //! What the desk's parties hold: free, and locked until when.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use desk_engine::{KnownSums, Sight};
@@ -46,17 +47,23 @@ async fn of_party(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Problem> {
             return Ok(html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Calculating balances…" } } });
         }
     };
+    // assets in the address book are preferred, so that unsolicited ones cannot displace them
+    let named: BTreeSet<_> = desk.engine.names().book().assets().collect();
+    let mut shown: Vec<_> = assets.keys().copied().collect();
+    shown.sort_by_key(|asset| !named.contains(asset));
+    let shown: BTreeSet<_> = shown.into_iter().take(ASSETS_MAX).collect();
+    let decimals = desk.engine.assets().decimals(shown.clone()).await?;
     let now = desk.engine.client().now();
     Ok(html! {
         .holder {
             h3 { (party_markup(desk, party)) }
             ul .held {
-                @for (asset, held) in assets.iter().take(ASSETS_MAX) {
+                @for (asset, held) in assets.iter().filter(|(asset, _)| shown.contains(*asset)) {
                     li {
-                        (amount_markup(desk, asset, held.free).await?)
+                        (amount_markup(desk, &decimals, asset, held.free))
                         @if let Some((first, last)) = held.until {
                             span .locked {
-                                (amount_markup(desk, asset, held.locked).await?) " locked" br; "until " (time(first, now))
+                                (amount_markup(desk, &decimals, asset, held.locked)) " locked" br; "until " (time(first, now))
                                 @if last != first { " to " (time(last, now)) }
                             }
                         }

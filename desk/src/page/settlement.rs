@@ -72,10 +72,11 @@ async fn render(visit: Visit, position: ReaderPosition, form: FilledForm) -> Res
     let record = events.last().expect("there is an event");
     let proofs = with_part_timeout(CheckedProofs::of(desk, &events)).await;
     let title = desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference");
+    let decimals = desk.engine.assets().decimals_in(std::slice::from_ref(record)).await?;
     let body = html! {
         #summary data-live {
             .heading { h1 { (written(title)) " " (status(record.status())) } }
-            section .card.summary { (legs_markup(desk, &record.legs, LEGS_MAX).await?) (facts(desk, record)) }
+            section .card.summary { (legs_markup(desk, &decimals, &record.legs, LEGS_MAX)) (facts(desk, record)) }
         }
         @if let Err(unknown) = record.expect_known() { (missing(&unknown)) }
         (super::parts::warnings(&desk.engine.presenter().warnings().of_settlement(record, None).await))

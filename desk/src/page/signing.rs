@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use client::Prepared;
+use desk_engine::PreparedInstruction;
 use maud::html;
 use rest::HttpFailure;
 
@@ -14,12 +15,27 @@ use crate::http::signing::submit_signed;
 use crate::tokens::TokenRight;
 
 pub(super) async fn ask(visit: &Visit, prepared: &Prepared) -> Result<Response, HttpFailure> {
+    signing_form(visit, prepared, &visit.desk.engine.presenter().warnings_of(prepared.body()).await).await
+}
+
+/// Asks for the signature of an instruction, or of the first merge that it needs.
+pub(super) async fn ask_instruction(visit: &Visit, prepared: &PreparedInstruction) -> Result<Response, HttpFailure> {
+    let Some(merge) = prepared.merges.first() else { return ask(visit, &prepared.transaction).await };
+    let warning = format!(
+        "This transaction does not settle your instruction. The party's positions must be merged first (merges \
+         remaining: {}). Sign this merge, then enter the instruction again",
+        prepared.merges.len()
+    );
+    signing_form(visit, merge, &[warning]).await
+}
+
+async fn signing_form(visit: &Visit, prepared: &Prepared, warnings: &[String]) -> Result<Response, HttpFailure> {
     let (desk, body) = (&visit.desk, prepared.body());
     let message = hex::encode(body.signed_message());
     let markup = html! {
         form #signing .card.narrow method="post" action="/submit" {
             h1 { "Sign this transaction" }
-            (super::parts::warnings(&desk.engine.presenter().warnings_of(body).await))
+            (super::parts::warnings(warnings))
             ul .words { @for words in desk.engine.presenter().words(body).await? { li { bdi { (words) } } } }
             input type="hidden" name="body" value=(hex::encode(prepared.canonical_bytes()));
             details #by-hand {

@@ -30,6 +30,7 @@ mod results;
 mod rights;
 mod search;
 mod signing;
+mod unsolicited;
 mod statements;
 mod stored;
 mod stops;

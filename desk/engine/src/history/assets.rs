@@ -3,14 +3,16 @@
 //! A number without a point counts minor units while its asset has no description, and whole units afterwards. So that the same text
 //! never changes its meaning, a point is demanded if the asset was counted in minor units: as the ledger knows, or by this desk.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client::holdings::LOOKUPS_MAX;
 use client::{AmountFault, AssetStatus, Client, Consistency, DecimalAmount, UndescribedUse, with_decimals};
 use flaws::{Flaw, is_planted};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use ledger::{AssetDescription, AssetType, Quantity, Sequence};
 use proto::{Problem, ProblemKind};
 use tokio::time::Instant;
@@ -19,6 +21,7 @@ use crate::base::keyed::Keyed;
 use crate::base::shared_read::SharedRead;
 use crate::history::journal::Journal;
 use crate::history::names::Names;
+use crate::model::record::SettlementRecord;
 
 /// How long an asset counts as undescribed before the ledger is asked again, unless a caller wants it sooner.
 const UNDESCRIBED_FOR: Duration = Duration::from_secs(1);
@@ -68,6 +71,21 @@ impl KnownAsset {
     }
 }
 
+/// The decimals of the assets in one listing. The cache cannot serve a listing, because any request expires its undescribed assets.
+#[derive(Debug)]
+pub struct AssetDecimals(BTreeMap<AssetType, u8>);
+
+impl AssetDecimals {
+    /// The decimals of an asset, or 0 if it has no description.
+    ///
+    /// # Panics
+    /// If the asset was not looked up.
+    #[must_use]
+    pub fn of(&self, asset: &AssetType) -> u8 {
+        self.0[asset]
+    }
+}
+
 /// What the ledger has said about assets.
 #[derive(Debug)]
 pub struct Assets {
@@ -109,6 +127,26 @@ impl Assets {
     /// If no node answers, or the journal cannot be read.
     pub async fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
         Ok(self.recent(asset).await?.status.description)
+    }
+
+    /// Looks up assets concurrently. Listings must use this, because anybody can send a party hundreds of assets.
+    ///
+    /// # Errors
+    /// As [`Self::description`].
+    pub async fn decimals(&self, assets: BTreeSet<AssetType>) -> Result<AssetDecimals, Problem> {
+        let look_up = |asset: AssetType| async move {
+            self.recent(&asset).await.map(|known| (asset, known.decimals().unwrap_or_default()))
+        };
+        stream::iter(assets).map(look_up).buffered(LOOKUPS_MAX).try_collect().boxed().await.map(AssetDecimals)
+    }
+
+    /// As [`Self::decimals`], for the assets of these settlements.
+    ///
+    /// # Errors
+    /// As [`Self::description`].
+    pub async fn decimals_in(&self, records: &[SettlementRecord]) -> Result<AssetDecimals, Problem> {
+        let assets = records.iter().flat_map(|record| &record.legs).map(|leg| leg.asset).collect();
+        self.decimals(assets).await
     }
 
     /// Learns of the description that an asset has by now.
@@ -171,7 +209,12 @@ impl Assets {
     /// If no node answers, or the journal cannot be read.
     pub async fn amount_text(&self, asset: &AssetType, minor_units: impl Display) -> Result<String, Problem> {
         let decimals = self.recent(asset).await?.decimals().unwrap_or_default();
-        Ok(format!("{} {}", with_decimals(&minor_units, decimals), self.names.book().asset_text(asset)))
+        Ok(self.amount_text_with(decimals, asset, minor_units))
+    }
+
+    /// As [`Self::amount_text`], with decimals that were already looked up.
+    pub fn amount_text_with(&self, decimals: u8, asset: &AssetType, minor_units: impl Display) -> String {
+        format!("{} {}", with_decimals(&minor_units, decimals), self.names.book().asset_text(asset))
     }
 
     /// Learns of any description that the asset of an amount has by now. Returns the asset if it has none, and has never been used.

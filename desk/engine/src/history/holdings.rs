@@ -2,22 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use client::{Client, Consistency, Total, Watch};
+use client::holdings::{Accumulator, PAGE_OUTPUTS, accumulate};
+use client::{Client, Consistency, Total};
 use flaws::{Flaw, is_planted};
-use futures::StreamExt;
 use ledger::view::LiveOutput;
 use ledger::{Allocation, AssetType, Contract, Head, LogTime, OutputId, Party, Quantity, Sequence};
-use proto::{Problem, ProblemKind};
-use tokio::time::{Instant, timeout};
+use proto::Problem;
+use tokio::time::Instant;
 
 use crate::base::pulse::Pulse;
 
-/// Outputs in one answer of a node. A screen waits for only one.
-const PAGE_OUTPUTS: u32 = 1_000;
-/// How long a node may send no update that it has.
-const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a count is this many times as long as the count, so that an open page takes little from the instructions.
 const PAUSE_FACTOR: u32 = 9;
 
@@ -45,29 +40,34 @@ struct HoldingTally {
     allocations: BTreeMap<OutputId, Allocation>,
 }
 
-impl HoldingTally {
-    /// Changes nothing if the output is known to be live, or spent, already.
-    fn set_live(&mut self, output: &LiveOutput, is_live: bool) {
+impl Accumulator for HoldingTally {
+    fn add_page(&mut self, outputs: Vec<LiveOutput>) {
+        outputs.iter().for_each(|output| self.set_unspent(output, true));
+    }
+
+    fn set_unspent(&mut self, output: &LiveOutput, is_unspent: bool) {
         match output.contract {
             Contract::Position(position) => {
                 let key = u128::from_le_bytes(*output.id.as_bytes().first_chunk().expect("an identifier has 32 bytes"));
                 let (sum, count) = self.free.entry(position.asset).or_default();
-                if is_live && self.positions.insert(key) {
+                if is_unspent && self.positions.insert(key) {
                     sum.add(position.quantity);
                     *count += 1;
-                } else if !is_live && self.positions.remove(&key) {
+                } else if !is_unspent && self.positions.remove(&key) {
                     sum.add(Quantity::new(-position.quantity.minor_units()));
                     *count -= 1;
                 }
             }
-            Contract::Allocation(locked) if is_live => _ = self.allocations.insert(output.id, locked),
+            Contract::Allocation(locked) if is_unspent => _ = self.allocations.insert(output.id, locked),
             Contract::Allocation(_) => _ = self.allocations.remove(&output.id),
             Contract::Grant(_) => {}
         }
     }
+}
 
+impl HoldingTally {
     fn with(mut self, outputs: &[LiveOutput]) -> Self {
-        outputs.iter().for_each(|output| self.set_live(output, true));
+        outputs.iter().for_each(|output| self.set_unspent(output, true));
         self
     }
 
@@ -136,7 +136,7 @@ impl Holdings {
         self.by_party.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a party holds at one moment. Later pages may show later heads, so the updates between the first and the last are applied.
+    /// What a party holds at one moment.
     ///
     /// # Errors
     /// If no node answers.
@@ -146,24 +146,7 @@ impl Holdings {
 
     /// The same, with the head of that moment.
     pub(crate) async fn sums_with_head(&self, party: &Party) -> Result<(HeldAssets, Head), Problem> {
-        let mut page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::Linearizable).await?;
-        let (mut tally, mut head) = (HoldingTally::default().with(&page.outputs), page.head);
-        while let Some(after) = page.next {
-            page =
-                self.client.holdings(party, Some(&after), PAGE_OUTPUTS, Consistency::AtLeast(page.head.size)).await?;
-            tally = tally.with(&page.outputs);
-        }
-        if head.batch < page.head.batch {
-            let watch = Watch { from_batch: head.batch + 1, parties: vec![*party], with_records: false };
-            let mut updates = self.client.updates(&watch).await?;
-            while head.batch < page.head.batch {
-                let silent = || Err(Problem::new(ProblemKind::StaleRead, "the node is not sending updates"));
-                let update = timeout(UPDATE_TIMEOUT, updates.next()).await.ok().flatten().unwrap_or_else(silent)?;
-                tally = tally.with(&update.created);
-                update.consumed.iter().for_each(|consumed| tally.set_live(&consumed.output, false));
-                head = update.head;
-            }
-        }
+        let (tally, head) = accumulate::<HoldingTally>(&self.client, party).await?;
         Ok((tally.into_sums(), head))
     }
 
@@ -228,7 +211,7 @@ mod tests {
         let (kept, spent, unseen, new) =
             (output(0, "USD", 1), output(1, "USD", 20), output(2, "EUR", 300), output(3, "USD", 4_000));
         let mut tally = HoldingTally::default().with(&[kept, spent, new]).with(&[new]);
-        [spent, unseen].iter().for_each(|output| tally.set_live(output, false));
+        [spent, unseen].iter().for_each(|output| tally.set_unspent(output, false));
         assert_eq!(tally.into_sums().values().map(|held| held.free.to_string()).collect::<Vec<_>>(), ["4001"]);
     }
 }

@@ -179,19 +179,16 @@ impl Reader {
     /// Those that have the amount, and not only its digits.
     async fn with_amount(
         &self,
-        found: Vec<SettlementRecord>,
+        mut found: Vec<SettlementRecord>,
         amount: &SoughtAmount,
     ) -> Result<Vec<SettlementRecord>, Problem> {
-        let mut records = Vec::new();
-        for record in found {
-            let mut has_amount = false;
-            for leg in record.legs.iter().filter(|leg| amount.may_be(leg)) {
-                let description = self.assets.description(&leg.asset).await?;
-                has_amount |= amount.is(leg, description.map_or(0, |description| description.decimals));
-            }
-            records.extend(has_amount.then_some(record));
-        }
-        Ok(records)
+        let legs = found.iter().flat_map(|record| &record.legs);
+        let assets = legs.filter(|leg| amount.may_be(leg)).map(|leg| leg.asset).collect();
+        let decimals = self.assets.decimals(assets).await?;
+        found.retain(|record| {
+            record.legs.iter().any(|leg| amount.may_be(leg) && amount.is(leg, decimals.of(&leg.asset)))
+        });
+        Ok(found)
     }
 
     /// The last events of the settlement that has an event at this position, oldest first. Never empty.

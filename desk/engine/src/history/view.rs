@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use client::strategy::Unsettled;
 use client::{Client, Shortage, quoted_text};
-use ledger::{AssetType, Body, Contract, EventKind, Intent, Leg, Note, Party, Sequence, SettlementEvent};
+use ledger::{AssetType, Body, Contract, EventKind, Intent, Leg, Note, Party, Position, Sequence, SettlementEvent};
 use proto::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::base::error::EngineError;
-use crate::history::assets::Assets;
+use crate::history::assets::{AssetDecimals, Assets};
 use crate::history::lookup::FoundSettlement;
 use crate::history::names::Names;
 use crate::history::warnings::Warnings;
@@ -123,12 +123,22 @@ impl Presenter {
     /// # Errors
     /// If no node answers, or the journal cannot be read.
     pub async fn view(&self, record: &SettlementRecord, viewer: Option<Party>) -> Result<SettlementView, Problem> {
+        let decimals = self.assets.decimals_in(std::slice::from_ref(record)).await?;
+        Ok(self.view_with(&decimals, record, viewer).await)
+    }
+
+    async fn view_with(
+        &self,
+        decimals: &AssetDecimals,
+        record: &SettlementRecord,
+        viewer: Option<Party>,
+    ) -> SettlementView {
         let (book, mut legs) = (self.names.book(), Vec::with_capacity(record.legs.len()));
         for leg in &record.legs {
             legs.push(SettlementLegView {
                 payer: book.party_text(&leg.payer),
                 receiver: book.party_text(&leg.receiver),
-                amount: self.assets.amount_text(&leg.asset, leg.quantity).await?,
+                amount: self.assets.amount_text_with(decimals.of(&leg.asset), &leg.asset, leg.quantity),
                 asset: leg.asset.to_string(),
                 payer_key: leg.payer,
                 minor_units: leg.quantity.to_string(),
@@ -139,7 +149,7 @@ impl Presenter {
             party: book.party_text(party),
             reference: reference.to_string(),
         });
-        Ok(SettlementView {
+        SettlementView {
             reference: self.nearest_reference(record, viewer).map(str::to_owned),
             status: record.status(),
             kind: match record.terms {
@@ -158,7 +168,7 @@ impl Presenter {
             warnings,
             log_time: record.time,
             from_state: record.is_from_state(),
-        })
+        }
     }
 
     /// A settlement that was looked up.
@@ -189,9 +199,10 @@ impl Presenter {
         records: &[SettlementRecord],
         viewer: Option<Party>,
     ) -> Result<Vec<SettlementView>, Problem> {
+        let decimals = self.assets.decimals_in(records).await?;
         let mut views = Vec::with_capacity(records.len());
         for record in records {
-            views.push(self.view(record, viewer).await?);
+            views.push(self.view_with(&decimals, record, viewer).await);
         }
         Ok(views)
     }
@@ -278,11 +289,26 @@ impl Presenter {
             }
         }
         let is_position = |input: &ledger::Input| matches!(input.contract, Contract::Position(_));
-        if matches!(&body.intent, Intent::Movements(movements) if movements.inputs.iter().any(is_position)) {
+        if let Some((held, count)) = merged_positions(body) {
+            let (asset, owner) = (book.asset_text(&held.asset), book.party_text(&held.owner));
+            words.push(match count {
+                1 => format!("A position of {asset} is split. All funds stay with {owner}."),
+                _ => format!("{count} positions of {asset} are merged. All funds stay with {owner}."),
+            });
+        } else if matches!(&body.intent, Intent::Movements(movements) if movements.inputs.iter().any(is_position)) {
             words.push("The remainder of the spent positions is returned as change.".to_owned());
         }
         let ledger = quoted_text(&self.client.cluster().await?.name);
         words.push(format!("Valid on the ledger {ledger} until {}.", time_text(body.valid_until)));
         Ok(words)
     }
+}
+
+/// The first input and the number of inputs, if all inputs and outputs are positions of one owner in one asset.
+fn merged_positions(body: &Body) -> Option<(Position, usize)> {
+    let Intent::Movements(movements) = &body.intent else { return None };
+    let Contract::Position(first) = movements.inputs.first()?.contract else { return None };
+    let mut contracts = movements.inputs.iter().map(|input| &input.contract).chain(&movements.outputs);
+    let is_alike = |it: &Contract| matches!(it, Contract::Position(held) if (held.owner, held.asset) == (first.owner, first.asset));
+    (movements.supply.is_empty() && contracts.all(is_alike)).then_some((first, movements.inputs.len()))
 }

@@ -2,9 +2,12 @@
 //!
 //! Nothing is kept in between, so any desk can send what another has prepared.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::holdings::{Merge, cover, quantity_of};
 use client::strategy::Unsettled;
 use client::{Client, Consistency, Context, Prepared, Shortage, TransactionBuilder};
 use ledger::identifier::canonical_bytes;
@@ -29,6 +32,18 @@ use crate::settle::resolver::{Commitment, DeskOperation, Resolution};
 
 /// How long a prepared transaction stays valid, in milliseconds: time for a person to read and sign it.
 const VALID_MS: u64 = 15 * 60 * 1_000;
+
+/// The most merges for one instruction. They spend about 100,000 positions, and take about 25 MB in a response.
+const MERGES_MAX: usize = 100;
+
+/// The unsigned transactions of an instruction.
+#[derive(Debug)]
+pub struct PreparedInstruction {
+    /// Merges of the party's positions. They must commit in this order, before `transaction`.
+    pub merges: Vec<Prepared>,
+    /// The transaction that carries out the instruction.
+    pub transaction: Prepared,
+}
 
 /// Prepares transactions for signing elsewhere, and sends them.
 #[derive(Debug)]
@@ -67,17 +82,26 @@ impl ExternalSigning {
     ///
     /// # Errors
     /// If the instruction is invalid or not permitted, its reference is used, or the party cannot fund it.
-    pub async fn prepare(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Prepared, EngineError> {
-        let seen_head = self.decimals.head_if_blank(instruction).await?;
-        let prepared = self.build(caller, instruction).await?;
-        if seen_head.is_none() {
-            return Ok(prepared);
+    pub async fn prepare(
+        &self,
+        caller: &dyn Caller,
+        instruction: &Instruction,
+    ) -> Result<PreparedInstruction, EngineError> {
+        let (seen_head, mut merges) = (self.decimals.head_if_blank(instruction).await?, Vec::new());
+        let mut transaction = self.build(caller, instruction, &mut merges).await?;
+        if seen_head.is_some() {
+            let body = Body { seen_head, ..transaction.body().clone() };
+            transaction = Prepared::decode(&canonical_bytes(&body), &self.client.context().await?)?;
         }
-        let body = Body { seen_head, ..prepared.body().clone() };
-        Ok(Prepared::decode(&canonical_bytes(&body), &self.client.context().await?)?)
+        Ok(PreparedInstruction { merges, transaction })
     }
 
-    async fn build(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Prepared, EngineError> {
+    async fn build(
+        &self,
+        caller: &dyn Caller,
+        instruction: &Instruction,
+        merges: &mut Vec<Prepared>,
+    ) -> Result<Prepared, EngineError> {
         let Resolution { party, operation } = self.decimals.resolver().resolve(instruction).await?;
         caller.may_act_for(&party)?;
         self.decimals.names().expect_readable(&party)?;
@@ -91,10 +115,17 @@ impl ExternalSigning {
         self.expect_unused(party, &reference).await?;
         let mut transaction = self.begin().await?;
         match commitment {
-            // the ledger chooses the positions, so payments that are prepared together do not compete for them
             Commitment::Pay(Leg { receiver: to, asset, quantity, .. }) => {
-                let command = Command::Transfer { asset, from: party, to, quantity };
-                return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
+                let (positions, limits) =
+                    (positions_in(&self.client.all_holdings(&party).await?, &asset), transaction.context().limits);
+                if !is_too_fragmented(&positions, quantity, limits.command_inputs_max) {
+                    // the ledger chooses the positions, so payments that are prepared together do not compete for them
+                    let command = Command::Transfer { asset, from: party, to, quantity };
+                    return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
+                }
+                self.expect_funds(&positions, asset, quantity).await?;
+                spend(&mut transaction, positions, quantity, limits.inputs_max, merges)?;
+                transaction.transfer(party, to, asset, quantity);
             }
             Commitment::Swap(_) => {
                 let why = "a swap needs both keys at the desk: prepare `propose` for the party and `accept` for the \
@@ -103,7 +134,7 @@ impl ExternalSigning {
             }
             Commitment::Issue(leg) => _ = transaction.issue(leg.asset, leg.receiver, leg.quantity),
             Commitment::Propose(terms, expires_in) => {
-                self.fund(&mut transaction, &party, terms.legs.iter()).await?;
+                self.fund(&mut transaction, &party, terms.legs.iter(), 0, merges).await?;
                 transaction.propose(&terms, 0, self.proposals.expiry(expires_in));
             }
             Commitment::Accept(terms) => {
@@ -116,7 +147,7 @@ impl ExternalSigning {
                 };
                 let open: Vec<&Leg> =
                     (0..).zip(&proposal.terms.legs).filter(|(leg, _)| !is_funded(*leg)).map(|(_, leg)| leg).collect();
-                self.fund(&mut transaction, &party, open.into_iter()).await?;
+                self.fund(&mut transaction, &party, open.into_iter(), proposal.allocations.len(), merges).await?;
                 transaction.settle(&proposal.terms, &proposal.allocations);
             }
         }
@@ -200,30 +231,84 @@ impl ExternalSigning {
         transaction: &mut TransactionBuilder,
         party: &Party,
         legs: impl Iterator<Item = &Leg>,
+        other_inputs: usize,
+        merges: &mut Vec<Prepared>,
     ) -> Result<(), EngineError> {
-        let mut needs = std::collections::BTreeMap::<AssetType, i128>::new();
+        let mut needs = BTreeMap::<AssetType, i128>::new();
         for leg in legs.filter(|leg| leg.payer == *party) {
             let needed = needs.entry(leg.asset).or_default();
             *needed = needed.saturating_add(leg.quantity.minor_units());
         }
-        let units = |output: &LiveOutput| output.contract.value().map_or(0, |(_, quantity)| quantity.minor_units());
-        let mut positions = self.client.all_holdings(party).await?;
-        positions.retain(|output| matches!(output.contract, Contract::Position(_)) && units(output) > 0);
-        positions.sort_by_key(|output| std::cmp::Reverse(units(output)));
-        for (asset, wanted) in needs {
-            let mut free = 0_i128;
-            for position in positions.iter().filter(|output| output.contract.asset() == asset) {
-                if free < wanted {
-                    transaction.spend(position);
-                    free = free.saturating_add(units(position));
-                }
-            }
-            if free < wanted {
-                let (wanted, free) = (Quantity::new(wanted), Quantity::new(free));
-                let shortage = Shortage::Insufficient { wanted, free, claimed: Quantity::ZERO };
-                return Err(self.presenter.unsettled_error(Unsettled::Shortage(shortage), &[asset]).await);
-            }
+        let held = self.client.all_holdings(party).await?;
+        let mut inputs_left = transaction.context().limits.inputs_max.saturating_sub(other_inputs);
+        while let Some((asset, wanted)) = needs.pop_first() {
+            let (positions, wanted) = (positions_in(&held, &asset), Quantity::new(wanted));
+            self.expect_funds(&positions, asset, wanted).await?;
+            // each remaining asset needs at least one input
+            inputs_left -= spend(transaction, positions, wanted, inputs_left.saturating_sub(needs.len()), merges)?;
         }
         Ok(())
+    }
+
+    async fn expect_funds(
+        &self,
+        positions: &[LiveOutput],
+        asset: AssetType,
+        wanted: Quantity,
+    ) -> Result<(), EngineError> {
+        let free = capped_sum(positions.iter());
+        if free >= wanted {
+            return Ok(());
+        }
+        let shortage = Shortage::Insufficient { wanted, free, claimed: Quantity::ZERO };
+        Err(self.presenter.unsettled_error(Unsettled::Shortage(shortage), &[asset]).await)
+    }
+}
+
+/// The positive positions of an asset, in the order in which a command spends them.
+fn positions_in(held: &[LiveOutput], asset: &AssetType) -> Vec<LiveOutput> {
+    let is_payable = |output: &&LiveOutput| matches!(output.contract, Contract::Position(it) if it.asset == *asset && it.quantity.is_positive());
+    let mut positions: Vec<LiveOutput> = held.iter().filter(is_payable).copied().collect();
+    positions.sort_unstable_by_key(|position| position.id);
+    positions
+}
+
+fn capped_sum<'a>(positions: impl Iterator<Item = &'a LiveOutput>) -> Quantity {
+    Quantity::new(positions.map(|position| quantity_of(position).minor_units()).fold(0, i128::saturating_add))
+}
+
+/// Whether the ledger would reject a command with 211 TooFragmented.
+fn is_too_fragmented(positions: &[LiveOutput], wanted: Quantity, inputs_max: usize) -> bool {
+    positions.len() > inputs_max && capped_sum(positions.iter().take(inputs_max)) < wanted
+}
+
+/// Adds at most `inputs_max` inputs that hold `wanted`, and returns their number. They may be the outputs of new `merges`.
+fn spend(
+    transaction: &mut TransactionBuilder,
+    mut positions: Vec<LiveOutput>,
+    wanted: Quantity,
+    inputs_max: usize,
+    merges: &mut Vec<Prepared>,
+) -> Result<usize, EngineError> {
+    let context = *transaction.context();
+    loop {
+        positions.sort_by_key(|position| Reverse(quantity_of(position)));
+        if let Some(inputs) = cover(positions.iter().copied(), wanted, inputs_max) {
+            transaction.spend_all(&inputs);
+            return Ok(inputs.len());
+        }
+        if merges.len() == MERGES_MAX {
+            let inputs_max = MERGES_MAX * context.limits.inputs_max;
+            return Err(Unsettled::Shortage(Shortage::Fragmented { wanted, inputs_max }).into());
+        }
+        let (merge, mut builder) = (
+            Merge::towards(positions.iter().copied(), wanted, context.limits.inputs_max),
+            TransactionBuilder::new(context),
+        );
+        merge.add_to(&mut builder);
+        let (prepared, spent) = (builder.prepare()?, BTreeSet::from_iter(merge.inputs.iter().map(|input| input.id)));
+        positions.retain(|position| !spent.contains(&position.id));
+        positions.extend(prepared.outputs());
+        merges.push(prepared);
     }
 }

@@ -3,3 +3,4 @@
 
 mod journal_file;
 mod seams_only;
+mod round_trips;

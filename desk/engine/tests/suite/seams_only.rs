@@ -36,7 +36,11 @@ fn run_process<T>(ledger: &LocalLedger, disk: &MemoryDisk, work: impl AsyncFnOnc
     run_with_client(|| ledger.client(), disk, work)
 }
 
-fn run_with_client<T>(client: impl FnOnce() -> Client, disk: &MemoryDisk, work: impl AsyncFnOnce(&Engine) -> T) -> T {
+pub(crate) fn run_with_client<T>(
+    client: impl FnOnce() -> Client,
+    disk: &MemoryDisk,
+    work: impl AsyncFnOnce(&Engine) -> T,
+) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     // a job for the blocking pool would ask for the name of its thread
     runtime.enable_time().start_paused(true).thread_name_fn(|| panic!("the engine has started a thread"));

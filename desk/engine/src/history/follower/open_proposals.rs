@@ -4,7 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use client::holdings::LOOKUPS_MAX;
 use client::{BatchEvents, Client, Consistency, Proposal, TermsStatus};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use ledger::view::LiveOutput;
 use ledger::{Allocation, Contract, EventKind, Head, Origin, Party, SettlementEvent, TermsId};
 use proto::Problem;
@@ -24,7 +27,7 @@ pub(super) async fn reconcile(
 ) -> Result<(), Interruption> {
     let open = all_open(client, parties).await?;
     let read_by = client.position(Consistency::Linearizable).await?.batch;
-    let (mut corrected, mut ends) = (Vec::new(), BTreeMap::new());
+    let (mut lookups, mut corrections, mut ends) = (Vec::new(), Vec::new(), BTreeMap::new());
     for record in journal.open_proposals().await.map_err(journal_failed)? {
         if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
             continue;
@@ -33,28 +36,40 @@ pub(super) async fn reconcile(
         if record.allocations.iter().all(|known| live.is_some_and(|live| is_locked(live, known))) {
             continue;
         }
-        match remembered_end(client, &record).await?.filter(|(_, head)| head.batch < next_batch) {
+        lookups.push(async move { Ok((remembered_end(client, &record).await?, record)) }.boxed());
+    }
+    for (end, record) in concurrently(lookups).await? {
+        match end.filter(|(_, head)| head.batch < next_batch) {
             Some((event, head)) if ends_whole(&event, &record) => {
                 ends.insert(SettlementRecord::position_of(&event), BatchEvents { head, events: vec![event] });
             }
-            Some(_) | None => corrected.extend(without_ended(client, record, gap_end, next_batch).await?),
+            Some(_) | None => corrections.push(without_ended(client, record, gap_end, next_batch).boxed()),
         }
     }
+    let corrected = concurrently(corrections).await?.into_iter().flatten().collect();
     journal.add_past(ends.into_values().collect()).await.map_err(journal_failed)?;
     journal.correct(corrected, gap_end.position()).await.map_err(journal_failed)?;
 
-    let (mut corrected, mut adopted) = (Vec::new(), Vec::new());
+    let (mut corrected, mut lookups) = (Vec::new(), Vec::new());
     for (terms, mut proposal) in open {
         proposal.allocations.retain(|output| output.place.sequence < gap_end.sequence);
         proposal.allocations.sort_by_key(|output| (output.place.sequence, output.place.index));
         match journal.last_of_terms(terms).await.map_err(journal_failed)? {
             Some(record) => corrected.extend(with_missing(record, &proposal)),
-            None => adopted.extend(record_of(client, &proposal, gap_end).await?),
+            None => lookups.push(async move { record_of(client, &proposal, gap_end).await }.boxed()),
         }
     }
+    let mut adopted: Vec<_> = concurrently(lookups).await?.into_iter().flatten().collect();
     adopted.sort_by_key(|record| (record.position, record.allocations.last().map(|(origin, _)| origin.index)));
     journal.correct(corrected, gap_end.position()).await.map_err(journal_failed)?;
     journal.adopt(adopted, read_by).await.map_err(journal_failed)
+}
+
+/// Anybody can make hundreds of proposals to a party, so they are not looked up one after another.
+fn concurrently<'a, T: Send + 'a>(
+    lookups: Vec<BoxFuture<'a, Result<T, Problem>>>,
+) -> BoxFuture<'a, Result<Vec<T>, Problem>> {
+    stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().boxed()
 }
 
 async fn all_open(client: &Client, parties: &BTreeSet<Party>) -> Result<BTreeMap<TermsId, Proposal>, Problem> {
