@@ -74,8 +74,10 @@ impl Run {
         let count =
             words.next_if(|word| word.ends_with('x')).map_or(Ok(1), |word| word.trim_end_matches('x').parse())?;
         let (mut calls, mut results) = (Vec::new(), Vec::new());
-        for number in 1..=count {
-            let words = words.clone().map(|word| self.substitute(&word.replace("{n}", &u32::to_string(&number))));
+        for index in 0_u32..count {
+            let numbered =
+                |word: &str| word.replace("{i}", &index.to_string()).replace("{n}", &(index + 1).to_string());
+            let words = words.clone().map(|word| self.substitute(&numbered(word)));
             let words = words.collect::<Result<Vec<_>>>()?;
             match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
                 ["await"] => calls.append(&mut self.started),
