@@ -44,7 +44,7 @@ long_tests() { ./test --long; }
 
 compatibility() { scripts/check-compatibility; }
 
-# new_seeds SECONDS: a quarter of them with split votes alone, an eighth with governors, an eighth with swaps, an eighth private, the rest as the seeds draw
+# new_seeds SECONDS: an eighth of them each with split votes alone, governors, swaps, private ledgers and SDK applications, the rest as the seeds draw
 # A second argument gives so many of the seconds to desks, half of them to a settlement day.
 new_seeds() {
     local program="$target_dir/debug/seriatim-lab" reports code=0
@@ -55,10 +55,12 @@ new_seeds() {
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --governors --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --swaps --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --private --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --private --json >>"$reports" || code=$?
     for workload in ${2:+--desks --day}; do
         "$program" chaos sim --seed "$(date +%s)" --for "$(($2 / 2))s" "$workload" --json >>"$reports" || code=$?
     done
-    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 4))s" --faults SplitVote --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --faults SplitVote --json >>"$reports" || code=$?
     # what failed; the commands that run it again come last in the log
     grep '"verdict":"violated"' "$reports" >&2 || true
     sed -n '/"verdict":"violated"/s/.*"replay":"\([^"]*\)".*/failed: \1/p' "$reports" >"$replays"
@@ -97,6 +99,18 @@ partial_failures() {
     rm -rf "$target_dir/partial-failures"
     "$program" chaos run --duration 5m --faults $faults --out "$target_dir/partial-failures/local"
     "$program" chaos run --duration 5m --faults $faults --nodes 5 --rtt 70ms --out "$target_dir/partial-failures/sites"
+}
+
+# Python applications, blocking and with asyncio, that are killed, paused and duplicated during all other faults.
+client_faults() {
+    local program="$target_dir/debug/seriatim-lab" driver
+    prepare --quick
+    build_quickly seriatim
+    build_quickly seriatim-lab
+    driver="PYTHONPATH='$(client/python/develop)' python3 client/python/tests/driver.py"
+    rm -rf "$target_dir/client-faults"
+    "$program" chaos run --duration 5m --workloads bank --clients 2 --driver "$driver" --out "$target_dir/client-faults/blocking"
+    "$program" chaos run --duration 5m --workloads bank --clients 2 --driver "$driver --asyncio" --out "$target_dir/client-faults/asyncio"
 }
 
 fuzz_targets() { scripts/fuzz.sh; }

@@ -20,6 +20,7 @@ pub mod attestations;
 pub mod governance;
 pub mod availability;
 pub mod coverage;
+pub mod sdk;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -72,9 +73,9 @@ pub enum Property {
     Once,
     /// What moves is what a firm has written, in the order in which it has written it.
     AsWritten,
-    /// What a desk answers is true when it is given.
+    /// A response of a desk or the SDK is true at some point during the request.
     TrueAnswers,
-    /// A reader of a desk's events or lists gets each once, or is told that it cannot.
+    /// A reader of events or lists gets each once, or is told that it cannot.
     Delivery,
     /// Balances are the sum of what was reported.
     Balances,
@@ -91,7 +92,7 @@ pub enum Property {
 }
 
 impl Property {
-    /// The properties of simulations with desks. Those who swap are checked for the first three.
+    /// The properties of desks and of applications on the settlement API. The swap workload checks the first three.
     pub const OF_DESKS: [Self; 5] = [Self::Once, Self::AsWritten, Self::TrueAnswers, Self::Delivery, Self::Balances];
 
     /// Every property that the history of a cluster's clients is checked for.

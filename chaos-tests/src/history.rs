@@ -6,6 +6,7 @@
 //! Deliberately absent: the nodes' own view.
 
 pub(crate) mod export;
+pub mod sdk;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

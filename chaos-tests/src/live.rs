@@ -35,6 +35,7 @@ mod watch;
 mod fault;
 mod nemesis;
 mod read_back;
+mod drivers;
 mod run;
 mod deployment;
 

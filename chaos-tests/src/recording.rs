@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::{BatchStream, LedgerApi, UpdateStream};
+use client::{BatchStream, EventStream, LedgerApi, UpdateStream};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use proto::convert::{Answer, SubmissionResult};
@@ -46,6 +46,14 @@ fn answered(journal: &Arc<dyn SubmissionJournal>, response: &Result<wire::Submit
     }
 }
 
+macro_rules! forward {
+    ($($name:ident($request:ident) -> $response:ty;)+) => {
+        $(fn $name(&self, request: wire::$request) -> ApiFuture<$response> {
+            self.node.$name(request)
+        })+
+    };
+}
+
 impl LedgerApi for RecordingNode {
     fn submit(&self, request: wire::SubmitRequest) -> ApiFuture<wire::SubmitResponse> {
         sent(&self.journal, &request);
@@ -73,35 +81,19 @@ impl LedgerApi for RecordingNode {
         .boxed()
     }
 
-    fn get_transaction(&self, request: wire::GetTransactionRequest) -> ApiFuture<wire::TransactionStatus> {
-        self.node.get_transaction(request)
-    }
-
-    fn get_receipt(&self, request: wire::GetReceiptRequest) -> ApiFuture<wire::GetReceiptResponse> {
-        self.node.get_receipt(request)
-    }
-
-    fn get_head(&self, request: wire::GetHeadRequest) -> ApiFuture<wire::GetHeadResponse> {
-        self.node.get_head(request)
-    }
-
-    fn get_consistency(&self, request: wire::GetConsistencyRequest) -> ApiFuture<wire::GetConsistencyResponse> {
-        self.node.get_consistency(request)
-    }
-
-    fn list_holdings(&self, request: wire::ListHoldingsRequest) -> ApiFuture<wire::ListHoldingsResponse> {
-        self.node.list_holdings(request)
-    }
-
-    fn list_proposals(&self, request: wire::ListProposalsRequest) -> ApiFuture<wire::ListProposalsResponse> {
-        self.node.list_proposals(request)
-    }
-
-    fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> ApiFuture<UpdateStream> {
-        self.node.watch_updates(request)
-    }
-
-    fn get_cluster(&self, request: wire::GetClusterRequest) -> ApiFuture<wire::ClusterInfo> {
-        self.node.get_cluster(request)
+    forward! {
+        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
+        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
+        get_head(GetHeadRequest) -> wire::GetHeadResponse;
+        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
+        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
+        list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
+        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
+        find_reference(FindReferenceRequest) -> wire::FindReferenceResponse;
+        get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
+        get_asset(GetAssetRequest) -> wire::GetAssetResponse;
+        get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        watch_updates(WatchUpdatesRequest) -> UpdateStream;
+        watch_events(WatchEventsRequest) -> EventStream;
     }
 }

@@ -4,6 +4,7 @@ mod availability;
 mod page;
 mod drawing;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -197,6 +198,27 @@ pub struct Totals {
     pub batches: u64,
 }
 
+/// The activity of the applications in `chaos run --driver`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DriverReport {
+    /// The shell command that started each driver.
+    pub command: String,
+    /// The number of calls with each result: `ok`, `repeat`, `no_response`, or the kind of an error.
+    pub results: BTreeMap<String, u64>,
+    /// The faults that were injected into drivers, in order.
+    pub faults: Vec<FaultSpan>,
+}
+
+impl DriverReport {
+    /// The counts in one line.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let results: Vec<String> = self.results.iter().map(|(name, count)| format!("{count} {name}")).collect();
+        let (faults, calls) = (self.faults.len(), self.results.values().sum::<u64>());
+        format!("killed, paused or duplicated {faults} times; {calls} calls: {}", results.join(", "))
+    }
+}
+
 /// The complete report of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LiveReport {
@@ -225,6 +247,9 @@ pub struct LiveReport {
     pub availability_windows: Vec<AvailabilityWindow>,
     /// The faults that `chaos run` injected, in order.
     pub faults: Vec<FaultSpan>,
+    /// The activity of the drivers, if the run had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drivers: Option<DriverReport>,
     /// The answers to clients over time.
     pub slices: Vec<Slice>,
     /// The nodes' statuses over time.
@@ -277,6 +302,7 @@ impl LiveReport {
             leader_changes: availability::leader_changes(&tracks),
             availability_windows: Vec::new(),
             faults,
+            drivers: None,
             slices: slices(operations),
             tracks,
         }
@@ -300,6 +326,9 @@ impl LiveReport {
         match self.result() {
             RunResult::Passed if self.setting.cluster.is_some() => "PASSED. All checks that ran have passed.",
             RunResult::Passed => "Everything holds.",
+            RunResult::Violated if self.drivers.is_some() => {
+                "VIOLATED. The cluster or the SDK broke at least one guarantee."
+            }
             RunResult::Violated => "VIOLATED. The cluster broke at least one guarantee.",
             RunResult::Undecided => "COULD NOT BE CHECKED. No violation was found, but some checks did not complete.",
         }

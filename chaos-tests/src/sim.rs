@@ -37,6 +37,7 @@ pub mod observations;
 mod replicas;
 mod panics;
 mod swaps;
+mod sdk;
 mod edge_cases;
 mod privacy;
 mod desks;

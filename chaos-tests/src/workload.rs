@@ -4,6 +4,7 @@ mod market;
 mod trade;
 mod swaps;
 mod edge_cases;
+pub(crate) mod sdk;
 
 use bytes::Bytes;
 use client::SignedTransaction;

@@ -30,7 +30,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum speed at which a node receives the ledger, in bytes per second, with faults and load on the same machine.
 const COPY_BYTES_PER_SECOND_MIN: u64 = 5 * 1024 * 1024;
-const CLUSTER: &str = "chaos";
+pub(super) const CLUSTER: &str = "chaos";
 /// Small, so that the log is compacted early and nodes that were away need a snapshot.
 const LOG_BYTES_MAX: u64 = 2 * 1024 * 1024;
 

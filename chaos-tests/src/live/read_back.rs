@@ -17,7 +17,7 @@ use crate::history::{ClientCall, Operation};
 /// How long nodes may take to agree when no fault is active.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// An update stream without any message for this long has failed.
-const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
 /// How far the clocks of a run may be off, in milliseconds, except for one.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 /// Number of receipts to verify per node.

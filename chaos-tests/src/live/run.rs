@@ -1,5 +1,6 @@
 //! A complete run, from the first process to the verdicts.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use super::balancer::LoadBalancer;
 use super::clients::{self, ClientContext, ClientWorkload};
 use super::cluster::{ClusterPlan, LiveCluster};
+use super::drivers::LiveDrivers;
 use super::fault::Fault;
 use super::links::Links;
 use super::name_servers::NameServers;
@@ -27,7 +29,7 @@ use super::{disk, name, read_back};
 use crate::check::availability::AvailabilityMonitor;
 use crate::check::{CheckResults, Property, attestations, order, registers};
 use crate::dice::{Dice, lock};
-use crate::history::Journal;
+use crate::history::Operation;
 use crate::report::{FaultSpan, LiveReport, RunSettings};
 use crate::workload::WorkloadMarket;
 
@@ -58,6 +60,8 @@ pub struct LiveOptions {
     pub clients: usize,
     /// The clients' workloads.
     pub workloads: Vec<ClientWorkload>,
+    /// The shell command that starts a driver, if applications on the settlement API take part.
+    pub driver: Option<String>,
     /// The kinds of faults.
     pub faults: Vec<Fault>,
     /// The network between the processes.
@@ -224,6 +228,13 @@ async fn under_faults(
     let rtt = Duration::from_millis(options.topology.rtt_max_ms().unwrap_or_default().try_into()?);
     let monitor = AvailabilityMonitor::new(began, rtt);
     let balancer = LoadBalancer::start(cluster.backends()).await.context("starting the load balancer")?;
+    let drivers = match &options.driver {
+        Some(command) => {
+            progress("starting drivers, which will be killed, paused and duplicated");
+            Some(LiveDrivers::start(command, cluster.endpoints(), &options.directory, &context).await?)
+        }
+        None => None,
+    };
     let mut workloads =
         RunningWorkloads::start(&context, &access, options.clients, &options.workloads, Some(&monitor)).await?;
     workloads.start_balanced(&Access::plain([balancer.address.to_string()]), cluster.nodes.len(), &monitor)?;
@@ -276,6 +287,10 @@ async fn under_faults(
     links.heal().context("healing the network")?;
     let loaded = loaded_from..context.now();
     workloads.finish(false, &mut findings).await?;
+    let drivers = match drivers {
+        Some(drivers) => Some(drivers.finish(&options.directory, &mut findings).await?),
+        None => None,
+    };
     let tracks = watcher.stop();
     findings.extend(context.findings());
     // Strategies still submit in the background, so the journal has to record submissions until the log has been read.
@@ -289,7 +304,18 @@ async fn under_faults(
     write_histories(&options.directory, &journal, &market)?;
     workloads.check(&journal, &mut findings);
     progress("checking");
-    let batches = check_order(&copies, &journal, &market, &mut findings);
+    let batches = copies.first().map(|(_, reported)| reported.len());
+    let operations = match &drivers {
+        Some(drivers) => {
+            let submissions = drivers.check(&clients::connect(&access)?, batches, &context, &mut findings).await;
+            submissions.map(|submissions| Cow::Owned([journal.operations(), &submissions].concat()))
+        }
+        None => Some(Cow::Borrowed(journal.operations())),
+    };
+    read_back::compare(&copies, &mut findings);
+    if let Some(((_, reported), operations)) = copies.first().zip(operations) {
+        check_order(reported, &operations, &market, &mut findings);
+    }
     if let Some(prover) = cluster.prover() {
         progress("replaying the attested batches");
         for position in cluster.members() {
@@ -298,26 +324,22 @@ async fn under_faults(
         }
     }
     let spans = lock(&spans).clone();
-    let report = LiveReport::new(setting, &journal, spans, tracks, &loaded, &findings, batches);
-    Ok(LiveReport { availability_windows, ..report })
+    let report = LiveReport::new(setting, &journal, spans, tracks, &loaded, &findings, batches.unwrap_or_default());
+    Ok(LiveReport { availability_windows, drivers: drivers.map(|history| history.report), ..report })
 }
 
-/// Checks the nodes' logs against each other and the journal. Returns the number of batches.
+/// Checks a node's log against the clients' calls.
 fn check_order(
-    copies: &[(String, read_back::ReportedOrder)],
-    journal: &Journal,
+    reported: &[read_back::ReportedBatch],
+    operations: &[Operation],
     market: &WorkloadMarket,
     findings: &mut CheckResults,
-) -> usize {
-    read_back::compare(copies, findings);
-    let operations = journal.operations();
-    let Some((_, reported)) = copies.first() else { return 0 };
+) {
     read_back::check_log_time(reported, findings);
     if let Some(batches) = read_back::with_transactions(reported, operations, findings) {
         findings.extend(order::check(&batches, operations, &Limits::V1));
     }
     findings.extend(registers::check(operations, &market.registers()));
-    reported.len()
 }
 
 async fn read_copies(

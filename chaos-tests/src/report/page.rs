@@ -98,7 +98,14 @@ pub fn page(report: &LiveReport) -> String {
     body.push_str(&observations(report));
     body.push_str(&availability(report));
     if !report.faults.is_empty() {
-        body.push_str(&faults(&report.faults));
+        body.push_str(&format!("<h2>Faults</h2>\n{}", faults(&report.faults)));
+    }
+    if let Some(drivers) = &report.drivers {
+        let (command, summary) = (escape(&drivers.command), escape(&drivers.summary()));
+        body.push_str(&format!(
+            "<h2>Drivers</h2>\n<p><code>{command}</code>: {summary}</p>\n{}",
+            faults(&drivers.faults)
+        ));
     }
     if !setting.skipped.is_empty() {
         body.push_str("<h2>Skipped</h2>\n<ul>\n");
@@ -268,8 +275,7 @@ fn verdicts(verdicts: &[CheckVerdict]) -> String {
 }
 
 fn faults(faults: &[FaultSpan]) -> String {
-    let mut text =
-        "<h2>Faults</h2>\n<table><tr><th>Start</th><th>Duration</th><th>Fault</th><th></th></tr>\n".to_owned();
+    let mut text = "<table><tr><th>Start</th><th>Duration</th><th>Fault</th><th></th></tr>\n".to_owned();
     for fault in faults {
         text.push_str(&format!(
             "<tr><td class=\"number\">{:.1} s</td><td class=\"number\">{:.1} s</td><td>{}</td><td>{}</td></tr>\n",

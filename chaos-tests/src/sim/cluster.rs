@@ -45,7 +45,7 @@ const SPARES: u64 = 3;
 /// Number of addresses that no node has at first.
 const SPARE_ADDRESSES: u64 = 2;
 
-const CLUSTER_NAME: &str = "simulated";
+pub(super) const CLUSTER_NAME: &str = "simulated";
 
 /// A prover in the cluster's configuration.
 #[derive(Debug, Clone)]

@@ -22,6 +22,8 @@ pub struct SimulationOptions {
     pub day: bool,
     /// Whether parties also swap in one transaction, with the SDK's strategies.
     pub swaps: bool,
+    /// Whether applications also use the settlement API, while their processes are killed, paused and duplicated.
+    pub sdk: bool,
     /// Whether the ledger is private, or becomes so. Without desks, parties swap on it and an outsider asks for their business.
     pub private: bool,
     /// Whether the ledger has governors in any case. Some seeds have them anyway.
@@ -50,6 +52,7 @@ impl SimulationOptions {
             desks: false,
             day: false,
             swaps: false,
+            sdk: false,
             private: false,
             governors: false,
             stolen: Vec::new(),
@@ -72,6 +75,9 @@ impl SimulationOptions {
         }
         if self.swaps {
             command.push_str(" --swaps");
+        }
+        if self.sdk {
+            command.push_str(" --sdk");
         }
         if self.private {
             command.push_str(" --private");

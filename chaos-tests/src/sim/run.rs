@@ -37,6 +37,7 @@ use crate::sim::privacy::{self, Outsider};
 use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::replicas::{self, CLOCK_SKEW_MS_MAX};
+use crate::sim::sdk;
 use crate::sim::sites::{self, DrawnLinks};
 use crate::sim::swaps;
 use crate::sim::thief::Thief;
@@ -250,9 +251,12 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     for client in clients.iter().take(1) {
         client.prepare(Instant::now() + RECOVERY_TIMEOUT).await;
     }
-    let traders =
-        if options.swaps || options.private { swaps::open(&world, &network, &cluster, &history).await } else { None };
+    let has_swaps = options.swaps || (options.private && !options.sdk);
+    let traders = if has_swaps { swaps::open(&world, &network, &cluster, &history).await } else { None };
     addresses.extend(traders.as_ref().map(|_| swaps::address()));
+    let applications =
+        if options.sdk { sdk::start(&world, &network, &cluster, &history, options.faults).await } else { None };
+    addresses.extend(sdk::addresses().filter(|_| options.sdk));
     let edges = EdgeConditions::draw(&options, &world, &network, &cluster, &history);
     addresses.extend(edges.address());
     if let Some(links) = &links {
@@ -292,6 +296,9 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     }
     // a node that has missed the appointment of the governors cannot know who may vouch now
     let operator = cluster.governors().map(|_| tokio::spawn(cluster.clone().look_after_states(LOOK_INTERVAL)));
+    if let Some(applications) = applications {
+        sdk::finish(&world, &cluster, applications).await;
+    }
     let swapped = match traders {
         Some(traders) => Some((swaps::recover(&world, &cluster, &traders).await, traders)),
         None => None,
@@ -329,7 +336,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
 /// its own, so that all other seeds are what they would be without such ledgers.
 const PRUNING_PER_MILLE: u32 = 150;
 /// How long transactions are valid on such a ledger, which never forgets one that may still be valid.
-const PRUNING_VALIDITY: Duration = Duration::from_secs(5);
+pub(super) const PRUNING_VALIDITY: Duration = Duration::from_secs(5);
 /// Share of private ledgers that begin open, in thousandths.
 const PRIVATE_LATER_PER_MILLE: u32 = 400;
 /// Number of clients. With fewer of them, more happens between two calls.
@@ -356,7 +363,7 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
     }
     ClusterOptions {
         keep_history_ms: forgets.then_some(KEEP_HISTORY_MS_MIN),
-        protocol: if separate_dice.chance(700) || options.swaps || options.private {
+        protocol: if separate_dice.chance(700) || options.swaps || options.sdk || options.private {
             Protocol::NEWEST
         } else {
             Protocol::FIRST

@@ -61,6 +61,11 @@ pub(super) fn address() -> Address {
     Address::new("swaps:1")
 }
 
+/// A journal whose submissions enter the history under this client number.
+pub(super) fn journal(number: u64, history: &Recorder) -> Arc<dyn SubmissionJournal> {
+    Arc::new(ClientJournal { number, history: history.clone(), tickets: Mutex::default() })
+}
+
 /// An SDK client that signs observed heads, and whose submissions enter the history under this number.
 pub(super) fn recorded_client(
     world: &Simulation,
@@ -69,8 +74,7 @@ pub(super) fn recorded_client(
     history: &Recorder,
     (number, address): (u64, &Address),
 ) -> ClientBuilder {
-    let journal: Arc<dyn SubmissionJournal> =
-        Arc::new(ClientJournal { number, history: history.clone(), tickets: Mutex::default() });
+    let journal = journal(number, history);
     let mut client = Client::builder().deadline(DEADLINE).clock(Arc::new(NodeClock::exact(world)));
     for id in cluster.machines() {
         let node = Arc::new(SimNodeApi::new(network, cluster, address, id).without_certificate());

@@ -7,3 +7,4 @@ mod partial;
 mod linearizability;
 mod agreement;
 mod export;
+mod sdk;

@@ -164,6 +164,12 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::OriginalDiskRejected => None,
         // those who swap find these: see `SWAPPED`
         Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
+        // applications on the settlement API find these: see `SDK`
+        Flaw::RepeatNotLookedUp
+        | Flaw::RepeatContentUnchecked
+        | Flaw::NotAfterIgnored
+        | Flaw::CursorSkipsRestOfBatch
+        | Flaw::PaymentWithoutReference => None,
         // a thief finds these: see `STOLEN`
         Flaw::UnsignedChangeApplied
         | Flaw::OneGovernorSuffices
@@ -223,6 +229,26 @@ fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -
     });
     let (name, sentence) = (flaw.to_string(), flaw.sentence());
     BugSearch { name, sentence, layer: "swaps", found_by, words, stopped_by: &[], seeds: 20, simulate }
+}
+
+/// Bugs that applications on the settlement API have to find, with the check and its words.
+const SDK: [(Flaw, &[Property], &str); 5] = [
+    (Flaw::RepeatNotLookedUp, &[TrueAnswers], "the reference had been used before the call"),
+    (Flaw::RepeatContentUnchecked, &[TrueAnswers], "that settlement has different content"),
+    (Flaw::NotAfterIgnored, &[AsWritten], "despite its not_after"),
+    (Flaw::CursorSkipsRestOfBatch, &[Delivery], "the stream skipped"),
+    (Flaw::PaymentWithoutReference, &[Once], "without a reference"),
+];
+
+fn sdk((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
+    let simulate = Box::new(move |seed| {
+        flaws::plant(Some(flaw));
+        let report = simulate(&crate::sdk::with_sdk(seed));
+        flaws::plant(None);
+        report
+    });
+    let (name, sentence) = (flaw.to_string(), flaw.sentence());
+    BugSearch { name, sentence, layer: "applications", found_by, words, stopped_by: &[], seeds: 40, simulate }
 }
 
 /// Bugs that show on private ledgers, with the words of the check, and whether it takes desks.
@@ -343,6 +369,7 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
         .filter_map(simulated)
         .chain(PROVED.map(proved))
         .chain(SWAPPED.map(swapped))
+        .chain(SDK.map(sdk))
         .chain(PRIVATE.map(private))
         .chain(KEPT.map(kept));
     let searches: Vec<BugSearch> = searches.filter(is_wanted).collect();

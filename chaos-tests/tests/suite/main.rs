@@ -8,6 +8,7 @@ mod simulation;
 mod day;
 mod desks;
 mod swaps;
+mod sdk;
 mod edge_cases;
 mod privacy;
 mod governors;

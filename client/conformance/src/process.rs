@@ -72,9 +72,15 @@ impl DriverProcess {
         }
     }
 
+    /// The id of the process.
+    #[must_use]
+    pub fn pid(&self) -> Option<Pid> {
+        Pid::from_raw(self.child.id()?.try_into().ok()?)
+    }
+
     /// Sends a signal, such as `KILL`, `STOP` or `CONT`.
     pub fn signal(&self, signal: Signal) {
-        if let Some(process) = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+        if let Some(process) = self.pid() {
             // fails only if the process has exited
             kill_process(process, signal).unwrap_or_default();
         }

@@ -6,3 +6,4 @@ mod program;
 mod bench;
 mod chaos;
 mod check;
+mod drivers;

@@ -32,7 +32,9 @@ Examples:
   seriatim chaos run --nodes 5 --duration 10m --seed 7
   # measures the failover after a leader dies
   seriatim chaos run --faults kill-leader --usual-log --duration 5m
-  seriatim chaos run --faults partition-leader,power-cut-all --workloads registers,groups")]
+  seriatim chaos run --faults partition-leader,power-cut-all --workloads registers,groups
+  # also kills, pauses and duplicates applications that use the Python SDK
+  seriatim chaos run --driver 'python3 client/python/tests/driver.py'")]
 pub(crate) struct RunArguments {
     /// How long to inject faults
     #[arg(long, default_value = "60s", value_parser = typed::duration)]
@@ -66,6 +68,10 @@ pub(crate) struct RunArguments {
     /// Client workloads to run; all by default
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WORKLOAD,…")]
     workloads: Vec<ClientWorkload>,
+    /// Shell command that starts an SDK driver. Several drivers settle with the same keys while they are killed, paused
+    /// and duplicated, and their results are checked against the log
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    driver: Option<String>,
     /// Network between the processes
     #[arg(long, value_enum, default_value_t = NetworkChoice::Auto)]
     network: NetworkChoice,
@@ -100,6 +106,7 @@ pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
         clients: usize::from(arguments.clients),
         command: replay_command(&arguments, seed),
         workloads: or_all(arguments.workloads),
+        driver: arguments.driver,
         faults: or_all(arguments.faults),
         network: arguments.network,
         topology: arguments.topology,
@@ -122,6 +129,9 @@ fn replay_command(arguments: &RunArguments, seed: u64) -> String {
     );
     if arguments.operations > 0 {
         command.push_str(&format!(" --operations {}", arguments.operations));
+    }
+    if let Some(driver) = &arguments.driver {
+        command.push_str(&format!(" --driver '{}'", driver.replace('\'', r"'\''")));
     }
     if arguments.no_prover {
         command.push_str(" --no-prover");

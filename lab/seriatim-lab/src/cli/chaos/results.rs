@@ -63,6 +63,9 @@ fn print(report: &LiveReport) {
     if let Some(summary) = report.availability_summary() {
         println!("  availability: {summary}");
     }
+    if let Some(drivers) = &report.drivers {
+        println!("  drivers: {}", drivers.summary());
+    }
     println!("  {:<85} {:>8}  Result", "Property", "Checked");
     for verdict in &report.verdicts {
         println!("  {:<13} {:<71} {:>8}  {}", verdict.label, verdict.sentence, verdict.checked, verdict.summary());

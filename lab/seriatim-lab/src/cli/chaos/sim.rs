@@ -40,6 +40,8 @@ Examples:
   seriatim chaos sim --day --count 1000
   # adds single-transaction swaps, some with a dishonest party
   seriatim chaos sim --swaps --count 500
+  # adds applications that are killed, paused and duplicated
+  seriatim chaos sim --sdk --count 500
   # ledgers with governors, and attackers with one stolen key
   seriatim chaos sim --governors --count 500
   # the same attack without governors (expected to fail)
@@ -68,8 +70,12 @@ pub(crate) struct SimArguments {
     /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
     #[arg(long, conflicts_with_all = ["desks", "governors"])]
     swaps: bool,
+    /// Also run applications on the SDK's settlement API. They share keys, are killed, paused and duplicated, and recover
+    /// by repeating their calls
+    #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "governors", "steal"])]
+    sdk: bool,
     /// Make every ledger private. Parties swap while an outsider tries to read their data. With --desks or --day, firms
-    /// use desks instead
+    /// use desks instead. With --sdk, applications use the settlement API instead
     #[arg(long, conflicts_with_all = ["governors", "steal"])]
     private: bool,
     /// Configure governors on every ledger, and require two governor signatures and two validator certificates. Some
@@ -144,10 +150,10 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::from(2));
     };
     if options(arguments, arguments.seed).desks
-        && (arguments.governors || arguments.swaps || !arguments.steal.is_empty())
+        && (arguments.governors || arguments.swaps || arguments.sdk || !arguments.steal.is_empty())
     {
         eprintln!(
-            "error: the desk simulation does not support governors, stolen keys or --swaps: remove the desk \
+            "error: the desk simulation does not support governors, stolen keys, --swaps or --sdk: remove the desk \
              faults from --faults"
         );
         return Ok(ExitCode::from(2));
@@ -270,6 +276,8 @@ impl SeedRunner<'_> {
 fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     let kinds: Vec<String> = options.kinds.iter().map(|kind| format!("{kind:?}")).collect();
     let kind = match (options.desks, options.governors) {
+        _ if options.sdk && options.private => "private sdk ",
+        _ if options.sdk => "sdk ",
         _ if options.day && options.private => "private day ",
         _ if options.day => "day ",
         (true, _) if options.private => "private desks ",
@@ -291,6 +299,7 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
         day: arguments.day,
         swaps: arguments.swaps,
+        sdk: arguments.sdk,
         private: arguments.private,
         governors: arguments.governors,
         stolen: arguments.steal.clone(),

@@ -1,0 +1,45 @@
+//! Checks the applications' calls to the settlement API against the ledger's log.
+//!
+//! The model is the list of events in the log. Every event needs a call that asked for it, and every result must be true of
+//! some prefix of the list within the call's *window*. The window starts after the last event that any application had seen
+//! when the call began. It ends before the first event that was requested only after the call had returned.
+//!
+//! Deliberately absent: wall clocks, and the SDK's own rules for repeats.
+
+mod log;
+mod model;
+mod results;
+mod streams;
+
+use super::{CheckResults, Property};
+use crate::history::sdk::{SdkCall, SdkState};
+pub use log::{LoggedEvent, SettlementLog};
+use model::SettlementModel;
+pub(crate) use results::OFFER_EXPIRED;
+
+/// The least number of settlements in a run of real processes. Setting up and finishing the workload takes six.
+const SETTLEMENTS_MIN: usize = 20;
+
+/// Checks that each reference settles at most once and as requested, that every result is true, and that streams have no gaps.
+#[must_use]
+pub fn check(log: &SettlementLog, calls: &[SdkCall]) -> CheckResults {
+    let mut findings = CheckResults::default();
+    let model = SettlementModel::new(log, calls, &mut findings);
+    results::check(&model, calls, &mut findings);
+    streams::check(&model, calls, &mut findings);
+    findings
+}
+
+/// Checks that the applications did enough for a verdict.
+#[must_use]
+pub fn check_coverage(log: &SettlementLog) -> CheckResults {
+    let mut findings = CheckResults::default();
+    let settled = log.events.iter().filter(|event| event.settlement.state == SdkState::Settled).count();
+    findings.count_checks(Property::Coverage, settled);
+    if settled < SETTLEMENTS_MIN {
+        let why =
+            format!("the drivers made {settled} settlements, and a verdict needs {SETTLEMENTS_MIN}. Raise --duration");
+        findings.undecided(Property::Coverage, why);
+    }
+    findings
+}

@@ -1,0 +1,203 @@
+//! Relates the events of the log to the calls that caused or reported them. A *prefix* is a number of events.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use ledger::EventKind;
+
+use super::log::{LoggedEvent, SettlementLog};
+use crate::check::{CheckResults, Property};
+use crate::history::sdk::{SdkCall, SdkMethod, SdkReference, SdkResult, SdkSettlement, SdkState};
+
+pub(super) struct SettlementModel<'a> {
+    pub(super) log: &'a SettlementLog,
+    /// The event that used up each party's reference.
+    uses: BTreeMap<(&'a str, &'a str), usize>,
+    /// The event that ended each proposal.
+    endings: BTreeMap<usize, usize>,
+    by_transaction: BTreeMap<&'a str, Vec<usize>>,
+    /// For each event, when an application first saw this event or a later one.
+    seen: Vec<u64>,
+    /// For each event, when this event and all earlier ones had been requested.
+    requested: Vec<u64>,
+    /// The funds of each party and asset, locked or not, from each prefix at which they change.
+    funds: BTreeMap<&'a str, BTreeMap<&'a str, BTreeMap<usize, i128>>>,
+}
+
+impl<'a> SettlementModel<'a> {
+    /// Builds the model, and reports the events that should not have happened.
+    pub(super) fn new(log: &'a SettlementLog, calls: &[SdkCall], findings: &mut CheckResults) -> Self {
+        let mut model = Self {
+            log,
+            uses: BTreeMap::new(),
+            endings: BTreeMap::new(),
+            by_transaction: BTreeMap::new(),
+            seen: vec![u64::MAX; log.events.len()],
+            requested: Vec::new(),
+            funds: BTreeMap::new(),
+        };
+        for (index, event) in log.events.iter().enumerate() {
+            model.add_event(index, event, findings);
+            model.move_funds(index, event);
+        }
+        for batch in &log.unexplained_batches {
+            findings
+                .violation(Property::Once, format!("batch {batch} moves an application's funds without a reference"));
+        }
+        model.add_sightings(calls);
+        model.add_causes(calls, findings);
+        model
+    }
+
+    /// The prefixes that the log may have had during a call.
+    pub(super) fn window(&self, call: &SdkCall) -> RangeInclusive<usize> {
+        let answered = call.answered.unwrap_or(u64::MAX);
+        self.seen.partition_point(|at| *at < call.invoked)..=self.requested.partition_point(|at| *at < answered)
+    }
+
+    /// The event within a prefix that used up a party's reference.
+    pub(super) fn first_use(&self, party: &str, reference: &str, prefix: usize) -> Option<usize> {
+        self.uses.get(&(party, reference)).copied().filter(|index| *index < prefix)
+    }
+
+    /// The last event within a prefix of the settlement that has a party's reference.
+    pub(super) fn current(&self, party: &str, reference: &str, prefix: usize) -> Option<&'a LoggedEvent> {
+        let first = self.first_use(party, reference, prefix)?;
+        self.log.events.get(self.endings.get(&first).copied().filter(|index| *index < prefix).unwrap_or(first))
+    }
+
+    /// Whether log time may have reached a deadline while the log had this prefix.
+    pub(super) fn may_have_passed(&self, deadline_ms: Option<u64>, prefix: usize) -> bool {
+        let latest = self.log.events.get(prefix).map_or(self.log.end_ms, |next| next.time_ms);
+        deadline_ms.is_some_and(|deadline| deadline <= latest)
+    }
+
+    /// A party's funds after a prefix, by asset. Assets that it does not hold are omitted.
+    pub(super) fn funds(&self, party: &str, prefix: usize) -> BTreeMap<&'a str, i128> {
+        let assets = self.funds.get(party).into_iter().flatten();
+        let held = assets.filter_map(|(asset, changes)| Some((*asset, *changes.range(..=prefix).next_back()?.1)));
+        held.filter(|(_, funds)| *funds != 0).collect()
+    }
+
+    /// Whether a reported settlement is this event. The report may also list the references of the proposal.
+    pub(super) fn describes(&self, reported: &SdkSettlement, event: &LoggedEvent) -> bool {
+        let logged = &event.settlement;
+        (reported.state, &reported.transaction, reported.batch, &reported.terms)
+            == (logged.state, &logged.transaction, logged.batch, &logged.terms)
+            && event.has_transfers(&reported.transfers)
+            && logged.references.iter().all(|used| reported.references.contains(used))
+            && reported.references.iter().all(|listed| self.references(event).any(|known| known == listed))
+    }
+
+    /// The index of the event that a reported settlement describes.
+    pub(super) fn find(&self, reported: &SdkSettlement) -> Option<usize> {
+        let candidates = self.by_transaction.get(reported.transaction.as_str())?;
+        candidates.iter().copied().find(|index| self.describes(reported, &self.log.events[*index]))
+    }
+
+    /// The references of an event and of the proposal that it ends.
+    fn references<'b>(&'b self, event: &'b LoggedEvent) -> impl Iterator<Item = &'b SdkReference> {
+        let proposal = event.proposal.map(|index| &self.log.events[index]);
+        [event].into_iter().chain(proposal).flat_map(|event| &event.settlement.references)
+    }
+
+    fn add_event(&mut self, index: usize, event: &'a LoggedEvent, findings: &mut CheckResults) {
+        let settlement = &event.settlement;
+        self.by_transaction.entry(&settlement.transaction).or_default().push(index);
+        let mut first = event.proposal.map_or(index, |proposal| *self.endings.entry(proposal).or_insert(index));
+        for SdkReference { party, reference } in &settlement.references {
+            first = first.min(*self.uses.entry((party, reference)).or_insert(index));
+        }
+        findings.count_checks(Property::Once, 1);
+        if first < index {
+            let earlier = &self.log.events[first].settlement;
+            findings.violation(Property::Once, format!("a reference took effect twice: {earlier}, and {settlement}"));
+        }
+        if settlement.references.len() < causes(event).iter().filter(|method| uses_reference(**method)).count() {
+            findings.violation(Property::Once, format!("{settlement} lacks a party's reference"));
+        }
+    }
+
+    fn move_funds(&mut self, index: usize, event: &'a LoggedEvent) {
+        for transfer in event.settlement.transfers.iter().filter(|_| event.settlement.state == SdkState::Settled) {
+            let mut add = |party: &'a str, quantity: i128| {
+                let changes = self.funds.entry(party).or_default().entry(&transfer.amount.asset).or_default();
+                changes.insert(index + 1, changes.values().next_back().unwrap_or(&0) + quantity);
+            };
+            add(&transfer.receiver, transfer.amount.minor_units);
+            if event.kind != EventKind::Issued {
+                add(&transfer.payer, -transfer.amount.minor_units);
+            }
+        }
+    }
+
+    fn add_sightings(&mut self, calls: &[SdkCall]) {
+        for call in calls {
+            let reported = match &call.result {
+                Some(SdkResult::Settlement(settlement)) => Some(settlement),
+                Some(SdkResult::Events(events)) => events.last().map(|event| &event.settlement),
+                _ => None,
+            };
+            if let Some((index, answered)) = reported.and_then(|it| self.find(it)).zip(call.answered) {
+                self.seen[index] = self.seen[index].min(answered);
+            }
+        }
+        for index in (1..self.seen.len()).rev() {
+            self.seen[index - 1] = self.seen[index - 1].min(self.seen[index]);
+        }
+    }
+
+    fn add_causes(&mut self, calls: &[SdkCall], findings: &mut CheckResults) {
+        let mut by_reference: BTreeMap<&str, Vec<&SdkCall>> = BTreeMap::new();
+        calls.iter().for_each(|call| by_reference.entry(&call.request.reference).or_default().push(call));
+        let mut requested = 0;
+        for (index, event) in self.log.events.iter().enumerate() {
+            let references: BTreeSet<&str> = self.references(event).map(|it| it.reference.as_str()).collect();
+            let related = references.iter().filter_map(|reference| by_reference.get(reference)).flatten().copied();
+            findings.count_checks(Property::AsWritten, 1);
+            for method in causes(event) {
+                let candidates =
+                    related.clone().filter(|it| it.request.method == *method && it.invoked < self.seen[index]);
+                match earliest_cause(event, candidates.collect()) {
+                    Ok(invoked) => requested = requested.max(invoked),
+                    Err((property, why)) => {
+                        findings.violation(property, format!("the log has {}, {why}", event.settlement))
+                    }
+                }
+            }
+            self.requested.push(requested);
+        }
+    }
+}
+
+/// The calls that an event requires. Anybody may return the funds of an expired proposal.
+pub(super) const fn causes(event: &LoggedEvent) -> &'static [SdkMethod] {
+    match event.kind {
+        EventKind::Issued => &[SdkMethod::Issue],
+        EventKind::Paid => &[SdkMethod::Pay],
+        EventKind::Proposed => &[SdkMethod::Propose],
+        EventKind::Settled if event.proposal.is_some() => &[SdkMethod::Accept],
+        EventKind::Settled => &[SdkMethod::Countersign, SdkMethod::Complete],
+        EventKind::Rejected => &[SdkMethod::Reject],
+        EventKind::Withdrawn => &[SdkMethod::Withdraw],
+        EventKind::Expired => &[],
+    }
+}
+
+/// Whether a successful call uses up the caller's reference.
+pub(super) const fn uses_reference(method: SdkMethod) -> bool {
+    method.is_write() && !matches!(method, SdkMethod::Reject | SdkMethod::Withdraw)
+}
+
+/// When the first of these calls began that may have caused an event.
+fn earliest_cause(event: &LoggedEvent, mut calls: Vec<&SdkCall>) -> Result<u64, (Property, String)> {
+    calls.retain(|call| event.has_transfers(&call.request.transfers));
+    let call = *calls.first().ok_or_else(|| (Property::AsWritten, "which no call had requested".to_owned()))?;
+    calls.retain(|call| call.request.options.not_after_ms.is_none_or(|not_after| event.time_ms < not_after));
+    let call = *calls.first().ok_or_else(|| (Property::AsWritten, format!("despite its not_after: {call}")))?;
+    let denies_effect =
+        |result: &SdkResult| result.failure().is_some() && !matches!(result.name(), "outcome_unknown" | "cancelled");
+    let possible = calls.iter().filter(|call| !call.result.as_ref().is_some_and(denies_effect));
+    let earliest = possible.map(|call| call.invoked).min();
+    earliest.ok_or_else(|| (Property::TrueAnswers, format!("although every call for it reported no effect: {call}")))
+}

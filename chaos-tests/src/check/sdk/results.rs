@@ -1,0 +1,142 @@
+//! Checks that each result was true at some point during its call.
+
+use conformance::Failure;
+use ledger::EventKind;
+
+use super::log::LoggedEvent;
+use super::model::{SettlementModel, causes, uses_reference};
+use crate::check::{CheckResults, Property};
+use crate::history::sdk::SdkMethod::*;
+use crate::history::sdk::{SdkBalance, SdkCall, SdkRequest, SdkResult, SdkSettlement, SdkState};
+
+// These codes are in docs/reference/errors.md.
+const EXPIRED: u16 = 200;
+const TERMS_SETTLED: u16 = 213;
+const INSUFFICIENT: u16 = 400;
+const NOT_PROPOSED: u16 = 420;
+const PROPOSAL_ENDED: u16 = 422;
+const TRADE_MISMATCH: u16 = 432;
+pub(crate) const OFFER_EXPIRED: u16 = 442;
+/// The errors of a lost race for outputs. 401 is one of them because the workload's proposals never lock scarce funds.
+const CONTENTION: [u16; 8] = [205, 206, 209, 211, 401, 402, 403, 417];
+
+pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
+    for (call, result) in calls.iter().filter_map(|call| Some((call, call.result.as_ref()?))) {
+        let property = if call.request.method == Balances { Property::Balances } else { Property::TrueAnswers };
+        findings.count_checks(property, 1);
+        if let Err(why) = check_result(model, call, result) {
+            findings.violation(property, format!("{call}, but {why}"));
+        }
+    }
+}
+
+type Verdict = Result<(), &'static str>;
+
+fn require(holds: bool, otherwise: &'static str) -> Verdict {
+    holds.then_some(()).ok_or(otherwise)
+}
+
+fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult) -> Verdict {
+    match result {
+        SdkResult::Settlement(reported) => check_settlement(model, call, reported),
+        SdkResult::Unused | SdkResult::Message(_) => check_unused(model, call),
+        SdkResult::Balances(reported) => check_balances(model, call, reported),
+        SdkResult::Error(failure) => check_failure(model, call, failure),
+        SdkResult::Malformed(_) => Err("drivers must follow the protocol"),
+        // checked in `streams.rs`
+        SdkResult::Events(_) | SdkResult::Cursor(_) => Ok(()),
+    }
+}
+
+fn check_settlement(model: &SettlementModel<'_>, call: &SdkCall, reported: &SdkSettlement) -> Verdict {
+    let request = &call.request;
+    let is_current = |prefix| {
+        model.current(owner(request), &request.reference, prefix).is_some_and(|event| {
+            // A proposal expires without a transaction.
+            let has_lapsed = reported.state == SdkState::Expired && model.may_have_passed(event.expires_ms, prefix);
+            model.describes(reported, event)
+                || (has_lapsed
+                    && model.describes(&SdkSettlement { state: SdkState::Proposed, ..reported.clone() }, event))
+        })
+    };
+    require(model.window(call).any(is_current), "the reference did not have that state during the call")?;
+    if !uses_reference(request.method) {
+        require(request.method == Lookup || reported.state != SdkState::Proposed, "the proposal was still open")?;
+        return require(!request.method.is_write() || reported.state != SdkState::Settled, "the call had to fail");
+    }
+    require(!is_conflict(model, call), "that settlement has different content")?;
+    require(reported.repeat || check_unused(model, call).is_ok(), "it was not marked as a repeat")
+}
+
+fn check_unused(model: &SettlementModel<'_>, call: &SdkCall) -> Verdict {
+    let used = model.first_use(&call.request.party, &call.request.reference, *model.window(call).start());
+    require(used.is_none(), "the reference had been used before the call")
+}
+
+fn check_balances(model: &SettlementModel<'_>, call: &SdkCall, reported: &[SdkBalance]) -> Verdict {
+    let funds = reported
+        .iter()
+        .map(|it| (it.available.asset.as_str(), it.available.minor_units.saturating_add(it.locked.minor_units)));
+    let funds = funds.filter(|(_, funds)| *funds != 0).collect();
+    let were_held = model.window(call).any(|prefix| model.funds(&call.request.party, prefix) == funds);
+    require(were_held, "the party did not have these balances during the call")
+}
+
+fn check_failure(model: &SettlementModel<'_>, call: &SdkCall, failure: &Failure) -> Verdict {
+    let request = &call.request;
+    require(!CONTENTION.contains(&failure.code), "applications must never see a contention error")?;
+    match failure.kind.as_str() {
+        "outcome_unknown" | "unavailable" => Ok(()),
+        "cancelled" => require(request.options.cancel_after_ms.is_some(), "the application did not cancel it"),
+        "pruned" if request.method == Events => Ok(()),
+        "reference_conflict" => require(is_conflict(model, call), "no different settlement had the reference"),
+        "rejected" => {
+            if uses_reference(request.method) {
+                check_unused(model, call)?;
+            }
+            let is_justified = model.window(call).any(|prefix| is_justified(model, request, failure.code, prefix));
+            require(is_justified, "that reason did not apply during the call")
+        }
+        _ => Err("the request was valid"),
+    }
+}
+
+/// Whether a request could be rejected with this code while the log had this prefix.
+fn is_justified(model: &SettlementModel<'_>, request: &SdkRequest, code: u16, prefix: usize) -> bool {
+    let proposer = if request.method == Withdraw { Some(request.party.as_str()) } else { request.counterparty() };
+    let proposal = proposer.and_then(|proposer| model.current(proposer, &request.reference, prefix));
+    let has_ended = |it: &LoggedEvent| it.kind != EventKind::Proposed || model.may_have_passed(it.expires_ms, prefix);
+    match (request.method, code) {
+        // This rejection is final, so the reference must also be unused at the deadline.
+        (_, EXPIRED) => {
+            model.may_have_passed(request.options.not_after_ms, prefix)
+                && model.first_use(&request.party, &request.reference, prefix).is_none()
+        }
+        (Pay, INSUFFICIENT) => request.delivery().is_some_and(|transfer| {
+            let funds = model.funds(&request.party, prefix).get(transfer.amount.asset.as_str()).copied();
+            funds.unwrap_or_default() < transfer.amount.minor_units
+                && model.first_use(&request.party, &request.reference, prefix).is_none()
+        }),
+        (Accept, NOT_PROPOSED) => proposal.is_none(),
+        (Accept, TRADE_MISMATCH) => proposal.is_some_and(|it| !it.has_transfers(&request.transfers)),
+        (Accept, PROPOSAL_ENDED) => proposal.is_some_and(|it| has_ended(it) && it.kind != EventKind::Settled),
+        (Reject | Withdraw, TERMS_SETTLED) => proposal.is_some_and(|it| it.kind == EventKind::Settled),
+        // The model does not know an offer's inputs. The workload checks that a new offer eventually settles.
+        (Countersign | Complete, OFFER_EXPIRED) => true,
+        _ => false,
+    }
+}
+
+/// Whether the caller's reference belongs to a settlement other than the requested one.
+fn is_conflict(model: &SettlementModel<'_>, call: &SdkCall) -> bool {
+    let request = &call.request;
+    let method = if request.method == Offer { Complete } else { request.method };
+    let used = model.first_use(&request.party, &request.reference, *model.window(call).end());
+    let differs = |event: &LoggedEvent| !event.has_transfers(&request.transfers) || !causes(event).contains(&method);
+    uses_reference(method) && used.is_some_and(|index| differs(&model.log.events[index]))
+}
+
+/// The party whose reference a request names.
+fn owner(request: &SdkRequest) -> &str {
+    request.counterparty().filter(|_| request.method == Reject).unwrap_or(&request.party)
+}

@@ -1,0 +1,73 @@
+//! Checks that a read from a cursor returns exactly the party's next events, or reports that they were pruned.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use super::model::SettlementModel;
+use crate::check::{CheckResults, Property};
+use crate::history::sdk::{SdkCall, SdkEvent, SdkMethod, SdkResult};
+
+/// The prefixes that each cursor of each party may stand for. The cursor of an event stands for exactly one.
+type Cursors<'a> = BTreeMap<(&'a str, &'a str), RangeInclusive<usize>>;
+
+pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
+    let mut cursors = Cursors::new();
+    for call in calls {
+        let party = call.request.party.as_str();
+        let start = match &call.request.options.after {
+            // A cursor is unknown only after a read that has been reported as a violation.
+            Some(cursor) => cursors.get(&(party, cursor.as_str())).cloned().unwrap_or(0..=usize::MAX),
+            None => 0..=0,
+        };
+        let checked = match &call.result {
+            Some(SdkResult::Cursor(cursor)) => {
+                cursors.entry((party, cursor)).or_insert_with(|| model.window(call));
+                Ok(())
+            }
+            Some(SdkResult::Events(events)) => {
+                findings.count_checks(Property::Delivery, events.len());
+                check_events(model, party, start, events, &mut cursors)
+            }
+            Some(result) if call.request.method == SdkMethod::Events && result.name() == "pruned" => {
+                check_pruned(model, *start.start())
+            }
+            _ => Ok(()),
+        };
+        if let Err(why) = checked {
+            findings.violation(Property::Delivery, format!("{call}, but {why}"));
+        }
+    }
+}
+
+fn check_events<'a>(
+    model: &SettlementModel<'_>,
+    party: &'a str,
+    mut position: RangeInclusive<usize>,
+    events: &'a [SdkEvent],
+    cursors: &mut Cursors<'a>,
+) -> Result<(), String> {
+    let logged = &model.log.events;
+    for SdkEvent { settlement, cursor } in events {
+        let Some(index) = model.find(settlement).filter(|index| logged[*index].involves(party)) else {
+            return Err(format!("the party has no such event: {settlement:?}"));
+        };
+        if index < *position.start() {
+            return Err(format!("{settlement} precedes the cursor"));
+        }
+        let between = logged.get(*position.end()..index).unwrap_or_default();
+        if let Some(skipped) = between.iter().find(|event| event.involves(party)) {
+            return Err(format!("the stream skipped {}", skipped.settlement));
+        }
+        position = index + 1..=index + 1;
+        cursors.insert((party, cursor), position.clone());
+    }
+    Ok(())
+}
+
+fn check_pruned(model: &SettlementModel<'_>, prefix: usize) -> Result<(), String> {
+    let last_read = prefix.checked_sub(1).and_then(|index| model.log.events[index].settlement.batch);
+    if last_read.unwrap_or(1) <= model.log.pruned_through {
+        return Ok(());
+    }
+    Err("the ledger retains all events after the cursor".to_owned())
+}

@@ -1,0 +1,305 @@
+//! The calls that applications make to the settlement API, and their results.
+//!
+//! Parties, assets and ids are the texts of the driver protocol, so a history does not depend on the SDK's own types.
+
+use std::fmt;
+
+use conformance::{Failure, Response};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, from_value, json};
+
+/// How long a driver waits for further events, in milliseconds.
+const EVENTS_WAIT_MS: u64 = 700;
+
+/// One call. A repeated call is a separate entry.
+#[derive(Debug, Clone, Serialize)]
+pub struct SdkCall {
+    /// The number of the process that made the call. A restarted process has a new number.
+    pub process: u64,
+    /// When the call began, on a counter that advances with every request and response of the history.
+    pub invoked: u64,
+    /// When the result arrived, on the same counter.
+    pub answered: Option<u64>,
+    /// The method and its arguments.
+    pub request: SdkRequest,
+    /// `None` if the process was killed before it responded.
+    pub result: Option<SdkResult>,
+}
+
+/// A method of the settlement API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "client::settle documents the methods")]
+pub enum SdkMethod {
+    Issue,
+    Pay,
+    Propose,
+    Accept,
+    Reject,
+    Withdraw,
+    Offer,
+    Countersign,
+    Complete,
+    Wait,
+    Lookup,
+    Balances,
+    Events,
+    Cursor,
+}
+
+/// A method with its arguments.
+#[derive(Debug, Clone, Serialize)]
+pub struct SdkRequest {
+    /// The method to call.
+    pub method: SdkMethod,
+    /// The calling party, which is also the name of its account in the driver.
+    pub party: String,
+    /// Empty if the method takes no reference. Both parties to a trade use the same reference.
+    pub reference: String,
+    /// The payment, or both legs of the trade.
+    pub transfers: Vec<SdkTransfer>,
+    /// The optional arguments.
+    #[serde(flatten)]
+    pub options: SdkOptions,
+}
+
+/// Optional arguments, under their names in the driver protocol.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct SdkOptions {
+    /// The log time at which the write must no longer commit.
+    pub not_after_ms: Option<u64>,
+    /// When the application cancels the call.
+    pub cancel_after_ms: Option<u64>,
+    /// The validity of a proposal or offer.
+    pub expires_in_ms: Option<u64>,
+    /// The counterparty's swap message.
+    pub message: Option<String>,
+    /// The cursor after which events are read.
+    pub after: Option<String>,
+    /// The maximum number of events.
+    pub limit: Option<u64>,
+}
+
+/// An amount that moves between two parties.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SdkTransfer {
+    /// The party that pays.
+    pub payer: String,
+    /// The party that is paid.
+    pub receiver: String,
+    /// The amount that is paid.
+    pub amount: SdkAmount,
+}
+
+/// A quantity of an asset.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SdkAmount {
+    /// The asset's id.
+    pub asset: String,
+    /// The quantity, which is a string in the driver protocol.
+    #[serde(deserialize_with = "integer_from_text")]
+    pub minor_units: i128,
+}
+
+/// The result of a call.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SdkResult {
+    /// The settlement that has the reference.
+    Settlement(SdkSettlement),
+    /// A lookup found no settlement.
+    Unused,
+    /// A swap message for the counterparty.
+    Message(String),
+    /// The party's balances.
+    Balances(Vec<SdkBalance>),
+    /// The party's next events.
+    Events(Vec<SdkEvent>),
+    /// The cursor at the end of the log.
+    Cursor(String),
+    /// The call failed or was cancelled.
+    Error(Failure),
+    /// The response does not have the format of the driver protocol.
+    Malformed(String),
+}
+
+/// A settlement in one of its states.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SdkSettlement {
+    /// The state after the transaction.
+    pub state: SdkState,
+    /// The transaction that led to the state.
+    pub transaction: String,
+    /// The batch of that transaction.
+    pub batch: Option<u64>,
+    /// The id of a trade's terms.
+    pub terms: Option<String>,
+    /// The payment, or both legs of the trade.
+    pub transfers: Vec<SdkTransfer>,
+    /// The references that parties gave to the settlement.
+    pub references: Vec<SdkReference>,
+    /// Whether an earlier call made the settlement.
+    pub repeat: bool,
+}
+
+/// The state of a settlement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "client::settle documents the states")]
+pub enum SdkState {
+    Proposed,
+    Settled,
+    Rejected,
+    Withdrawn,
+    Expired,
+}
+
+/// A party's name for a settlement.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SdkReference {
+    /// The party that chose the reference.
+    pub party: String,
+    /// The text of the reference.
+    pub reference: String,
+}
+
+/// A party's holdings of one asset.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SdkBalance {
+    /// The amount that the party can spend.
+    pub available: SdkAmount,
+    /// The amount that its proposals have locked.
+    pub locked: SdkAmount,
+}
+
+/// An item of an event stream.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SdkEvent {
+    /// The settlement in its new state.
+    pub settlement: SdkSettlement,
+    /// The cursor after this event.
+    pub cursor: String,
+}
+
+impl SdkMethod {
+    pub(crate) const fn is_write(self) -> bool {
+        !matches!(self, Self::Wait | Self::Lookup | Self::Balances | Self::Events | Self::Cursor)
+    }
+}
+
+impl SdkRequest {
+    /// A request without optional arguments.
+    #[must_use]
+    pub fn new(method: SdkMethod, party: &str, reference: &str, transfers: &[SdkTransfer]) -> Self {
+        let (party, reference) = (party.to_owned(), reference.to_owned());
+        Self { method, party, reference, transfers: transfers.to_vec(), options: SdkOptions::default() }
+    }
+
+    /// The transfer that the caller pays.
+    pub(crate) fn delivery(&self) -> Option<&SdkTransfer> {
+        self.transfers.iter().find(|transfer| transfer.payer == self.party)
+    }
+
+    /// The receiver of the payment, or the other party to the trade.
+    pub(crate) fn counterparty(&self) -> Option<&str> {
+        self.delivery().map(|transfer| transfer.receiver.as_str())
+    }
+
+    /// The request in the driver protocol.
+    pub(crate) fn to_json(&self) -> Value {
+        let amount = |SdkTransfer { amount, .. }: &SdkTransfer| json!({ "asset": amount.asset, "minor_units": amount.minor_units.to_string() });
+        let deliver = self.delivery().map(amount);
+        let content = match self.transfers.iter().find(|transfer| transfer.payer != self.party).map(amount) {
+            Some(receive) => json!({ "counterparty": self.counterparty(), "deliver": deliver, "receive": receive }),
+            None => json!({ "to": self.counterparty(), "amount": deliver }),
+        };
+        let call = json!({
+            "op": self.method,
+            "account": self.party,
+            "reference": Some(&self.reference).filter(|text| !text.is_empty()),
+            "wait_ms": self.options.limit.map(|_| EVENTS_WAIT_MS),
+        });
+        let parts = [call, content, json!(self.options)];
+        let fields = parts.iter().filter_map(Value::as_object).flatten().filter(|(_, value)| !value.is_null());
+        fields.map(|(name, value)| (name.clone(), value.clone())).collect()
+    }
+}
+
+impl SdkResult {
+    /// Reads a driver's response to a call of this method.
+    pub(crate) fn parse(method: SdkMethod, response: Response) -> Self {
+        use SdkMethod::*;
+        let value = match response {
+            Ok(value) => value,
+            Err(failure) => return Self::Error(failure),
+        };
+        let parsed = match method {
+            Lookup if value.is_null() => Ok(Self::Unused),
+            Offer | Countersign if value["send"].is_null() => {
+                from_value(value["settled"].clone()).map(Self::Settlement)
+            }
+            Offer | Countersign => from_value(value["send"].clone()).map(Self::Message),
+            Balances => from_value(value).map(Self::Balances),
+            Events => from_value(value).map(Self::Events),
+            Cursor => from_value(value).map(Self::Cursor),
+            Issue | Pay | Propose | Accept | Reject | Withdraw | Complete | Wait | Lookup => {
+                from_value(value).map(Self::Settlement)
+            }
+        };
+        parsed.unwrap_or_else(|fault| Self::Malformed(fault.to_string()))
+    }
+
+    pub(crate) const fn failure(&self) -> Option<&Failure> {
+        if let Self::Error(failure) = self { Some(failure) } else { None }
+    }
+
+    /// Whether the application can stop repeating the call.
+    pub(crate) fn is_definite(&self) -> bool {
+        !matches!(self.name(), "outcome_unknown" | "unavailable" | "cancelled")
+    }
+
+    /// `ok`, `repeat`, or the kind of the error.
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Error(failure) => &failure.kind,
+            Self::Malformed(_) => "malformed",
+            Self::Settlement(settlement) if settlement.repeat => "repeat",
+            Self::Settlement(_)
+            | Self::Unused
+            | Self::Message(_)
+            | Self::Balances(_)
+            | Self::Events(_)
+            | Self::Cursor(_) => "ok",
+        }
+    }
+}
+
+impl fmt::Display for SdkCall {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let SdkRequest { method, party, reference, .. } = &self.request;
+        write!(out, "call {} in process {}, {method:?}({reference}) by {party:.8}", self.invoked, self.process)?;
+        match &self.result {
+            None => write!(out, ", has no response"),
+            Some(SdkResult::Settlement(settlement)) => write!(out, ", returned {settlement}"),
+            Some(SdkResult::Unused) => write!(out, ", found nothing"),
+            Some(SdkResult::Message(_)) => write!(out, ", returned a swap message"),
+            Some(SdkResult::Balances(balances)) => write!(out, ", returned {balances:?}"),
+            Some(SdkResult::Events(events)) => write!(out, ", returned {} events", events.len()),
+            Some(SdkResult::Cursor(cursor)) => write!(out, ", returned {cursor}"),
+            Some(SdkResult::Error(failure)) => write!(out, ", failed with {} ({failure})", failure.code),
+            Some(SdkResult::Malformed(fault)) => write!(out, ", has a malformed response ({fault})"),
+        }
+    }
+}
+
+impl fmt::Display for SdkSettlement {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reference = self.references.first().map_or("", |first| first.reference.as_str());
+        write!(out, "{:?}({reference}) in transaction {:.8}", self.state, self.transaction)?;
+        self.batch.map_or(Ok(()), |batch| write!(out, " of batch {batch}"))
+    }
+}
+
+fn integer_from_text<'de, D: Deserializer<'de>>(text: D) -> Result<i128, D::Error> {
+    String::deserialize(text)?.parse().map_err(serde::de::Error::custom)
+}

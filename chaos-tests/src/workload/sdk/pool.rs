@@ -1,0 +1,217 @@
+//! The application processes of a run, and the history of their calls. Every process has every key.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use conformance::{NoResponse, Response, Signal};
+use futures::future::BoxFuture;
+use seams::TaskGroup;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::faults::ClientFault;
+use crate::dice::{Dice, lock};
+use crate::history::sdk::{SdkCall, SdkRequest, SdkResult};
+
+/// The timeout of the SDK's calls. Many faults last longer, so that outcomes are often unknown.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The hosts that normally run a process.
+pub(super) const HOSTS: [usize; 2] = [0, 1];
+/// The host on which a duplicate process runs.
+pub(crate) const SPARE_HOST: usize = 2;
+/// How long an application waits for a response before it repeats the call, possibly in another process.
+const FAILOVER_DELAY: RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(5);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Runs drivers, either in the simulator or as real processes.
+pub(crate) trait DriverEnvironment: Send + Sync {
+    /// Starts a driver on a host.
+    fn spawn(&self, host: usize) -> anyhow::Result<Box<dyn RunningDriver>>;
+
+    /// The request that connects a driver to the cluster.
+    fn connect_request(&self) -> Value;
+
+    /// Reports a fault that has just ended.
+    fn record_fault(&self, fault: ClientFault, detail: String, duration: Duration);
+
+    /// Reports that a call has begun or ended.
+    fn trace(&self, _call: &SdkCall) {}
+}
+
+/// A driver. Dropping the value kills it.
+pub(crate) trait RunningDriver: Send + Sync {
+    fn call(&self, request: Value) -> BoxFuture<'static, Result<Response, NoResponse>>;
+
+    /// Sends `KILL`, `STOP` or `CONT`.
+    fn signal(&self, signal: Signal);
+}
+
+pub(super) struct ClientProcess {
+    pub(super) number: u64,
+    pub(super) driver: Box<dyn RunningDriver>,
+    /// The indexes of the calls that wait for a response.
+    open_calls: Mutex<Vec<usize>>,
+    is_killed: AtomicBool,
+}
+
+pub(super) struct ClientPool {
+    pub(super) environment: Box<dyn DriverEnvironment>,
+    pub(super) tasks: TaskGroup,
+    pub(super) calls: Mutex<Vec<SdkCall>>,
+    /// The first failure of a driver that no injected fault explains.
+    pub(super) crash: OnceLock<String>,
+    dice: Dice,
+    /// The key seed of each party, in hexadecimal.
+    seeds: BTreeMap<String, String>,
+    processes: Mutex<BTreeMap<usize, Arc<ClientProcess>>>,
+    next_process: AtomicU64,
+    /// Orders requests and responses, also within one instant of simulated time.
+    counter: AtomicU64,
+}
+
+impl ClientProcess {
+    /// Repeats a request that is not part of the history until it succeeds.
+    pub(super) async fn set_up(&self, request: Value) -> anyhow::Result<Value> {
+        loop {
+            let failure = match self.driver.call(request.clone()).await? {
+                Ok(value) => return Ok(value),
+                Err(failure) => failure,
+            };
+            ensure!(!SdkResult::Error(failure.clone()).is_definite(), "{} failed with {failure}", request["op"]);
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+impl ClientPool {
+    pub(super) fn new(environment: Box<dyn DriverEnvironment>, dice: Dice, seeds: BTreeMap<String, String>) -> Self {
+        Self {
+            environment,
+            tasks: TaskGroup::new(),
+            calls: Mutex::default(),
+            crash: OnceLock::new(),
+            dice,
+            seeds,
+            processes: Mutex::default(),
+            next_process: AtomicU64::new(1),
+            counter: AtomicU64::new(1),
+        }
+    }
+
+    /// Starts a process without any saved state, and waits until it has opened all accounts.
+    pub(super) async fn start(&self, host: usize) -> anyhow::Result<Arc<ClientProcess>> {
+        let process = Arc::new(ClientProcess {
+            number: self.next_process.fetch_add(1, Ordering::Relaxed),
+            driver: self.environment.spawn(host)?,
+            open_calls: Mutex::default(),
+            is_killed: AtomicBool::new(false),
+        });
+        process.set_up(self.environment.connect_request()).await?;
+        for (party, seed) in &self.seeds {
+            let external = self.dice.chance(250);
+            process.set_up(json!({ "op": "account", "account": party, "seed": seed, "external": external })).await?;
+        }
+        lock(&self.processes).insert(host, Arc::clone(&process));
+        Ok(process)
+    }
+
+    pub(super) fn process(&self, host: usize) -> anyhow::Result<Arc<ClientProcess>> {
+        lock(&self.processes).get(&host).cloned().context("the host has no process")
+    }
+
+    pub(super) fn kill(&self, host: usize) {
+        if let Some(process) = lock(&self.processes).remove(&host) {
+            process.is_killed.store(true, Ordering::SeqCst);
+            process.driver.signal(Signal::KILL);
+        }
+    }
+
+    /// Kills all processes and aborts all tasks.
+    pub(super) fn shut_down(&self) {
+        self.tasks.abort_all();
+        (0..=SPARE_HOST).for_each(|host| self.kill(host));
+    }
+
+    /// The writes that a process is executing.
+    pub(super) fn open_writes(&self, process: &ClientProcess) -> Vec<SdkRequest> {
+        let (open, calls) = (lock(&process.open_calls).clone(), lock(&self.calls));
+        open.iter().map(|index| &calls[*index].request).filter(|request| request.method.is_write()).cloned().collect()
+    }
+
+    /// Repeats a call until its result is definite. Some attempts are cancelled.
+    pub(super) async fn resolve(self: &Arc<Self>, request: &SdkRequest) -> SdkResult {
+        loop {
+            let mut attempt = request.clone();
+            attempt.options.cancel_after_ms = self.dice.chance(100).then(|| self.dice.between(0..=30));
+            if let Some(process) = self.choose(request)
+                && let Ok(Ok(Some(result))) =
+                    timeout(self.dice.pause(&FAILOVER_DELAY), self.send(process, attempt)).await
+                && result.is_definite()
+            {
+                return result;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Half of the calls go to a process that the reference determines, so that the steps of a swap often share a process.
+    fn choose(&self, request: &SdkRequest) -> Option<Arc<ClientProcess>> {
+        let processes: Vec<_> = lock(&self.processes).values().cloned().collect();
+        let sticky = Dice::new(crc32fast::hash(request.reference.as_bytes()).into());
+        (if self.dice.chance(500) { &sticky } else { &self.dice }).pick(&processes).cloned()
+    }
+
+    /// Makes one call. Its result is recorded even if nobody waits for it.
+    pub(super) fn send(
+        self: &Arc<Self>,
+        process: Arc<ClientProcess>,
+        request: SdkRequest,
+    ) -> JoinHandle<Option<SdkResult>> {
+        let pool = Arc::clone(self);
+        self.tasks.spawn(async move {
+            let (method, message) = (request.method, request.to_json());
+            let index = pool.record_request(process.number, request);
+            lock(&process.open_calls).push(index);
+            let response = process.driver.call(message).await;
+            lock(&process.open_calls).retain(|open| *open != index);
+            if let Err(reason) = &response
+                && !process.is_killed.load(Ordering::SeqCst)
+            {
+                pool.crash.get_or_init(|| format!("process {}: {reason}", process.number));
+            }
+            let result = SdkResult::parse(method, response.ok()?);
+            pool.record_result(index, result.clone());
+            Some(result)
+        })
+    }
+
+    fn record_request(&self, process: u64, request: SdkRequest) -> usize {
+        let mut calls = lock(&self.calls);
+        let invoked = self.counter.fetch_add(1, Ordering::SeqCst);
+        let call = SdkCall { process, invoked, answered: None, request, result: None };
+        self.environment.trace(&call);
+        calls.push(call);
+        calls.len() - 1
+    }
+
+    fn record_result(&self, index: usize, result: SdkResult) {
+        let call = &mut lock(&self.calls)[index];
+        (call.answered, call.result) = (Some(self.counter.fetch_add(1, Ordering::SeqCst)), Some(result));
+        self.environment.trace(call);
+    }
+
+    /// Describes the calls that are open and the last writes that returned, to show why the applications have not finished.
+    pub(super) fn describe_activity(&self) -> String {
+        const LISTED_MAX: usize = 4;
+        let open: Vec<usize> = lock(&self.processes).values().flat_map(|it| lock(&it.open_calls).clone()).collect();
+        let calls = lock(&self.calls);
+        let last = calls.iter().rev().filter(|call| call.result.is_some() && call.request.method.is_write());
+        let listed = open.iter().take(LISTED_MAX).map(|index| &calls[*index]).chain(last.take(LISTED_MAX));
+        listed.map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    }
+}

@@ -1,0 +1,228 @@
+//! The checker of the settlement API accepts true histories, and finds each kind of error in a falsified one.
+
+use chaos_tests::check::Property::{self, AsWritten, Delivery, Once, TrueAnswers};
+use chaos_tests::check::sdk::{LoggedEvent, SettlementLog, check, check_coverage};
+use chaos_tests::history::sdk::SdkMethod::*;
+use chaos_tests::history::sdk::*;
+use conformance::Failure;
+use ledger::EventKind;
+
+/// Calls that follow each other. The event with index `n` is in batch `n + 1`, at that many seconds of log time.
+#[derive(Default)]
+struct History {
+    log: SettlementLog,
+    calls: Vec<SdkCall>,
+}
+
+impl History {
+    /// Alice receives 100 under the reference I, and pays 60 to Bob under P.
+    fn paid() -> Self {
+        let mut history = Self::default();
+        history.commit(SdkRequest::new(Issue, "bank", "I", &[transfer("bank", "alice", 100)]), EventKind::Issued);
+        history.commit(pay("P", 60), EventKind::Paid);
+        history
+    }
+
+    /// Alice then proposes the trade T, which expires after 10 s.
+    fn proposed() -> Self {
+        let mut history = Self::paid();
+        history.commit(trade(Propose, "alice"), EventKind::Proposed);
+        history
+    }
+
+    /// Bob then accepts it.
+    fn accepted() -> Self {
+        let mut history = Self::proposed();
+        history.commit(trade(Accept, "bob"), EventKind::Settled);
+        history
+    }
+
+    fn commit(&mut self, request: SdkRequest, kind: EventKind) {
+        let (batch, is_open) = (u64::try_from(self.log.events.len()).unwrap() + 1, kind == EventKind::Proposed);
+        let settlement = SdkSettlement {
+            state: if is_open { SdkState::Proposed } else { SdkState::Settled },
+            transaction: format!("tx{batch}"),
+            batch: Some(batch),
+            terms: None,
+            transfers: request.transfers.clone(),
+            references: vec![SdkReference { party: request.party.clone(), reference: request.reference.clone() }],
+            repeat: false,
+        };
+        self.call(request, SdkResult::Settlement(settlement.clone()));
+        self.log.end_ms = batch * 1_000;
+        let (proposal, expires_ms) = ((kind == EventKind::Settled).then_some(2), is_open.then_some(10_000));
+        self.log.events.push(LoggedEvent { kind, settlement, proposal, time_ms: self.log.end_ms, expires_ms });
+    }
+
+    fn call(&mut self, request: SdkRequest, result: SdkResult) -> &mut Self {
+        let invoked = 10 * u64::try_from(self.calls.len()).unwrap();
+        self.calls.push(SdkCall { process: 1, invoked, answered: Some(invoked + 5), request, result: Some(result) });
+        self
+    }
+
+    fn change(&mut self, change: impl FnOnce(&mut Self)) -> &mut Self {
+        change(self);
+        self
+    }
+
+    #[track_caller]
+    fn passes(&self) {
+        assert_eq!(check(&self.log, &self.calls).violations(), []);
+    }
+
+    #[track_caller]
+    fn violates(&self, property: Property, words: &str) {
+        let findings = check(&self.log, &self.calls);
+        let found = findings.violations();
+        assert!(found.iter().any(|it| it.property == property && it.what.contains(words)), "{found:#?}");
+    }
+}
+
+fn amount(minor_units: i128) -> SdkAmount {
+    SdkAmount { asset: "USD".to_owned(), minor_units }
+}
+
+fn transfer(payer: &str, receiver: &str, minor_units: i128) -> SdkTransfer {
+    SdkTransfer { payer: payer.to_owned(), receiver: receiver.to_owned(), amount: amount(minor_units) }
+}
+
+fn pay(reference: &str, minor_units: i128) -> SdkRequest {
+    SdkRequest::new(Pay, "alice", reference, &[transfer("alice", "bob", minor_units)])
+}
+
+fn trade(method: SdkMethod, party: &str) -> SdkRequest {
+    SdkRequest::new(method, party, "T", &[transfer("alice", "bob", 5), transfer("bob", "alice", 7)])
+}
+
+fn read(method: SdkMethod, reference: &str) -> SdkRequest {
+    SdkRequest::new(method, "alice", reference, &[])
+}
+
+fn after(index: usize) -> SdkRequest {
+    SdkRequest { options: SdkOptions { after: Some(index.to_string()), ..SdkOptions::default() }, ..read(Events, "") }
+}
+
+fn logged(index: usize) -> SdkSettlement {
+    History::accepted().log.events.remove(index).settlement
+}
+
+fn repeat(index: usize) -> SdkResult {
+    SdkResult::Settlement(SdkSettlement { repeat: true, ..logged(index) })
+}
+
+fn events(indexes: &[usize]) -> SdkResult {
+    SdkResult::Events(indexes.iter().map(|it| SdkEvent { settlement: logged(*it), cursor: it.to_string() }).collect())
+}
+
+fn error(kind: &str, code: u16) -> SdkResult {
+    SdkResult::Error(Failure { kind: kind.to_owned(), code, message: String::new(), reference: None, original: None })
+}
+
+#[test]
+fn funds_move_once_and_only_as_requested() {
+    History::accepted().passes();
+    History::paid().change(|it| it.commit(pay("P", 60), EventKind::Paid)).violates(Once, "twice");
+    History::paid().change(|it| it.log.unexplained_batches.push(3)).violates(Once, "without a reference");
+    History::accepted().change(|it| it.log.events[3].settlement.references.clear()).violates(Once, "lacks");
+    History::paid().change(|it| it.calls[1].request = pay("P", 6)).violates(AsWritten, "no call had requested");
+}
+
+#[test]
+fn a_repeat_returns_the_original_and_other_content_conflicts() {
+    History::paid().call(pay("P", 60), repeat(1)).call(pay("P", 61), error("reference_conflict", 419)).passes();
+    for (request, result, words) in [
+        (pay("P", 60), error("rejected", 400), "had been used before the call"),
+        (pay("P", 60), error("reference_conflict", 419), "no different settlement"),
+        (pay("P", 60), SdkResult::Settlement(logged(1)), "not marked as a repeat"),
+        (pay("P", 61), repeat(1), "different content"),
+        (pay("Q", 60), repeat(1), "did not have that state"),
+    ] {
+        History::paid().call(request, result).violates(TrueAnswers, words);
+    }
+}
+
+#[test]
+fn only_a_call_without_a_definite_failure_may_take_effect() {
+    History::paid().change(|it| it.calls[1].result = None).passes();
+    History::paid().change(|it| it.calls[1].result = Some(error("outcome_unknown", 304))).passes();
+    for denial in [error("rejected", 400), error("unavailable", 317)] {
+        History::paid().change(|it| it.calls[1].result = Some(denial)).violates(TrueAnswers, "reported no effect");
+    }
+}
+
+#[test]
+fn a_failure_needs_a_true_reason() {
+    History::paid().call(pay("Q", 41), error("rejected", 400)).passes();
+    History::accepted().call(trade(Withdraw, "alice"), error("rejected", 213)).passes();
+    for (request, result, words) in [
+        (pay("Q", 40), error("rejected", 400), "did not apply"),
+        (pay("Q", 1), error("rejected", 206), "contention"),
+        (pay("Q", 1), error("invalid", 307), "was valid"),
+        (pay("Q", 1), error("cancelled", 0), "did not cancel"),
+        (pay("Q", 1), SdkResult::Malformed(String::new()), "protocol"),
+        (trade(Accept, "bob"), error("rejected", 420), "did not apply"),
+        (trade(Accept, "bob"), error("rejected", 422), "did not apply"),
+        (trade(Accept, "bob"), error("rejected", 432), "did not apply"),
+        (trade(Reject, "bob"), error("rejected", 213), "did not apply"),
+    ] {
+        History::proposed().call(request, result).violates(TrueAnswers, words);
+    }
+}
+
+#[test]
+fn not_after_limits_commits_and_makes_a_rejection_final() {
+    let until = |not_after| SdkRequest {
+        options: SdkOptions { not_after_ms: Some(not_after), ..SdkOptions::default() },
+        ..pay("Q", 1)
+    };
+    let commit = |not_after| move |it: &mut History| it.commit(until(not_after), EventKind::Paid);
+    History::paid().change(commit(3_001)).passes();
+    History::paid().change(commit(3_000)).violates(AsWritten, "despite its not_after");
+    History::paid().call(until(2_000), error("rejected", 200)).passes();
+    History::paid()
+        .call(until(3_001), error("rejected", 200))
+        .change(commit(3_001))
+        .violates(TrueAnswers, "did not apply");
+}
+
+#[test]
+fn a_read_is_neither_stale_nor_ahead_of_the_log() {
+    let mut history = History::paid();
+    history.call(read(Lookup, "P"), SdkResult::Unused).violates(TrueAnswers, "had been used");
+    history.change(|it| it.calls[1].answered = Some(99)).passes();
+    History::accepted().call(read(Lookup, "T"), repeat(3)).passes();
+    History::accepted().call(read(Lookup, "T"), repeat(2)).violates(TrueAnswers, "did not have that state");
+    let mut history = History::proposed();
+    let expired = SdkResult::Settlement(SdkSettlement { state: SdkState::Expired, ..logged(2) });
+    history.call(read(Wait, "T"), expired).violates(TrueAnswers, "did not have that state");
+    history.change(|it| it.log.end_ms = 10_000).passes();
+    let balance = |available| SdkResult::Balances(vec![SdkBalance { available: amount(available), locked: amount(5) }]);
+    History::proposed().call(read(Balances, ""), balance(35)).passes();
+    for wrong in [95, 34] {
+        let mut history = History::proposed();
+        history.call(read(Balances, ""), balance(wrong)).commit(pay("Q", 1), EventKind::Paid);
+        history.violates(Property::Balances, "did not have these balances");
+    }
+}
+
+#[test]
+fn a_stream_has_no_gaps_or_duplicates() {
+    let resumed = |result| {
+        let mut history = History::accepted();
+        history.call(read(Events, ""), events(&[0, 1])).call(after(1), result);
+        history
+    };
+    resumed(events(&[2, 3])).passes();
+    resumed(events(&[3])).violates(Delivery, "the stream skipped");
+    resumed(events(&[1, 2])).violates(Delivery, "precedes the cursor");
+    resumed(error("pruned", 308)).violates(Delivery, "retains all events");
+    resumed(error("pruned", 308)).change(|it| it.log.pruned_through = 3).passes();
+    History::paid().call(read(Events, ""), events(&[1])).violates(Delivery, "the stream skipped");
+    History::paid().call(read(Events, ""), events(&[0, 1, 2])).violates(Delivery, "no such event");
+}
+
+#[test]
+fn too_few_settlements_are_undecided() {
+    let findings = check_coverage(&History::accepted().log);
+    assert!(!findings.violations().is_empty() && !findings.is_violated());
+}

@@ -1,0 +1,40 @@
+//! Applications use the settlement API on simulated clusters, while their processes are killed, paused and duplicated.
+
+use chaos_tests::check::Property;
+use chaos_tests::{SimulationOptions, simulate};
+
+use crate::simulation::{seeds, simulate_many};
+
+pub(crate) fn with_sdk(seed: u64) -> SimulationOptions {
+    SimulationOptions { sdk: true, ..SimulationOptions::new(seed) }
+}
+
+#[test]
+fn applications_settle_once_and_a_seed_has_one_trace() {
+    let options = SimulationOptions { steps: 8, ..with_sdk(2) };
+    let report = simulate(&options);
+    assert!(report.is_sound(), "{report}");
+    for property in Property::OF_DESKS {
+        assert!(report.findings.checked(property) > 0, "{}: {report}", property.label());
+    }
+    for fault in ["kill-client", "freeze-client", "duplicate-client"] {
+        assert!(report.tallies.contains_key(fault), "{fault}: {:?}", report.tallies);
+    }
+    assert_eq!(report.trace_hash, simulate(&options).trace_hash);
+}
+
+#[test]
+fn applications_settle_once_on_public_and_private_ledgers_in_full() {
+    let run = |private| simulate_many(seeds().div_ceil(16), &SimulationOptions { private, ..with_sdk(1) });
+    let reports = [false, true].map(run).concat();
+    for result in [
+        "a call is a repeat",
+        "a call is rejected",
+        "a call is cancelled",
+        "a reference conflicts",
+        "an outcome is unknown",
+    ] {
+        assert!(reports.iter().any(|report| report.tallies.contains_key(result)), "in no seed {result}");
+    }
+    assert!(reports.iter().any(|report| report.findings.checked(Property::Privacy) > 0));
+}
