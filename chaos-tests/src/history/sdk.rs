@@ -210,6 +210,8 @@ impl SdkRequest {
         let amount = |SdkTransfer { amount, .. }: &SdkTransfer| json!({ "asset": amount.asset, "minor_units": amount.minor_units.to_string() });
         let deliver = self.delivery().map(amount);
         let content = match self.transfers.iter().find(|transfer| transfer.payer != self.party).map(amount) {
+            _ if matches!(self.method, SdkMethod::Withdraw | SdkMethod::Wait) => Value::Null,
+            _ if self.method == SdkMethod::Reject => json!({ "counterparty": self.counterparty() }),
             Some(receive) => json!({ "counterparty": self.counterparty(), "deliver": deliver, "receive": receive }),
             None => json!({ "to": self.counterparty(), "amount": deliver }),
         };

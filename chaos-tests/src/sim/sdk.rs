@@ -64,6 +64,8 @@ pub(super) async fn start(
 /// Lets the applications finish, and checks their calls. This must precede the resubmission of transactions with unknown
 /// outcomes, which would also deliver transactions that the SDK knows no node has accepted.
 pub(super) async fn finish(world: &Simulation, cluster: &SimCluster, applications: SdkApplications) {
+    // Wrong clocks are a fault too: they delay expiries, and with a short retention period every submission.
+    cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(0, 0));
     let (parties, mut findings) = (applications.parties, CheckResults::default());
     let calls = applications.finish(&mut findings).await;
     world.add_findings(findings);

@@ -33,6 +33,8 @@ use scenarios::{SYMBOLS, Scenarios};
 
 /// Number of scenarios that run concurrently.
 const WORKERS: usize = 5;
+/// The least number of scenarios per worker, so that a slow machine or a long outage still leaves enough to check.
+const SCENARIOS_MIN: usize = 6;
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(400);
 /// How long the drivers may take to start and to fund the traders.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -142,7 +144,8 @@ async fn inject(scenarios: &Scenarios, faults: &[ClientFault], is_stopping: &Ato
 
 /// Runs one scenario after another until both flags are set.
 async fn work(scenarios: &Scenarios, until: [&AtomicBool; 2]) {
-    while !until.iter().all(|flag| flag.load(Ordering::Relaxed)) {
+    let is_over = || until.iter().all(|flag| flag.load(Ordering::Relaxed));
+    for _ in (0..).take_while(|done| *done < SCENARIOS_MIN || !is_over()) {
         Box::pin(scenarios.run_one()).await;
         sleep(scenarios.dice.pause(&THINK_TIME)).await;
     }

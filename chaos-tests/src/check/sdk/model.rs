@@ -79,13 +79,21 @@ impl<'a> SettlementModel<'a> {
         held.filter(|(_, funds)| *funds != 0).collect()
     }
 
-    /// Whether a reported settlement is this event. The report may also list the references of the proposal.
+    /// Whether the ledger has pruned the proposal of a withdrawal or expiry. Such an event names only the terms and the proposer.
+    pub(super) fn has_lost_proposal(&self, event: &LoggedEvent) -> bool {
+        let batch = event.proposal.and_then(|index| self.log.events[index].settlement.batch);
+        matches!(event.kind, EventKind::Withdrawn | EventKind::Expired)
+            && batch.is_some_and(|it| it <= self.log.pruned_through)
+    }
+
+    /// Whether a reported settlement is this event. The end of a proposal may list the references of either party.
     pub(super) fn describes(&self, reported: &SdkSettlement, event: &LoggedEvent) -> bool {
         let logged = &event.settlement;
         (reported.state, &reported.transaction, reported.batch, &reported.terms)
             == (logged.state, &logged.transaction, logged.batch, &logged.terms)
-            && event.has_transfers(&reported.transfers)
-            && logged.references.iter().all(|used| reported.references.contains(used))
+            && (event.has_transfers(&reported.transfers)
+                || (reported.transfers.is_empty() && self.has_lost_proposal(event)))
+            && (event.proposal.is_some() || logged.references.iter().all(|used| reported.references.contains(used)))
             && reported.references.iter().all(|listed| self.references(event).any(|known| known == listed))
     }
 

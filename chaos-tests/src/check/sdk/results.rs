@@ -7,7 +7,7 @@ use super::log::LoggedEvent;
 use super::model::{SettlementModel, causes, uses_reference};
 use crate::check::{CheckResults, Property};
 use crate::history::sdk::SdkMethod::*;
-use crate::history::sdk::{SdkBalance, SdkCall, SdkRequest, SdkResult, SdkSettlement, SdkState};
+use crate::history::sdk::{SdkBalance, SdkCall, SdkRequest, SdkResult, SdkSettlement, SdkState, SdkTransfer};
 
 // These codes are in docs/reference/errors.md.
 const EXPIRED: u16 = 200;
@@ -94,29 +94,27 @@ fn check_failure(model: &SettlementModel<'_>, call: &SdkCall, failure: &Failure)
             if uses_reference(request.method) {
                 check_unused(model, call)?;
             }
-            let is_justified = model.window(call).any(|prefix| is_justified(model, request, failure.code, prefix));
+            let is_justified = model.window(call).any(|prefix| is_justified(model, call, failure.code, prefix));
             require(is_justified, "that reason did not apply during the call")
         }
         _ => Err("the request was valid"),
     }
 }
 
-/// Whether a request could be rejected with this code while the log had this prefix.
-fn is_justified(model: &SettlementModel<'_>, request: &SdkRequest, code: u16, prefix: usize) -> bool {
+/// Whether a call could be rejected with this code while the log had this prefix.
+fn is_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: usize) -> bool {
+    let request = &call.request;
+    let is_unused = model.first_use(&request.party, &request.reference, prefix).is_none();
     let proposer = if request.method == Withdraw { Some(request.party.as_str()) } else { request.counterparty() };
     let proposal = proposer.and_then(|proposer| model.current(proposer, &request.reference, prefix));
     let has_ended = |it: &LoggedEvent| it.kind != EventKind::Proposed || model.may_have_passed(it.expires_ms, prefix);
     match (request.method, code) {
-        // This rejection is final, so the reference must also be unused at the deadline.
-        (_, EXPIRED) => {
-            model.may_have_passed(request.options.not_after_ms, prefix)
-                && model.first_use(&request.party, &request.reference, prefix).is_none()
+        // This rejection is final, so the reference must still be unused at the deadline.
+        (_, EXPIRED) => is_unused && model.may_have_passed(request.options.not_after_ms, prefix),
+        (Pay, INSUFFICIENT) => {
+            is_unused
+                && request.delivery().is_some_and(|it| lacks_funds(model, it, *model.window(call).start(), prefix))
         }
-        (Pay, INSUFFICIENT) => request.delivery().is_some_and(|transfer| {
-            let funds = model.funds(&request.party, prefix).get(transfer.amount.asset.as_str()).copied();
-            funds.unwrap_or_default() < transfer.amount.minor_units
-                && model.first_use(&request.party, &request.reference, prefix).is_none()
-        }),
         (Accept, NOT_PROPOSED) => proposal.is_none(),
         (Accept, TRADE_MISMATCH) => proposal.is_some_and(|it| !it.has_transfers(&request.transfers)),
         (Accept, PROPOSAL_ENDED) => proposal.is_some_and(|it| has_ended(it) && it.kind != EventKind::Settled),
@@ -125,6 +123,14 @@ fn is_justified(model: &SettlementModel<'_>, request: &SdkRequest, code: u16, pr
         (Countersign | Complete, OFFER_EXPIRED) => true,
         _ => false,
     }
+}
+
+/// Whether the payer's funds at the start of a call, less its payments up to a prefix, do not cover a transfer. The SDK need
+/// not count funds that arrive during the call.
+fn lacks_funds(model: &SettlementModel<'_>, transfer: &SdkTransfer, start: usize, prefix: usize) -> bool {
+    let held = |prefix| model.funds(&transfer.payer, prefix).get(transfer.amount.asset.as_str()).copied().unwrap_or(0);
+    let spent: i128 = (start..prefix).map(|before| (held(before) - held(before + 1)).max(0)).sum();
+    held(start) - spent < transfer.amount.minor_units
 }
 
 /// Whether the caller's reference belongs to a settlement other than the requested one.

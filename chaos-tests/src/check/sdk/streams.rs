@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use super::log::LoggedEvent;
 use super::model::SettlementModel;
 use crate::check::{CheckResults, Property};
 use crate::history::sdk::{SdkCall, SdkEvent, SdkMethod, SdkResult};
@@ -55,13 +56,21 @@ fn check_events<'a>(
             return Err(format!("{settlement} precedes the cursor"));
         }
         let between = logged.get(*position.end()..index).unwrap_or_default();
-        if let Some(skipped) = between.iter().find(|event| event.involves(party)) {
+        if let Some(skipped) = between.iter().find(|event| is_delivered(model, event, party)) {
             return Err(format!("the stream skipped {}", skipped.settlement));
         }
         position = index + 1..=index + 1;
         cursors.insert((party, cursor), position.clone());
     }
     Ok(())
+}
+
+/// Whether a party's stream must contain an event.
+fn is_delivered(model: &SettlementModel<'_>, event: &LoggedEvent, party: &str) -> bool {
+    match event.proposal.filter(|_| model.has_lost_proposal(event)) {
+        Some(proposal) => model.log.events[proposal].settlement.references.iter().any(|used| used.party == party),
+        None => event.involves(party),
+    }
 }
 
 fn check_pruned(model: &SettlementModel<'_>, prefix: usize) -> Result<(), String> {

@@ -148,7 +148,8 @@ impl ClientPool {
         loop {
             let mut attempt = request.clone();
             attempt.options.cancel_after_ms = self.dice.chance(100).then(|| self.dice.between(0..=30));
-            if let Some(process) = self.choose(request)
+            if self.crash.get().is_none()
+                && let Some(process) = self.choose(request)
                 && let Ok(Ok(Some(result))) =
                     timeout(self.dice.pause(&FAILOVER_DELAY), self.send(process, attempt)).await
                 && result.is_definite()

@@ -222,6 +222,25 @@ fn a_stream_has_no_gaps_or_duplicates() {
 }
 
 #[test]
+fn only_the_counterparty_of_a_pruned_proposal_may_miss_its_expiry() {
+    let skipping = |party, indexes: &[usize], pruned_through| {
+        let mut history = History::accepted();
+        history.commit(pay("Q", 1), EventKind::Paid);
+        history.calls.remove(3);
+        history.calls.iter_mut().for_each(|call| call.result = None);
+        (history.log.events[3].kind, history.log.pruned_through) = (EventKind::Expired, pruned_through);
+        let event =
+            |it: &usize| SdkEvent { settlement: history.log.events[*it].settlement.clone(), cursor: it.to_string() };
+        let read = SdkResult::Events(indexes.iter().map(event).collect());
+        history.call(SdkRequest::new(Events, party, "", &[]), read);
+        history
+    };
+    skipping("bob", &[1, 2, 4], 3).passes();
+    skipping("bob", &[1, 2, 4], 2).violates(Delivery, "the stream skipped");
+    skipping("alice", &[0, 1, 2, 4], 3).violates(Delivery, "the stream skipped");
+}
+
+#[test]
 fn too_few_settlements_are_undecided() {
     let findings = check_coverage(&History::accepted().log);
     assert!(!findings.violations().is_empty() && !findings.is_violated());
