@@ -104,6 +104,7 @@ struct ClientInner {
     log_time: AtomicU64,
     /// How far the ledger's clock is known to be ahead of this one, in milliseconds.
     clock_skew_ms: AtomicU64,
+    confirms_time: bool,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -123,6 +124,7 @@ pub struct ClientBuilder {
     silence_timeout: Duration,
     prefers_leader: bool,
     signs_observed_head: bool,
+    confirms_time: bool,
     expected: Option<ClusterId>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -269,6 +271,12 @@ impl ClientBuilder {
         self
     }
 
+    /// Accepts a time that is far ahead of the local clock only if two endpoints report it.
+    pub(crate) const fn confirm_time(mut self) -> Self {
+        self.confirms_time = true;
+        self
+    }
+
     /// The source of randomness for nonces and jitter.
     #[must_use]
     pub fn entropy(mut self, entropy: Arc<dyn Entropy>) -> Self {
@@ -326,6 +334,7 @@ impl ClientBuilder {
             clock: self.clock,
             log_time: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
+            confirms_time: self.confirms_time,
             entropy: self.entropy,
         };
         Ok(Client { shared: Arc::new(shared), readers: None })
@@ -350,6 +359,7 @@ impl Client {
             silence_timeout: SILENCE_TIMEOUT,
             prefers_leader: true,
             signs_observed_head: false,
+            confirms_time: false,
             expected: None,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
@@ -381,6 +391,7 @@ impl Client {
             clock: Arc::clone(&all.clock),
             log_time: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
+            confirms_time: false,
             entropy: Arc::clone(&all.entropy),
         };
         all.endpoints

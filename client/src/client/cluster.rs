@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::join_all;
 use ledger::Head;
 use proto::convert::Cluster;
 use proto::{Problem, wire};
@@ -17,6 +18,8 @@ use crate::api::LedgerApi;
 const FRESH_FOR: Duration = Duration::from_secs(10);
 /// How long a caller waits for a new answer, if it can go on with the old one. Also the pause after a node that was silent or behind.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How far one node's report may advance the time of a client that confirms it, in milliseconds.
+const UNCONFIRMED_SKEW_MS_MAX: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub(super) struct ClusterCache {
@@ -113,7 +116,8 @@ impl Client {
             self.shared.endpoint_table.check(&answer).map(|()| answer)
         };
         let answer = self.call(attempt).await?;
-        self.shared.clock_skew_ms.store(self.clock_skew(answer.log_time_ms), Ordering::Relaxed);
+        let skew = self.confirmed_skew(self.clock_skew(answer.log_time_ms)).await;
+        self.shared.clock_skew_ms.store(skew, Ordering::Relaxed);
         if answer.is_private {
             self.shared.passes.note_private();
         }
@@ -124,6 +128,19 @@ impl Client {
         state.answer = Some((Arc::new(cluster.clone()), Instant::now() + fresh_for));
         (state.epoch, state.signs_answered) = (state.epoch.max(epoch), state.signs_answered.max(signs));
         Ok(cluster)
+    }
+
+    /// A follower reports its own clock as log time. If that clock is ahead, offers would lock funds for up to an hour.
+    async fn confirmed_skew(&self, reported: u64) -> u64 {
+        let skew_of = |client: &Self| client.shared.clock_skew_ms.load(Ordering::Relaxed);
+        if !self.shared.confirms_time || self.endpoints() == 1 || reported <= skew_of(self) + UNCONFIRMED_SKEW_MS_MAX {
+            return reported;
+        }
+        let ask = |node: Self| async move { node.fetch_cluster().await.ok().map(|_| skew_of(&node)) };
+        let responses = join_all(self.each(REFRESH_TIMEOUT / 2).into_iter().map(ask)).await;
+        let mut skews: Vec<u64> = responses.into_iter().flatten().collect();
+        skews.sort_unstable();
+        skews.into_iter().nth_back(1).unwrap_or_else(|| skew_of(self))
     }
 
     /// Asks for the limits again before the next transaction is built. For a submission that got no place in the order: it may be

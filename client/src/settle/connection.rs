@@ -180,7 +180,7 @@ impl Ledger {
     /// # });
     /// ```
     pub fn builder(name: &str) -> LedgerBuilder {
-        let client = Client::builder().ledger(ClusterId::of_name(name)).sign_observed_head(true);
+        let client = Client::builder().ledger(ClusterId::of_name(name)).sign_observed_head(true).confirm_time();
         LedgerBuilder { client, tls: None, timeout: TIMEOUT, strategy: STRATEGY }.timeout(TIMEOUT)
     }
 

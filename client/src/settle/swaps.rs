@@ -272,6 +272,11 @@ impl Write for Complete {
         let (Self(side, acceptance), account, reference) = (self, &call.account, call.reference()?);
         let (terms, context) = (side.terms(call), account.client().context().await?);
         check_validity(call.account.not_after, acceptance.body().valid_until)?;
+        // Once history is pruned, nodes cannot report the outcome of an expired transaction. The reference still shows it.
+        let valid_until = acceptance.body().valid_until;
+        if account.has_passed(valid_until).await? {
+            return Err(needs_new_offer(Error::swap(SwapFault::Expired { valid_until }).transient(true)));
+        }
         let open = {
             let offers = &mut lock(&account.state.swaps).offers;
             let offer = offers.get(&reference).map(OpenOffer::offer);
