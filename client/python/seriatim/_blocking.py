@@ -321,14 +321,14 @@ class Account(BaseAccount):
         call = self._limited(timeout, not_after).complete(reference, to_party(to), trade, acceptance)
         return Settlement(run(call, reference))
 
-    def wait(self, reference: str, *, timeout: Duration | None = None) -> Settlement:
+    def wait(self, reference: str, *, not_after: datetime | None = None, timeout: Duration | None = None) -> Settlement:
         """Wait until a proposal ends or a countersigned swap settles. Check the state of the result.
 
         Raises:
-            Rejected: The offer that this process countersigned has expired.
+            Rejected: The offer that this process countersigned has expired, or the reference is unused at not_after.
             OutcomeUnknown: The trade was still open at the timeout.
         """
-        return Settlement(run(self._limited(timeout).wait(reference), reference))
+        return Settlement(run(self._limited(timeout, not_after).wait(reference), reference))
 
     def lookup(self, reference: str, *, timeout: Duration | None = None) -> Settlement | None:
         """Return the settlement with this party's reference, or None. A write in flight may still use the reference."""

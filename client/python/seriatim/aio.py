@@ -271,12 +271,14 @@ class Account(BaseAccount):
         call = self._limited(timeout, not_after).complete(reference, to_party(to), trade, acceptance)
         return Settlement(await run_async(call, reference))
 
-    async def wait(self, reference: str, *, timeout: Duration | None = None) -> Settlement:
+    async def wait(
+        self, reference: str, *, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
         """Wait until a proposal ends or a countersigned swap settles. Check the state of the result.
 
         See `seriatim.Account.wait`.
         """
-        return Settlement(await run_async(self._limited(timeout).wait(reference), reference))
+        return Settlement(await run_async(self._limited(timeout, not_after).wait(reference), reference))
 
     async def lookup(self, reference: str, *, timeout: Duration | None = None) -> Settlement | None:
         """Return the settlement with this party's reference, or None. A write in flight may still use the reference."""

@@ -175,7 +175,7 @@ class Driver:
             arguments.append(bytes.fromhex(request["message"]))
         if op in ("propose", "offer", "countersign", "complete") and "expires_in_ms" in request:
             options["expires_in"] = request["expires_in_ms"] / 1000
-        if op not in ("wait", "proof", "balance", "balances", "proposals", "lookup") and "not_after_ms" in request:
+        if op not in ("proof", "balance", "balances", "proposals", "lookup") and "not_after_ms" in request:
             options["not_after"] = EPOCH + timedelta(milliseconds=request["not_after_ms"])
         if "timeout_ms" in request:
             options["timeout"] = request["timeout_ms"] / 1000

@@ -22,7 +22,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// Code 400 if the funds are insufficient, or 401 if open proposals lock them.
+    /// Code 400 if the funds are insufficient, or 401 if open proposals lock them. Funds that arrive during the call may not count.
     #[compiled_once]
     pub async fn pay(&self, reference: &str, to: Party, amount: Amount) -> Result<Settlement, Error> {
         self.write(reference, Payment { kind: EventKind::Paid, leg: amount.leg(self.party(), to)?, amount }).await

@@ -214,6 +214,10 @@ impl Account {
             let (assets, consistency) = (&self.ledger().find_assets(ids).await?, Consistency::AtLeast(page.head.size));
             let describe = |mut open: Proposal| async move {
                 let terms = open.terms.id();
+                // funds that were locked twice remain after the settlement
+                if client.query_terms(&terms, consistency).await?.settled_by.is_some() {
+                    return Ok(None);
+                }
                 let found = match client.referenced_proposal(&terms, consistency).await? {
                     Some((event, head)) => {
                         retain_proposed(&mut open, &event);

@@ -109,7 +109,7 @@ impl Settlement {
         &self.transfers
     }
 
-    /// The known references, each with the party that chose it.
+    /// The known references, each with the party that chose it. The result of a write or lookup may lack the counterparty's.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
