@@ -28,9 +28,6 @@ impl Language {
                 let mut python = Command::new("python3");
                 python.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/tests/driver.py"));
                 python.args((self == Self::Asyncio).then_some("--asyncio")).env("PYTHONPATH", package);
-                // compiling the imports again would take most of each start
-                python.env_remove("PYTHONDONTWRITEBYTECODE");
-                python.env("PYTHONPYCACHEPREFIX", Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache"));
                 python
             }
         };
