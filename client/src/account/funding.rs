@@ -12,8 +12,9 @@ use seams::compiled_once;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Account, AccountFault, chain, outputs_of};
+use super::{Account, AccountFault};
 use crate::build_fault::BuildFault;
+use crate::holdings::{Merge, quantity_of, summable};
 use crate::outcome::Outcome;
 use crate::wallet::{Claim, Shortage};
 
@@ -97,9 +98,6 @@ impl Account {
         for &(asset, wanted) in funds {
             let claim = self.wallet.select(&self.party(), &asset, wanted);
             let claim = claim.map_err(|shortage| Obstacle { asset, wanted, shortage })?;
-            if claim.outputs().iter().map(units).try_fold(0, i128::checked_add).is_none() {
-                return Err(fragmented((asset, wanted)));
-            }
             claims.push(claim);
         }
         let counts = claims.iter().map(|claim| claim.outputs().len());
@@ -118,28 +116,15 @@ impl Account {
     /// Merges the largest free positions towards a single one that covers `wanted`. Returns whether the merge committed.
     async fn consolidate(&self, asset: AssetType, wanted: Quantity) -> Result<bool, AccountFault> {
         let mut transaction = self.client.begin().await?;
-        let (inputs_max, positions) =
-            (transaction.context().limits.inputs_max, self.wallet.positions(&self.party(), &asset));
-        let (mut claims, mut missing) = (Vec::new(), wanted.minor_units());
-        for position in positions.iter().rev() {
-            if missing <= 0 || claims.len() == inputs_max || units(position) <= 0 {
-                break;
-            }
-            if let Some(claim) = self.wallet.claim(&[position.id]) {
-                claims.push(claim);
-                missing -= units(position);
-            }
-        }
-        let inputs = outputs_of(&claims);
-        let Some((last, others @ [_, ..])) = inputs.split_last() else { return Ok(false) };
-        let members = if wanted.minor_units().checked_sub(missing).is_some() {
-            vec![transaction.spend_all(&inputs).prepare()?]
-        } else {
-            // the inputs of one transaction must not overflow, so only the necessary part of the last position is merged
-            let split = transaction.clone().split(last, &[Quantity::new(units(last) + missing)]).prepare()?;
-            chain(split, transaction.spend_all(others))?
+        let positions = self.wallet.positions(&self.party(), &asset).into_iter().rev();
+        let free = positions.filter(|position| self.wallet.claim(&[position.id]).is_some());
+        let merge = Merge::towards(free, wanted, transaction.context().limits.inputs_max);
+        let ids: Vec<_> = merge.inputs.iter().map(|input| input.id).collect();
+        let Some(claim) = self.wallet.claim(&ids).filter(|_| ids.len() > 1 || merge.piece.is_some()) else {
+            return Ok(false);
         };
-        match self.submit(self.sign(members).await?, claims).await {
+        merge.add_to(&mut transaction);
+        match self.submit(self.sign(vec![transaction.prepare()?]).await?, vec![claim]).await {
             Outcome::Committed { .. } => Ok(true),
             outcome if outcome.needs_rebuild() => Ok(false),
             Outcome::Refused { problem } => Err(problem.into()),
@@ -156,12 +141,10 @@ impl Account {
         {
             free.pop();
         }
-        let mut total = 0_i128;
-        let fits = |position: &LiveOutput| total.checked_add(units(position)).inspect(|sum| total = *sum).is_some();
-        free.into_iter().rev().filter(fits).take(inputs_max).collect()
+        summable(free.into_iter().rev()).take(inputs_max).collect()
     }
 }
 
 fn units(position: &LiveOutput) -> i128 {
-    position.contract.value().map_or(0, |(_, quantity)| quantity.minor_units())
+    quantity_of(position).minor_units()
 }

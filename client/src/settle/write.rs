@@ -11,6 +11,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
 use ledger::memory::ReferenceStatus;
@@ -164,7 +165,7 @@ impl Call {
             }
             sleep(self.account.client().jittered_pause(rounds)).await;
             rounds += 1;
-            let needed = (failure.kind() == ErrorKind::Unavailable).then_some(REATTEMPT_MIN).unwrap_or_default();
+            let needed = if failure.kind() == ErrorKind::Unavailable { REATTEMPT_MIN } else { Duration::ZERO };
             if Instant::now() + needed >= self.deadline {
                 return Err(Error::unknown(failure));
             }

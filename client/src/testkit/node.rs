@@ -79,6 +79,7 @@ impl LocalNode {
 
     /// How many planned failures have not happened yet.
     #[must_use]
+    #[doc(hidden)]
     pub fn planned_failures(&self) -> usize {
         self.submissions.mishaps.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
@@ -104,6 +105,7 @@ impl LocalNode {
 
     /// How many messages the node's pipelines have received. One message can carry many submissions.
     #[must_use]
+    #[doc(hidden)]
     pub fn pipeline_messages(&self) -> usize {
         self.submissions.pipeline_messages.load(Ordering::Relaxed)
     }

@@ -82,7 +82,7 @@ async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
     }
     switches.iter().for_each(|switch| fs::remove_file(switch).unwrap());
     let _recovered = nodes.map(Server::ready);
-    in_time(submitting).await.unwrap();
+    let _outcome = in_time(submitting).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
