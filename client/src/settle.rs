@@ -27,6 +27,7 @@ mod settlement;
 mod connection;
 mod account;
 mod signing;
+mod turns;
 mod write;
 mod payments;
 mod trade;

@@ -45,7 +45,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{AssetType, Leg, LogTime, SettlementReference};
+use ledger::{AssetType, Leg, SettlementReference};
 use proto::Problem;
 use tokio::sync::Semaphore;
 
@@ -60,6 +60,8 @@ use intake::RequestIntake;
 use metrics::SharedMetrics;
 use selection::{Selector, SizedPool};
 use sizes::SizeEstimate;
+
+pub(crate) use request::RequestGuard;
 
 pub use command::{CoSigner, SignsAll};
 pub use config::{StrategyConfig, StrategyConfigFault};
@@ -112,14 +114,6 @@ pub trait Strategy: Send + Sync + Debug + 'static {
     fn settle_as_pair(&self, _request: Request, _references: ReferencePair) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         reply.respond(Err(Unsettled::Unsupported("support two references")), None);
-        settlement
-    }
-
-    /// As [`Self::settle_as`], but the request cannot commit at or after the log time `not_after`. It then fails with
-    /// [`ledger::Rejection::Expired`].
-    fn settle_until(&self, _request: Request, _reference: SettlementReference, _not_after: LogTime) -> Settlement {
-        let (reply, settlement) = Settlement::pending();
-        reply.respond(Err(Unsettled::Unsupported("support `not_after`")), None);
         settlement
     }
 

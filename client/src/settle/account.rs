@@ -10,9 +10,9 @@ use ledger::{LogTime, Party};
 use super::connection::TIMEOUT_MAX;
 use super::signing::CheckedSigner;
 use super::swaps::OpenSwaps;
-use super::write::ReferenceLocks;
+use super::turns::Turns;
 use super::{Error, Ledger, lock, millis};
-use crate::strategy::{self, AssetScope, OpenFault, Strategy, StrategyOptions, StrategyOwner};
+use crate::strategy::{self, AssetScope, OpenFault, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};
 
 /// A party with a signer. Clones share their state, and any number of calls can run concurrently.
@@ -36,8 +36,8 @@ pub(super) struct AccountState {
     /// Reads with this party's credential only.
     client: Client,
     /// `None` once the connection is closed.
-    strategy: Mutex<Option<Arc<dyn Strategy>>>,
-    pub(super) locks: ReferenceLocks,
+    strategy: Mutex<Option<Arc<Swapper>>>,
+    pub(super) turns: Turns,
     pub(super) swaps: Mutex<OpenSwaps>,
 }
 
@@ -95,12 +95,14 @@ impl Account {
         let owner = StrategyOwner { signer: Arc::clone(&signer), assets: AssetScope::ALL };
         let options = StrategyOptions { submitter: Some(ledger.0.submitter.clone()), ..StrategyOptions::default() };
         let strategy = match strategy::open_for(&client, owner, &ledger.0.strategy, &options).await {
-            Ok(strategy) => Mutex::new(Some(strategy)),
+            Ok(strategy) => {
+                Mutex::new(Some(Arc::new(strategy.swapper().map_err(Error::unsettled)?.with_exact_claims())))
+            }
             Err(OpenFault::Problem(problem)) => return Err(problem.into()),
             Err(fault) => return Err(Error::invalid(fault)),
         };
-        let (locks, swaps) = Default::default();
-        let state = AccountState { ledger: ledger.clone(), party, signer, client, strategy, locks, swaps };
+        let (turns, swaps) = Default::default();
+        let state = AccountState { ledger: ledger.clone(), party, signer, client, strategy, turns, swaps };
         Ok(Self { state: Arc::new(state), timeout, not_after: None })
     }
 
@@ -112,7 +114,7 @@ impl Account {
         &self.state.client
     }
 
-    pub(super) fn strategy(&self) -> Result<Arc<dyn Strategy>, Error> {
+    pub(super) fn strategy(&self) -> Result<Arc<Swapper>, Error> {
         lock(&self.state.strategy).clone().ok_or_else(Error::closed)
     }
 }

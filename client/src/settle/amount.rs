@@ -193,7 +193,7 @@ impl Amount {
 }
 
 impl Balance {
-    /// The amount that the party can spend, including the funds of expired proposals.
+    /// The amount that the party can spend, including the funds of expired proposals and the funds that open swaps reserve.
     ///
     /// ```
     /// # client::example!(alice, usd => {

@@ -16,7 +16,9 @@ use super::settlement::system_time;
 use super::{Account, Asset, Error, ErrorKind, lock};
 use crate::strategy::StrategyConfig;
 use crate::testkit::LocalLedger;
-use crate::{Client, ClientBuilder, Signer, Submitter, SubmitterOptions, TlsFiles, TlsIdentity, holdings};
+use crate::{
+    Client, ClientBuilder, LedgerMismatch, Signer, Submitter, SubmitterOptions, TlsFiles, TlsIdentity, holdings,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer timeouts are shortened to ten years, so that deadlines cannot overflow.
@@ -156,7 +158,10 @@ impl LedgerBuilder {
             client = client.tls(TlsIdentity::calling(files).map_err(Error::invalid)?);
         }
         let client = client.connect().map_err(Error::invalid)?;
-        client.cluster().await?;
+        client.cluster().await.map_err(|problem| match LedgerMismatch::of(&problem) {
+            Some(LedgerMismatch::OtherLedger) => Error::new(ErrorKind::Invalid, problem.kind.code(), problem),
+            Some(_) | None => problem.into(),
+        })?;
         Ok(Ledger(Arc::new(Connection {
             submitter: Submitter::start(&client, SubmitterOptions::default()),
             client,
@@ -385,5 +390,7 @@ impl Ledger {
 }
 
 pub(super) fn no_result(limit: Duration) -> String {
-    format!("no result within {limit:?}. If this persists, check the endpoints, the cluster's health and the signer")
+    format!(
+        "no result within {limit:.1?}. Check the endpoints, the cluster, the signer, and whether open swaps reserve the funds"
+    )
 }

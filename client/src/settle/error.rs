@@ -179,7 +179,7 @@ impl Error {
 
     pub(super) fn conflict(original: Settlement) -> Self {
         let message = format!(
-            "the reference is already used for something else ({original}): use a new reference only if that is not the settlement you meant"
+            "the reference is already used for another kind of write or for other content ({original}): use a new reference only if that is not the settlement you meant"
         );
         let mut error = Self::coded(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message);
         error.0.original = Some(original);

@@ -5,7 +5,7 @@ use ledger::{AssetDescription, AssetType, EventKind, Leg, Party, Terms};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::write::{Call, Write};
+use super::write::{Call, Committed, Write};
 use super::{Account, Amount, Asset, Error, ErrorKind, Settlement, Transfer};
 use crate::idempotency::has_content;
 use crate::quoted_text;
@@ -25,7 +25,19 @@ impl Account {
     /// Code 400 if the funds are insufficient, or 401 if open proposals lock them. Funds that arrive during the call may not count.
     #[compiled_once]
     pub async fn pay(&self, reference: &str, to: Party, amount: Amount) -> Result<Settlement, Error> {
-        self.write(reference, Payment { kind: EventKind::Paid, leg: amount.leg(self.party(), to)?, amount }).await
+        let payment = Payment { kind: EventKind::Paid, leg: amount.leg(self.party(), to)?, amount };
+        let (call, named) = (self.call(reference)?, |error: Error| error.with_reference(reference));
+        let (mut turn, mut failure) = (call.take_turn(), None);
+        // A task per payment would cost as much CPU time as the strategy itself. The strategy completes an attempt without
+        // the caller, so only a failure needs a task.
+        if !call.must_read_first().map_err(named)? && !turn.0.must_wait() {
+            let pending = call.enqueue(payment.request(), Some(Box::new(turn))).map_err(named)?;
+            match self.wait_for(pending, call.deadline).await.map_err(named)? {
+                Ok(settled) => return Ok(payment.settlement(&call, (settled.transaction, settled.batch))),
+                Err(fault) => (turn, failure) = (call.take_turn(), Some(payment.amount.asset().explain(fault))),
+            }
+        }
+        Box::pin(call.spawn(payment, turn, failure)).await.map_err(named)
     }
 
     /// Creates new units of this party's own asset, and pays them to `to`.
@@ -79,6 +91,16 @@ struct Payment {
     amount: Amount,
 }
 
+impl Payment {
+    fn request(&self) -> Request {
+        Request::Settle(Proposal { terms: Terms { legs: vec![self.leg], nonce: 0 }, allocations: Vec::new() })
+    }
+
+    fn settlement(&self, call: &Call, committed: Committed) -> Settlement {
+        call.settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())])
+    }
+}
+
 impl Write for Payment {
     type Output = Settlement;
 
@@ -91,10 +113,9 @@ impl Write for Payment {
             }))
             .await?
         } else {
-            let terms = Terms { legs: vec![*leg], nonce: 0 };
-            call.fund(Request::Settle(Proposal { terms, allocations: Vec::new() }), asset).await?
+            call.fund(self.request(), asset).await?
         };
-        Ok(call.settlement(committed, vec![Transfer::new(leg, asset)]))
+        Ok(self.settlement(call, committed))
     }
 
     async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {

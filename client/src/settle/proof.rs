@@ -46,7 +46,7 @@ pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlem
     if proved.state != ProofVerdict::Settled {
         let state = proved.state.name();
         return Err(Error::invalid(format_args!(
-            "the proof shows the state `{state}`: ask for a new proof once the trade has settled"
+            "the proof shows the state `{state}`, so it proves no payment: do not treat the trade as settled"
         )));
     }
     let transfer = |leg: &Leg| {
@@ -91,7 +91,7 @@ impl Account {
             Err(Error::of(
                 ErrorKind::Invalid,
                 ProblemKind::NotFound,
-                "this party has no such settlement: check the reference",
+                "this party has not used the reference: check it, or ask the payer for the proof",
             ))
         };
         self.ledger().read(self.timeout, read).await.map_err(|error| error.with_reference(reference))

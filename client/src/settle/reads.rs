@@ -69,8 +69,9 @@ impl Account {
                 sleep(pause()).await;
             }
         };
-        let pending =
-            |_elapsed| Err(Error::unknown(format_args!("the settlement did not finish within {:?}", self.timeout)));
+        let pending = |_elapsed| {
+            Err(Error::unknown(format_args!("no settlement with this reference finished within {:?}", self.timeout)))
+        };
         timeout(self.timeout, polling)
             .await
             .unwrap_or_else(pending)

@@ -114,11 +114,11 @@ impl Account {
 }
 
 impl Side {
-    fn swapper(&self, call: &Call) -> Result<(Swapper, SwapOptions), Error> {
+    fn swapper(&self, call: &Call) -> Result<(Arc<Swapper>, SwapOptions), Error> {
         let mut options = SwapOptions::default().with_reference(call.reference()?);
         options.validity = self.trade.expires_in.unwrap_or(options.validity);
         options.not_after = call.account.not_after;
-        Ok((call.account.strategy()?.swapper().map_err(Error::unsettled)?.with_exact_claims(), options))
+        Ok((call.account.strategy()?, options))
     }
 
     fn explain(&self, fault: SwapFault) -> Error {
@@ -135,7 +135,10 @@ impl Side {
         if status.found.is_some() {
             lock(&call.account.state.swaps).offers.remove(call.forms.plain());
         }
-        call.original(status, |event| has_content(event, EventKind::Settled, &self.legs)).await
+        // the same trade may have settled through a proposal
+        let was_accepted = status.ended.as_ref().is_some_and(|(end, _)| end.kind == EventKind::Settled);
+        let kind = if was_accepted { EventKind::Proposed } else { EventKind::Settled };
+        call.original(status, |event| has_content(event, kind, &self.legs)).await
     }
 }
 
@@ -144,8 +147,9 @@ fn needs_new_offer(error: Error) -> Error {
     if error.kind() != ErrorKind::Rejected || !error.is_transient() {
         return error;
     }
-    let message =
-        format!("the offer is no longer valid, so start again at `offer` with the same reference. Cause: {error}");
+    let message = format!(
+        "the offer is no longer valid, so the offering party must call `offer` again with the same reference. Cause: {error}"
+    );
     Error::coded(ErrorKind::Rejected, (442, "OfferExpired"), message)
 }
 

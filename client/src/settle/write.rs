@@ -9,8 +9,6 @@
 //! 1. A failure is reported as definite only after a later linearizable read has shown that the write is not on the ledger.
 //! 2. An account's writes with one reference run one at a time, so none is rejected while an earlier one is in flight.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
@@ -19,11 +17,13 @@ use ledger::{LogTime, SettlementEvent, SettlementReference, TransactionId};
 use proto::ProblemKind;
 use proto::convert::Consistency;
 use seams::compiled_once;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{REATTEMPT_MIN, RESTORE_CHECK_INTERVAL, no_result};
-use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer, lock};
-use crate::strategy::Request;
+use super::turns::Turn;
+use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
+use crate::strategy::{self, Request, RequestGuard};
 use crate::{Outcome, Prepared, ReferenceForms, TransactionBuilder, idempotency};
 
 /// How far ahead `not_after` may be: 30 days. This bounds how early an attempt can have committed, and so shows whether its
@@ -49,11 +49,8 @@ pub(super) trait Write: Send + Sync + 'static {
 pub(super) struct Call {
     pub(super) account: Account,
     pub(super) forms: ReferenceForms,
-    deadline: Instant,
+    pub(super) deadline: Instant,
 }
-
-/// A lock for each reference that has a write in flight.
-pub(super) type ReferenceLocks = Mutex<HashMap<SettlementReference, Arc<tokio::sync::Mutex<()>>>>;
 
 pub(super) fn parse_reference(text: &str) -> Result<ReferenceForms, Error> {
     text.parse().map_err(|fault| Error::invalid(format_args!("the reference {fault}")))
@@ -62,34 +59,40 @@ pub(super) fn parse_reference(text: &str) -> Result<ReferenceForms, Error> {
 impl Account {
     /// Runs a write in its own task, and waits for it until the timeout.
     pub(super) async fn write<W: Write>(&self, reference: &str, write: W) -> Result<W::Output, Error> {
-        let deadline = Instant::now() + self.timeout;
-        let call = Call { account: self.clone(), forms: parse_reference(reference)?, deadline };
-        let in_flight = self.ledger().0.writes.subscribe();
+        let call = self.call(reference)?;
+        let turn = call.take_turn();
+        call.spawn(write, turn, None).await.map_err(|error| error.with_reference(reference))
+    }
+
+    pub(super) fn call(&self, reference: &str) -> Result<Call, Error> {
         self.ledger().expect_open().map_err(|error| error.with_reference(reference))?;
-        let mut task = seams::tasks::spawn(async move {
-            let _in_flight = in_flight;
-            call.run_exclusively(&write).await
-        });
-        let result = loop {
-            match timeout_at(deadline.min(Instant::now() + RESTORE_CHECK_INTERVAL), &mut task).await {
-                Ok(result) => break result.unwrap_or_else(|stopped| Err(Error::unknown(stopped))),
+        Ok(Call { account: self.clone(), forms: parse_reference(reference)?, deadline: Instant::now() + self.timeout })
+    }
+
+    /// Waits for work that continues by itself, until the deadline or until the ledger turns out to be restored.
+    pub(super) async fn wait_for<F: Future + Unpin>(&self, mut work: F, deadline: Instant) -> Result<F::Output, Error> {
+        loop {
+            match timeout_at(deadline.min(Instant::now() + RESTORE_CHECK_INTERVAL), &mut work).await {
+                Ok(result) => break Ok(result),
                 Err(_elapsed) => match self.ledger().detect_restore() {
                     Some(restored) => break Err(restored),
                     None if Instant::now() >= deadline => break Err(Error::unknown(no_result(self.timeout))),
                     None => {}
                 },
             }
-        };
-        result.map_err(|error| error.with_reference(reference))
+        }
     }
 
     /// Whether the ledger's clock has reached `time`. It stands still on an idle ledger, so this advances it if necessary.
     #[compiled_once]
     pub(super) async fn has_passed(&self, time: LogTime) -> Result<bool, Error> {
         let client = self.client();
+        let is_reached = || async {
+            client.forgotten_references(Consistency::Linearizable).await.map(|status| status.head.log_time >= time)
+        };
         Ok(client.now() >= time
-            && (client.forgotten_references(Consistency::Linearizable).await?.head.log_time >= time
-                || client.advance_log_time(time, client.deadline()).await))
+            && (is_reached().await?
+                || (client.advance_log_time(time, client.deadline()).await && is_reached().await?)))
     }
 
     /// This handle's `not_after`, if the ledger's clock has reached it.
@@ -111,8 +114,7 @@ impl Account {
                 Error::of(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message)
             }
             Ok(_) => {
-                let message =
-                    format!("`not_after` ({not_after}) has passed, so no call with this limit can commit any more");
+                let message = "`not_after` has passed, so no call with this limit can commit any more";
                 Error::coded(ErrorKind::Rejected, (200, "Expired"), message)
             }
             Err(problem) => problem.into(),
@@ -121,39 +123,51 @@ impl Account {
 }
 
 impl Call {
-    async fn run_exclusively<W: Write>(&self, write: &W) -> Result<W::Output, Error> {
-        let (locks, reference) = (&self.account.state.locks, self.forms.plain());
-        let mutex = Arc::clone(lock(locks).entry(reference.clone()).or_default());
-        let result = match timeout_at(self.deadline, mutex.lock()).await {
-            Ok(_guard) => self.run(write).await,
-            Err(_elapsed) => Err(Error::unknown("an earlier call with this reference is still in flight")),
-        };
-        let mut locks = lock(locks);
-        if Arc::strong_count(&mutex) == 2 {
-            locks.remove(reference);
-        }
-        // the count may change only while the table is locked
-        drop(mutex);
-        result
+    /// Joins the reference's queue. The receiver makes [`super::Ledger::close`] wait for the write.
+    pub(super) fn take_turn(&self) -> (Turn, watch::Receiver<()>) {
+        (self.account.state.turns.join(self.forms.plain()), self.account.ledger().0.writes.subscribe())
     }
 
-    async fn run<W: Write>(&self, write: &W) -> Result<W::Output, Error> {
-        let mut reads_first = W::READS_FIRST || !self.forms.earlier().is_empty();
-        if let Some(not_after) = self.account.not_after {
-            let now = self.account.client().now();
-            if not_after > now.plus_millis(NOT_AFTER_LEAD_MS_MAX) {
-                return Err(Error::invalid("`not_after` is more than 30 days ahead: choose an earlier time"));
-            }
-            reads_first |= now >= not_after;
+    /// Whether the call must read the ledger before its first attempt.
+    pub(super) fn must_read_first(&self) -> Result<bool, Error> {
+        let limit = self.account.not_after.map(|not_after| (not_after, self.account.client().now()));
+        if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(NOT_AFTER_LEAD_MS_MAX)) {
+            return Err(Error::invalid("`not_after` is more than 30 days ahead: choose an earlier time"));
         }
+        Ok(!self.forms.earlier().is_empty() || limit.is_some_and(|(not_after, now)| now >= not_after))
+    }
+
+    /// Runs the loop in its own task. `failure` is the result of an attempt that the caller has already made.
+    pub(super) async fn spawn<W: Write>(
+        self,
+        write: W,
+        (mut turn, in_flight): (Turn, watch::Receiver<()>),
+        failure: Option<Error>,
+    ) -> Result<W::Output, Error> {
+        let (account, deadline) = (self.account.clone(), self.deadline);
+        let task = seams::tasks::spawn(async move {
+            let _in_flight = in_flight;
+            if timeout_at(deadline, turn.wait()).await.is_err() {
+                return Err(Error::unknown("an earlier call with this reference is still in flight"));
+            }
+            self.run(&write, failure).await
+        });
+        account.wait_for(task, deadline).await?.unwrap_or_else(|stopped| Err(Error::unknown(stopped)))
+    }
+
+    async fn run<W: Write>(&self, write: &W, mut first_failure: Option<Error>) -> Result<W::Output, Error> {
+        let reads_first = first_failure.is_none() && (self.must_read_first()? || W::READS_FIRST);
         if reads_first && let Some(done) = Box::pin(self.check(write)).await? {
             return Ok(done);
         }
         let mut rounds = 0;
         loop {
-            let failure = match write.attempt(self).await {
-                Ok(done) => return Ok(done),
-                Err(failure) => failure,
+            let failure = match first_failure.take() {
+                Some(failure) => failure,
+                None => match write.attempt(self).await {
+                    Ok(done) => return Ok(done),
+                    Err(failure) => failure,
+                },
             };
             if !is_planted(Flaw::RepeatNotLookedUp)
                 && let Some(done) = Box::pin(self.check(write)).await?
@@ -216,17 +230,14 @@ impl Call {
 
     /// Has the strategy fund and submit a request that pays `asset`.
     pub(super) async fn fund(&self, request: Request, asset: &Asset) -> Result<Committed, Error> {
-        let pending = {
-            let (strategy, reference) = (self.account.strategy()?, self.reference()?);
-            match self.account.not_after {
-                _ if is_planted(Flaw::PaymentWithoutReference) && request.terms().legs.len() == 1 => {
-                    strategy.settle(request)
-                }
-                Some(not_after) => strategy.settle_until(request, reference, not_after),
-                None => strategy.settle_as(request, reference),
-            }
-        };
-        pending.await.map(|settled| (settled.transaction, settled.batch)).map_err(|fault| asset.explain(fault))
+        let settled = self.enqueue(request, None)?.await.map_err(|fault| asset.explain(fault))?;
+        Ok((settled.transaction, settled.batch))
+    }
+
+    pub(super) fn enqueue(&self, request: Request, guard: Option<RequestGuard>) -> Result<strategy::Settlement, Error> {
+        let is_omitted = is_planted(Flaw::PaymentWithoutReference) && request.terms().legs.len() == 1;
+        let reference = Some(self.reference()?).filter(|_| !is_omitted);
+        Ok(self.account.strategy()?.settle_until(request, reference, self.account.not_after, guard))
     }
 
     /// Builds and submits a transaction that spends none of the party's positions.

@@ -10,7 +10,7 @@ use super::attempt::TransactionSender;
 use super::engine::SharedFunds;
 use super::funds::Stock;
 use super::metrics::Metrics;
-use super::request::{Item, ReferencePair, Request, Settlement, Unsettled};
+use super::request::{Item, ReferencePair, Request, RequestGuard, Settlement, Unsettled};
 use super::swapper::{Pacing, Swapper};
 use super::{Strategy, StrategyOptions};
 
@@ -38,17 +38,11 @@ impl RequestIntake {
         (Self { sender, funds, requests, permits: options.permits(), pacing }, arrivals)
     }
 
-    fn begin(
-        &self,
-        request: Request,
-        [reference, second]: [Option<SettlementReference>; 2],
-        not_after: Option<LogTime>,
-    ) -> Settlement {
+    fn begin(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
         let (item, settlement) = Item::new(request, reference, &self.sender, &self.permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
             item.second_reference = second;
-            item.not_after = not_after;
             // if the task is gone, dropping the item ends its future with an error
             let _sent = self.requests.send(item);
         }
@@ -58,19 +52,15 @@ impl RequestIntake {
 
 impl Strategy for RequestIntake {
     fn settle(&self, request: Request) -> Settlement {
-        self.begin(request, [None, None], None)
+        self.begin(request, [None, None])
     }
 
     fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
-        self.begin(request, [Some(reference), None], None)
+        self.begin(request, [Some(reference), None])
     }
 
     fn settle_as_pair(&self, request: Request, references: ReferencePair) -> Settlement {
-        self.begin(request, [Some(references.first), Some(references.second)], None)
-    }
-
-    fn settle_until(&self, request: Request, reference: SettlementReference, not_after: LogTime) -> Settlement {
-        self.begin(request, [Some(reference), None], Some(not_after))
+        self.begin(request, [Some(references.first), Some(references.second)])
     }
 
     fn swapper(&self) -> Result<Swapper, Unsettled> {
@@ -85,5 +75,24 @@ impl Strategy for RequestIntake {
 
     fn metrics(&self) -> Metrics {
         self.sender.metrics.snapshot()
+    }
+}
+
+impl Swapper {
+    /// As [`Strategy::settle_as`], but the request cannot commit at or after `not_after`, and holds `guard` until it ends.
+    pub(crate) fn settle_until(
+        &self,
+        request: Request,
+        reference: Option<SettlementReference>,
+        not_after: Option<LogTime>,
+        guard: Option<RequestGuard>,
+    ) -> Settlement {
+        let (item, settlement) = Item::new(request, reference, &self.sender, &self.permits);
+        self.sender.metrics.count_request(item.is_some());
+        if let Some(mut item) = item {
+            (item.not_after, item.guard) = (not_after, guard);
+            let _sent = self.requests.send(item);
+        }
+        settlement
     }
 }

@@ -369,6 +369,9 @@ enum Requester {
     Borrower(LoanRequest, usize),
 }
 
+/// A value that is dropped when its request ends, even if nobody waits for the result.
+pub(crate) type RequestGuard = Box<dyn Send + Sync>;
+
 /// A request with the engine's state for it.
 pub(super) struct Item {
     pub(super) request: Request,
@@ -376,6 +379,7 @@ pub(super) struct Item {
     pub(super) second_reference: Option<SettlementReference>,
     /// Limits the validity of every transaction with this request.
     pub(super) not_after: Option<LogTime>,
+    pub(super) guard: Option<RequestGuard>,
     pub(super) legs: Vec<u16>,
     pub(super) needs: Vec<(AssetType, Quantity)>,
     pub(super) arrived: tokio::time::Instant,
@@ -431,6 +435,7 @@ impl Item {
                         reference,
                         second_reference: None,
                         not_after: None,
+                        guard: None,
                         legs,
                         needs,
                         arrived,
@@ -457,6 +462,7 @@ impl Item {
             reference: None,
             second_reference: None,
             not_after: None,
+            guard: None,
             legs: Vec::new(),
             needs: loan.swaps.first().cloned().unwrap_or_default(),
             arrived,

@@ -6,6 +6,7 @@ mod allocations;
 mod funding;
 mod signers;
 mod durations;
+mod stalls;
 
 use std::sync::Arc;
 

@@ -1,0 +1,93 @@
+//! Runs an account's writes with the same reference one at a time, in the order of their calls.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::hash::BuildHasher;
+use std::sync::{Arc, Mutex};
+
+use foldhash::fast::FixedState;
+use ledger::SettlementReference;
+use tokio::sync::oneshot;
+
+use super::lock;
+
+/// The waiting writes of each reference that has a write in flight. The key is a hash, because a collision only delays a write.
+#[derive(Clone, Default)]
+pub(super) struct Turns(Arc<Mutex<HashMap<u64, Waiting, FixedState>>>);
+
+type Waiting = VecDeque<oneshot::Sender<()>>;
+
+/// A place in a reference's queue. Dropping it lets the next write start.
+pub(super) struct Turn {
+    turns: Turns,
+    key: u64,
+    start: Option<oneshot::Receiver<()>>,
+}
+
+impl Turns {
+    pub(super) fn join(&self, reference: &SettlementReference) -> Turn {
+        let key = FixedState::default().hash_one(reference);
+        let start = match lock(&self.0).entry(key) {
+            Entry::Vacant(free) => {
+                free.insert(VecDeque::new());
+                None
+            }
+            Entry::Occupied(mut waiting) => {
+                let (sender, start) = oneshot::channel();
+                waiting.get_mut().push_back(sender);
+                Some(start)
+            }
+        };
+        Turn { turns: self.clone(), key, start }
+    }
+}
+
+impl Turn {
+    pub(super) const fn must_wait(&self) -> bool {
+        self.start.is_some()
+    }
+
+    pub(super) async fn wait(&mut self) {
+        if let Some(start) = &mut self.start {
+            let _started = start.await;
+            self.start = None;
+        }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut queues = lock(&self.turns.0);
+        // under the lock, so that the turn cannot arrive between this check and dropping the receiver
+        if self.start.take().is_some_and(|mut start| start.try_recv().is_err()) {
+            return;
+        }
+        if let Entry::Occupied(mut waiting) = queues.entry(self.key)
+            && !std::iter::from_fn(|| waiting.get_mut().pop_front()).any(|next| next.send(()).is_ok())
+        {
+            waiting.remove();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_write_that_stops_waiting_neither_blocks_nor_releases_later_writes() {
+        let turns = Turns::default();
+        let [first, gives_up, unaware, mut last, other] =
+            ["A", "A", "A", "A", "B"].map(|text| turns.join(&text.parse().expect("a letter")));
+        assert!(!first.must_wait() && !other.must_wait());
+        for earlier in [gives_up, first, unaware] {
+            assert_eq!(last.wait().now_or_never(), None);
+            drop(earlier);
+        }
+        assert_eq!(last.wait().now_or_never(), Some(()));
+        drop((last, other));
+        assert!(lock(&turns.0).is_empty());
+    }
+}
