@@ -65,7 +65,7 @@ class Asset:
                 raise Invalid(f"invalid amount {value:.3e}: it must be between 1 and 2^127 - 1 minor units")
             value = format(value, "f")
         if self.decimals is None:
-            raise Invalid(f"the issuer has not described {self.id}, so its decimals are unknown: use minor_units()")
+            raise Invalid(f"the issuer has not defined {self.id}: check the symbol and issuer, or use minor_units()")
         return Amount(self, int(_native.parse_amount(value, self.decimals)))
 
     __call__ = amount
@@ -86,7 +86,7 @@ class Asset:
 
 
 @total_ordering
-@dataclass(frozen=True, slots=True, repr=False)
+@dataclass(frozen=True, slots=True, repr=False, eq=False)
 class Amount:
     """A quantity of an asset. Amounts of one asset can be compared, added and subtracted exactly.
 
@@ -123,8 +123,17 @@ class Amount:
     def __sub__(self, other: Amount) -> Amount:
         return Amount(self.asset, self.minor_units - self._operand(other))
 
-    def __lt__(self, other: Amount) -> bool:
-        return self.minor_units < self._operand(other)
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, Amount):
+            return (self.asset, self.minor_units) == (other.asset, other.minor_units)
+        # zero is the only number that needs no unit
+        return self.minor_units == 0 and other == 0
+
+    def __hash__(self) -> int:
+        return hash(self.minor_units)
+
+    def __lt__(self, other: Amount | int) -> bool:
+        return self.minor_units < (0 if isinstance(other, int) and other == 0 else self._operand(other))
 
     def __bool__(self) -> bool:
         return self.minor_units != 0
@@ -136,7 +145,7 @@ class Amount:
     def __repr__(self) -> str:
         return f"<Amount {self}@{self.asset.issuer[:8]}>"
 
-    def _operand(self, other: Amount) -> int:
+    def _operand(self, other: object) -> int:
         if not isinstance(other, Amount):
             raise TypeError(f'expected an Amount, such as usd("1.50"), not {type(other).__name__}')
         if other.asset != self.asset:
@@ -185,7 +194,7 @@ class State(str, Enum):
 
 
 class Settlement:
-    """A payment, issue or trade, as the ledger recorded it. Equality ignores `is_repeat`."""
+    """A payment, issue or trade, as the ledger recorded it. Equal values show one settlement in one state."""
 
     __slots__ = ("_converted", "_source")
     _converted: _native._SettlementFields
@@ -235,7 +244,7 @@ class Settlement:
         return self._fields()[7]
 
     def reference_of(self, party: Party) -> str | None:
-        """Return a party's reference for this settlement, if it gave one."""
+        """Return a party's reference for this settlement. Only events and proofs are sure to have the other party's."""
         party = str(to_party(party))
         return next((reference for owner, reference in self.references if owner == party), None)
 
@@ -254,7 +263,7 @@ class Settlement:
         return f"<Settlement {references} {self.state}: {legs}>"
 
     def _identity(self) -> tuple[object, ...]:
-        return *self._fields()[:4], self.transfers, self.references, self.expires_at
+        return self.state, self.transaction, self.terms or self.references
 
     def _fields(self) -> _native._SettlementFields:
         if not hasattr(self, "_converted"):

@@ -35,6 +35,18 @@ class Values(Funded):
             self.assertRaises(s.Invalid, self.usd.minor_units, count)
         self.assertRaisesRegex(TypeError, "Amount", self.alice.pay, "P", to=BOB, amount=Decimal(1))
 
+    def test_amounts_compare_with_zero_but_with_no_other_number(self) -> None:
+        balance = self.alice.balance(self.usd)
+        self.assertTrue(balance.locked == 0 and balance.available > 0 and balance.available != 0)
+        self.assertRaises(TypeError, lambda: balance.available > 1)
+
+    def test_both_parties_get_equal_settlements(self) -> None:
+        gold = self.bob.define_asset("GOLD", "Gold", 0)
+        self.bob.issue("gold", to=BOB, amount=gold(1))
+        self.alice.propose("T", to=BOB, deliver=self.usd(1), receive=gold(1))
+        accepted = self.bob.accept("B", from_=ALICE, deliver=gold(1), receive=self.usd(1), their_reference="T")
+        self.assertEqual(accepted, self.alice.wait("T"))
+
     def test_assets_with_the_same_symbol_do_not_mix(self) -> None:
         other = self.bob.define_asset("USD", "US dollar", 2)
         self.assertNotEqual(self.usd(1), other(1))
