@@ -97,6 +97,10 @@ impl LogStoreInner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        self.state().committed
+    }
+
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.state().purged
     }

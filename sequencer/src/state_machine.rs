@@ -113,6 +113,11 @@ impl StateMachine {
         self.0.log.synced().await.inspect_err(|fault| self.0.fatal.raise(FatalFault::Log(fault.clone())))
     }
 
+    /// The last entry that this node knows to be committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        self.0.log.committed()
+    }
+
     pub(crate) fn compute(&self) -> &dyn Compute {
         &*self.0.compute
     }

@@ -30,7 +30,8 @@ pub(super) async fn send(
     if let Err(AppendError::Conflict { log_id, hint }) = &mut result
         && !is_planted(Flaw::WholeLogBisected)
     {
-        let committed = request.leader_commit.filter(|committed| committed.index < log_id.index);
+        // not `request.leader_commit`, which openraft updates only when this node commits as the leader
+        let committed = peer.state_machine.committed().filter(|committed| committed.index < log_id.index);
         *hint = committed.map(|committed| ConflictHint::new(vec![committed]));
     }
     Ok(Some(result))

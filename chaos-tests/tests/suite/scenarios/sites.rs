@@ -140,7 +140,12 @@ async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -
     scenario.propose(1, Duration::from_millis(60)).await;
     scenario.isolate(1);
     let lost = Instant::now();
+    require(within(SECOND * 2, || scenario.cluster.leaders().contains(&2)).await, "node 2 is not elected")?;
+    let elected = Instant::now();
     scenario.commit_marker(2).await?;
+    // bisecting 2,000 entries takes eleven probes
+    let trips = elected.elapsed().div_duration_f64(Duration::from_millis(70));
+    require(trips < 8.0, &format!("the outage lasted {trips} round trips after the election"))?;
     require(lost.elapsed() < SECOND * 2, &format!("the outage lasted {:?}", lost.elapsed()))
 }
 
