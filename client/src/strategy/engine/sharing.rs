@@ -26,6 +26,8 @@ const BUSY_AFTER: Duration = Duration::from_secs(1);
 const SHARED_FOR: Duration = Duration::from_secs(60);
 /// How long a request waits for claimed positions before it adopts parked ones. A swap offer may keep its claim much longer.
 const ADOPT_AFTER: Duration = Duration::from_secs(1);
+/// Larger pools keep no spare. They have idle positions unless they are saturated, when a spare would cost throughput.
+const SPARE_POOL_MAX: usize = 16;
 /// A random adoption chooses among this many of the largest positions.
 const CANDIDATES_MAX: usize = 16;
 
@@ -64,7 +66,7 @@ impl Engine {
 
     /// A sized pool needs no spare, because its remainder is rarely in use.
     fn lacks_spare(&self, asset: &AssetType) -> bool {
-        matches!(self.selector, Selector::Everything | Selector::Shards { .. })
+        matches!(self.selector, Selector::Everything | Selector::Shards { target: ..=SPARE_POOL_MAX })
             && self.used.get(asset).is_some_and(AssetUse::is_busy)
             && !self.funds.lock().has_spare(asset)
     }
