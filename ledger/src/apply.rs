@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! without state: bytes ─► decode and hash ─► components (linked by outputs and terms that change)
-//! with state:    look up (parallel) ─► place (serial: duplicates, sequence numbers)
+//! with state:    look up (parallel) ─► place (serial: duplicates, policies, sequence numbers)
 //!                ─► resolve (parallel over components, serial inside) ─► effects (in order: records, leaves, net changes)
 //! ```
 //! The first spender in the order wins. The result does not depend on the number of threads: sequence numbers are
@@ -10,6 +10,7 @@
 
 mod decode;
 mod component;
+mod authority;
 mod prepare;
 mod resolve;
 
@@ -37,6 +38,8 @@ use crate::rejection::Rejection;
 use crate::transaction::{Command, Origin};
 use crate::view::{LedgerView, LiveOutput, Place, ViewFault};
 
+use authority::BatchPolicies;
+pub use authority::{PolicyEffects, PolicyRefusal, PolicyTable, PolicyView};
 pub use decode::DecodedBundle;
 use prepare::PreparedMember;
 use resolve::Resolved;
@@ -153,7 +156,7 @@ pub struct BatchContext<'a> {
 /// The result for one member of a bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberResult {
-    /// It, or a member of its group, failed validation before the order. It has no place in the order.
+    /// It, or a member of its group, failed stateless validation or does not satisfy a signing policy. It has no log position.
     Rejected,
     /// It, or a member of its group, is valid for too long. It has no place in the order, and may get one
     /// later.
@@ -209,10 +212,10 @@ pub struct BatchEffects {
     pub expired_by: LogTime,
 }
 
-/// Applies an admitted bundle to the state that `view` shows.
+/// Applies an admitted bundle to the state that `view` shows, on a ledger without signing policies.
 ///
 /// # Errors
-/// If the state cannot be read. Then nothing is known about the batch, and the replica stops.
+/// If the state cannot be read, or a transaction uses policies. Then nothing is known about the batch, and the replica stops.
 ///
 /// # Panics
 /// If `threads` breaks its contract. No content of a bundle causes a panic.
@@ -238,11 +241,32 @@ pub fn apply_decoded(
     context: &BatchContext<'_>,
     bundle: &DecodedBundle,
 ) -> Result<BatchEffects, ViewFault> {
+    if bundle.members.iter().flatten().any(|member| member.received.uses_policies()) {
+        return Err(ViewFault("the bundle uses signing policies, which this view does not provide".into()));
+    }
+    apply_with_policies(view, &PolicyTable::default(), threads, context, bundle).map(|(effects, _)| effects)
+}
+
+/// Applies a decoded bundle to the state that `view` and `policies` show.
+///
+/// # Errors
+/// If the state cannot be read.
+///
+/// # Panics
+/// As [`apply_decoded`].
+pub fn apply_with_policies(
+    view: &dyn LedgerView,
+    policies: &dyn PolicyView,
+    threads: &dyn Parallel,
+    context: &BatchContext<'_>,
+    bundle: &DecodedBundle,
+) -> Result<(BatchEffects, PolicyEffects), ViewFault> {
     assert_eq!(bundle.protocol, context.protocol, "a bundle is decoded for the active version");
-    let members = prepare::prepare_members(view, threads, context, bundle)?;
+    let members = prepare::prepare_members(view, policies, threads, context, bundle)?;
     assert_eq!(members.len(), bundle.layout.members().len(), "every member of the bundle has one slot");
     let hashing = SeededIds::new(bundle.layout.digest().as_bytes());
-    let placed = prepare::place(&members, bundle.layout.submissions(), context, hashing);
+    let mut policies = BatchPolicies::new(policies, context.log_time);
+    let placed = prepare::place(&members, bundle.layout.submissions(), context, &mut policies, hashing)?;
     let components = &bundle.components;
     debug_assert!(components.iter().all(|units| units.is_sorted()), "a component keeps the order of the log");
     let resolved = parallel_resolve(view, threads, context, &members, &placed, components)?;
@@ -250,7 +274,7 @@ pub fn apply_decoded(
     if is_planted(Flaw::OutcomesByChance) && flaws::toss() {
         effects.leaves.reverse();
     }
-    Ok(effects)
+    Ok((effects, policies.effects))
 }
 
 /// The outputs that a command creates from those that were chosen for it. For readers of the history, which stores

@@ -15,8 +15,8 @@ use flaws::{Flaw, is_planted};
 
 use crate::identifier::{AtomicGroupId, ClusterId, TransactionId};
 use crate::limits::Limits;
+use crate::policy::{KeyClaim, Policy, SIGNATURES_MAX};
 use crate::rejection::{Counted, Rejection};
-use crate::signature::{SignatureClaim, all_hold, first_false, transaction_message};
 use crate::transaction::{Intent, ReceivedTransaction};
 
 /// The ledger for which transactions have to be meant.
@@ -92,6 +92,12 @@ pub fn check_structure(
         return Err(Rejection::WrongGroup { group: body.group });
     }
     at_most(Counted::Signers, body.signers.len(), limits.signers_max)?;
+    if received.uses_policies() {
+        at_most(Counted::Signers, received.signature_count(), SIGNATURES_MAX)?;
+    }
+    if let Some(signed) = received.policy_change() {
+        return signed.change.action.policy().map_or(Ok(()), Policy::check).map_err(|_fault| Rejection::Malformed {});
+    }
     match &body.intent {
         Intent::Movements(movements) => {
             movements::check_counts(movements, limits)?;
@@ -111,17 +117,14 @@ pub fn check_structure(
 }
 
 fn check_signers(received: &ReceivedTransaction) -> Result<(), Rejection> {
-    let transaction = received.transaction();
-    let signers = &transaction.body.signers;
+    let signers = &received.transaction().body.signers;
     let unsorted = signers.iter().zip(signers.iter().skip(1)).position(|(earlier, later)| earlier >= later);
     if let Some(position) = unsorted {
         return Err(Rejection::SignersUnsorted { signer: index(position.saturating_add(1)) });
     }
-    if transaction.signatures.len() != signers.len() {
-        return Err(Rejection::SignatureCount {
-            signatures: count(transaction.signatures.len()),
-            signers: count(signers.len()),
-        });
+    let signed = received.authorizations().filter(|authorization| authorization.signature_count() > 0).count();
+    if signed != signers.len() {
+        return Err(Rejection::SignatureCount { signatures: count(signed), signers: count(signers.len()) });
     }
     Ok(())
 }
@@ -170,8 +173,7 @@ fn reject_false_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &mu
             members.iter().zip(verdicts).filter(|(_, verdict)| verdict.is_ok()).map(|(member, _)| member)
         })
     };
-    let claims: Vec<SignatureClaim> = passed().flat_map(claims_of).collect();
-    if claims.is_empty() || is_planted(Flaw::SignatureUnchecked) || all_hold(&claims) {
+    if is_planted(Flaw::SignatureUnchecked) || KeyClaim::all_hold(passed().flat_map(claims_of)) {
         return;
     }
     for (members, verdicts) in submissions.iter().zip(verdicts.iter_mut()) {
@@ -182,21 +184,19 @@ fn reject_false_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &mu
 }
 
 fn check_signatures(received: &ReceivedTransaction) -> Result<(), Rejection> {
-    let claims: Vec<SignatureClaim> = claims_of(received).collect();
-    match first_false(&claims) {
-        Some(signer) => Err(Rejection::SignatureInvalid { signer: index(signer) }),
+    // a single signature need not be verified twice
+    if received.signature_count() > 1 && KeyClaim::all_hold(claims_of(received)) {
+        return Ok(());
+    }
+    match received.claims().find(|(_, claim)| !claim.holds()) {
+        Some((signer, _)) => Err(Rejection::SignatureInvalid { signer: index(signer) }),
         None => Ok(()),
     }
 }
 
-fn claims_of(received: &ReceivedTransaction) -> impl Iterator<Item = SignatureClaim> + '_ {
-    let transaction = received.transaction();
-    let message = transaction_message(&received.id(), transaction.body.atomic.as_ref());
-    transaction.body.signers.iter().zip(&transaction.signatures).map(move |(signer, signature)| SignatureClaim {
-        signer: *signer,
-        message,
-        signature: *signature,
-    })
+fn claims_of(received: &ReceivedTransaction) -> impl Iterator<Item = KeyClaim> {
+    let is_skipped = is_planted(Flaw::PolicySignatureUnchecked) && received.uses_policies();
+    received.claims().map(|(_, claim)| claim).filter(move |_| !is_skipped)
 }
 
 fn at_most(counted: Counted, length: usize, length_max: usize) -> Result<(), Rejection> {

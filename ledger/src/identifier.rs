@@ -82,7 +82,7 @@ pub(crate) fn bytes_of(text: &str) -> Result<[u8; 32], IdentifierSyntax> {
 }
 
 identifier!(
-    /// A party: its Ed25519 verification key (the 32 bytes of RFC 8032).
+    /// A party's permanent id: the Ed25519 public key with which it was founded (the 32 bytes of RFC 8032).
     Party
 );
 identifier!(

@@ -46,6 +46,7 @@ pub mod description;
 pub mod batch;
 mod audience;
 pub mod pass;
+pub mod policy;
 
 pub use asset::{AssetType, Symbol};
 pub use contract::{Allocation, Contract, Grant, Position};

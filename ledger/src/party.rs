@@ -35,13 +35,17 @@ impl FromStr for Party {
                 |_syntax| IdentifierSyntax::new("64 hexadecimal digits, or an address that begins with party1", text);
             bytes_of(text).map_err(wrong)?
         };
-        // About half of all 32-byte values are not keys, and payments to them would be lost. With a key of small order, such as
-        // 0, anybody can sign.
-        if CompressedEdwardsY(bytes).decompress().is_none_or(|key| key.is_small_order()) {
+        if !is_usable_key(bytes) {
             return Err(IdentifierSyntax::new("a party's public key (check for a mistyped digit)", text));
         }
         Ok(Self::from_bytes(bytes))
     }
+}
+
+/// About half of all 32-byte values are not Ed25519 keys, and payments to them would be lost. With a key of small order, such as
+/// 0, anybody can sign.
+pub(crate) fn is_usable_key(bytes: [u8; 32]) -> bool {
+    CompressedEdwardsY(bytes).decompress().is_some_and(|key| !key.is_small_order())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! Whoever has a pass can use it until it expires. It moves nothing: its message has a tag of its own.
 //!
-//! Deliberately absent: revocation. A pass is short-lived instead.
+//! A party that sets a signing policy revokes all its passes, and uses [`crate::policy::ReadCredential`] from then on.
 
 use std::fmt;
 use std::str::FromStr;
@@ -47,7 +47,9 @@ pub struct Pass {
 #[non_exhaustive]
 pub enum PassFault {
     /// The text or the bytes are no pass.
-    #[error("a read credential must be 304 hexadecimal digits: create one with `seriatim wallet pass`")]
+    #[error(
+        "a read credential must be 304 hexadecimal digits, or 450 or 452 under a signing policy: create one with `seriatim wallet pass`"
+    )]
     Malformed,
     /// It names another ledger or incarnation.
     #[error("the read credential is for another ledger or predates a restore: create a new one")]
@@ -140,11 +142,15 @@ impl fmt::Display for Pass {
 impl FromStr for Pass {
     type Err = PassFault;
 
-    /// Line breaks and spaces, as mail programs add them, do not matter.
     fn from_str(text: &str) -> Result<Self, PassFault> {
-        let digits: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
-        Self::decode(&hex::decode(digits).map_err(|_no_digits| PassFault::Malformed)?)
+        Self::decode(&decode_text(text)?)
     }
+}
+
+/// The bytes of a credential's text. Ignores the line breaks and spaces that mail programs add.
+pub(crate) fn decode_text(text: &str) -> Result<Vec<u8>, PassFault> {
+    let digits: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+    hex::decode(digits).map_err(|_no_digits| PassFault::Malformed)
 }
 
 #[cfg(test)]

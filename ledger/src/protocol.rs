@@ -17,6 +17,7 @@
 //! | 8 | a ledger can have governors, who sign every change of its settings; replicas check which ledger a transaction names |
 //! | 9 | a ledger can be private |
 //! | 10 | pruning waits for the required provers; a new prover key cannot skip a refuted or inconclusive batch |
+//! | 11 | parties can have signing policies |
 
 use std::fmt;
 
@@ -30,7 +31,7 @@ impl Protocol {
     /// The version with which every ledger starts.
     pub const FIRST: Self = Self(1);
     /// The newest version that this program knows.
-    pub const NEWEST: Self = Self(10);
+    pub const NEWEST: Self = Self(11);
     /// From this version on, bundles are packed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
@@ -50,6 +51,8 @@ impl Protocol {
     pub const PRIVACY: Self = Self(9);
     /// From this version on, batches are retained until they are attested ([`crate::setting::Setting::PruneUnattested`]).
     pub const PRUNING_WAITS: Self = Self(10);
+    /// From this version on, parties can have signing policies ([`crate::policy`]).
+    pub const POLICIES: Self = Self(11);
 
     /// The version with this number; `None` for 0.
     #[must_use]

@@ -268,11 +268,12 @@ rejections! {
     124 CommandMalformed {} => "A command must pay between two different parties, or settle valid terms.";
     /// The transaction belongs to an atomic group that is incomplete or out of order.
     125 GroupIncomplete {} => "Submit all members of the group together, in the order in which they were grouped.";
-    /// A signature is not valid for its signer and this transaction.
+    /// A signature is not valid for its signer and this transaction, or the signer has replaced the key.
     126 SignatureInvalid {
         /// Index of the signer.
         signer: u16,
-    } => "Sign the 48 bytes of `Body::signed_message` with the signer's key: a 16-byte tag, then the transaction \
+    } => "If the party has a signing policy, sign with its current keys, which `seriatim wallet policy show` lists. \
+         Otherwise sign the 48 bytes of `Body::signed_message` with the signer's key: a 16-byte tag, then the transaction \
          id (in a group, the hash that binds the id to the group). Sign again after any change to the body.";
     /// A note lacks its party's signature, matches none of the party's payments or terms, is a duplicate, or exceeds a
     /// limit.

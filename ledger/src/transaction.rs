@@ -3,6 +3,8 @@
 //! These types are plain data: anything that decodes is a [`Transaction`], valid or not. The types that prove that
 //! the rules were checked are in [`crate::check`].
 
+mod extension;
+
 use std::io::{self, Read, Write};
 
 use borsh::de::EnumExt;
@@ -18,6 +20,8 @@ use crate::note::Note;
 use crate::quantity::{LogTime, Quantity, Sequence};
 use crate::signature::{SigningKey, transaction_message};
 use crate::terms::Terms;
+
+use extension::Extension;
 
 pub use crate::signature::{SIGNATURE_BYTES, Signature};
 
@@ -308,6 +312,7 @@ impl Transaction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReceivedTransaction {
     transaction: Transaction,
+    extension: Option<Extension>,
     id: TransactionId,
     encoded_bytes: usize,
 }
@@ -320,7 +325,7 @@ impl ReceivedTransaction {
         append_canonical_bytes(&mut bytes, &transaction.body);
         let id = transaction_id(transaction.body.identifying(&bytes));
         append_canonical_bytes(&mut bytes, &transaction.signatures);
-        (Self { transaction, id, encoded_bytes: bytes.len() }, bytes)
+        (Self { transaction, extension: None, id, encoded_bytes: bytes.len() }, bytes)
     }
 
     /// Decodes exactly one transaction from its canonical bytes.
@@ -331,23 +336,24 @@ impl ReceivedTransaction {
         let mut rest = bytes;
         let body = Body::deserialize(&mut rest)?;
         let body_length = bytes.len().saturating_sub(rest.len());
-        let signatures = Vec::<Signature>::deserialize(&mut rest)?;
-        if !rest.is_empty() {
-            let message = format!("{} bytes follow the transaction", rest.len());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        }
         // the encoding is one-to-one, so the bytes read are the canonical bytes of the body
         let id = transaction_id(body.identifying(bytes.get(..body_length).unwrap_or_default()));
-        Ok(Self { transaction: Transaction { body, signatures }, id, encoded_bytes: bytes.len() })
+        let transaction = Transaction { body, signatures: Vec::deserialize(&mut rest)? };
+        let trailing =
+            || io::Error::new(io::ErrorKind::InvalidData, format!("{} bytes follow the transaction", rest.len()));
+        let extension =
+            (!rest.is_empty()).then(|| Extension::decode(rest, &transaction).ok_or_else(trailing)).transpose()?;
+        let id = extension.as_ref().map_or(id, |extension| extension.transaction_id(id));
+        Ok(Self { transaction, extension, id, encoded_bytes: bytes.len() })
     }
 
-    /// The decoded transaction.
+    /// The decoded transaction. It has no signatures if it [uses policies](Self::uses_policies).
     #[must_use]
     pub const fn transaction(&self) -> &Transaction {
         &self.transaction
     }
 
-    /// The decoded transaction, without its identifier and length.
+    /// As [`Self::transaction`], by value.
     #[must_use]
     pub fn into_transaction(self) -> Transaction {
         self.transaction

@@ -294,6 +294,50 @@ flaws! {
     ParallelRestoreUnchecked;
     /// A peer that has only been probed by an old copy of a disk rejects the original.
     OriginalDiskRejected;
+    /// A party's founding key still signs after the party has set a policy.
+    FoundingKeyNotRetired;
+    /// Signatures under a replaced policy still authorise a transaction.
+    RetiredPolicyAccepted;
+    /// A policy change takes effect only after its batch.
+    RotationWaitsForNextBatch;
+    /// One key satisfies any quorum.
+    ShortQuorumAccepted;
+    /// Keys outside the spend quorum authorise a transaction.
+    ForeignKeysAccepted;
+    /// The policy check stops at the first signer that has no policy.
+    SignerCheckEndsEarly;
+    /// Validators do not verify the signatures of policy keys.
+    PolicySignatureUnchecked;
+    /// The spend quorum changes a policy, instead of the admin quorum.
+    SpendKeysChangePolicy;
+    /// New keys enter a policy without signing the change.
+    KeyPossessionUnchecked;
+    /// A policy may require more keys than it has.
+    UnreachableThresholdAccepted;
+    /// A policy change applies although the policy that it names has been replaced.
+    PolicyChangeReplayed;
+    /// A vetoed recovery can be started again with its old signatures.
+    RecoveryReplayed;
+    /// A recovery completes before its delay has elapsed.
+    RecoveryDelayIgnored;
+    /// A leap of log time counts fully towards a recovery delay.
+    LeapCompletesRecovery;
+    /// A vetoed recovery stays pending.
+    VetoIgnored;
+    /// A read credential stays valid after the party's policy has changed.
+    RetiredCredentialAccepted;
+    /// An open stream continues after a policy change has revoked its read credential.
+    StreamOutlivesRotation;
+    /// A private ledger reveals a transaction's outcome to the sender of an unauthorised copy.
+    UnauthorisedDuplicateAnswered;
+    /// A gateway reports a definite rejection although a rotated counterparty can still sign the transaction.
+    UnauthorisedIsFinal;
+    /// After a restart or a snapshot, a replica treats parties with a stored policy as having none.
+    StoredPoliciesOverlooked;
+    /// A restored cluster serves clients although the restore may have revived a revoked key.
+    RestoreNotHeld;
+    /// A desk derives its marker secret from a party's current keys, so a rotation hides holds and cancellations.
+    MarkerSecretRederived;
 }
 
 impl fmt::Display for Flaw {

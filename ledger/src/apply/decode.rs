@@ -6,7 +6,7 @@ use super::{AdmittedBundle, component};
 use crate::bundle::BundleLayout;
 use crate::check::group_is_complete;
 use crate::effects::Effects;
-use crate::identifier::{NoteId, OutputId, TermsId};
+use crate::identifier::{NoteId, OutputId, Party, TermsId};
 use crate::parallel::{self, Parallel};
 use crate::protocol::Protocol;
 use crate::transaction::ReceivedTransaction;
@@ -65,6 +65,19 @@ impl DecodedBundle {
         effects.flat_map(|effects| effects.consumed.iter().chain(&effects.referenced)).map(|(id, _)| id)
     }
 
+    /// The parties whose policies applying reads, some of them repeatedly.
+    #[doc(hidden)]
+    pub fn parties(&self) -> impl Iterator<Item = &Party> {
+        self.members.iter().flatten().map(|member| &member.received).flat_map(|received| {
+            received
+                .transaction()
+                .body
+                .signers
+                .iter()
+                .chain(received.policy_change().map(|signed| &signed.change.party))
+        })
+    }
+
     /// The terms and notes for which applying searches the whole history. For terms that settle from allocations, it searches only
     /// since those were created.
     pub fn new_claims(&self) -> impl Iterator<Item = TermsId> {
@@ -76,8 +89,8 @@ impl DecodedBundle {
 }
 
 /// The decoded members, if all of them passed. Validators vouch for decoding and grouping, too. Both are checked
-/// again, because a wrong certificate must not stop a replica or split a group. Notes decode only once their version is
-/// active, because older programs cannot decode them.
+/// again, because a wrong certificate must not stop a replica or split a group. Notes and policies decode only once their
+/// version is active, because older programs cannot decode them.
 fn decode_passed(
     bundle: &AdmittedBundle<'_>,
     members: &Range<usize>,
@@ -89,7 +102,7 @@ fn decode_passed(
         }
         let range = bundle.layout.members().get(member)?.clone();
         let received = ReceivedTransaction::decode(bundle.bytes.get(range)?).ok()?;
-        (protocol >= Protocol::NOTES || received.transaction().body.notes.is_empty()).then_some(received)
+        (protocol >= received.protocol()).then_some(received)
     };
     let received: Vec<_> = members.clone().map(decode).collect::<Option<_>>()?;
     group_is_complete(&received).then_some(received)

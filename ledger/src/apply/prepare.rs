@@ -5,7 +5,7 @@ use flaws::{Flaw, is_planted};
 use crate::bundle::Submission;
 use crate::contract::Contract;
 use crate::effects::Effects;
-use crate::id_map::SeededIds;
+use crate::id_map::{IdMap, SeededIds};
 use crate::identifier::{TermsId, TransactionId};
 use crate::outcome::RecordedOutcome;
 use crate::parallel::{self, Parallel};
@@ -14,14 +14,17 @@ use crate::quantity::Sequence;
 use crate::transaction::{Body, Intent, ReceivedTransaction};
 use crate::view::{LedgerView, Place, ViewFault};
 
+use super::authority::{BatchPolicies, PolicyRefusal, PolicyView, check_signers};
 use super::decode::{DecodedBundle, DecodedMember};
 use super::{BatchContext, MemberResult, Placement, SequencedMember, Unit};
 
 /// A member that passed validation, with the state before the batch of everything that it touches. For a transaction
-/// that was sequenced before, only the earlier outcome is filled in.
+/// that was sequenced before, only the earlier outcome and the refusal are filled in.
 pub(super) struct PreparedMember<'a> {
     received: &'a ReceivedTransaction,
     prior: Option<(Sequence, RecordedOutcome)>,
+    /// Set if a signer's keys do not satisfy the policy that it had before the batch.
+    refusal: Option<Box<PolicyRefusal>>,
     pub(super) effects: &'a Effects,
     /// For each consumed output, its place if it is live; in input order.
     pub(super) consumed_live: Vec<Option<Place>>,
@@ -45,6 +48,10 @@ impl PreparedMember<'_> {
         &self.received.transaction().body
     }
 
+    fn is_duplicate(&self, placed_here: &IdMap<TransactionId, usize>) -> bool {
+        self.prior.is_some() || placed_here.contains_key(&self.id())
+    }
+
     const fn is_command(&self) -> bool {
         matches!(self.body().intent, Intent::Command(_))
     }
@@ -53,28 +60,34 @@ impl PreparedMember<'_> {
 /// Looks the members up in parallel. The result is `None` for a member that failed validation.
 pub(super) fn prepare_members<'a>(
     view: &dyn LedgerView,
+    policies: &dyn PolicyView,
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
     bundle: &'a DecodedBundle,
 ) -> Result<Vec<Option<PreparedMember<'a>>>, ViewFault> {
     let members: Vec<_> = bundle.members.iter().map(Option::as_deref).collect();
-    parallel::map(threads, &members, |member| member.map(|member| look_up(view, context, member)).transpose())
-        .into_iter()
-        .collect()
+    parallel::map(threads, &members, |member| {
+        member.map(|member| look_up(view, policies, context, member)).transpose()
+    })
+    .into_iter()
+    .collect()
 }
 
 fn look_up<'a>(
     view: &dyn LedgerView,
+    policies: &dyn PolicyView,
     context: &BatchContext<'_>,
     DecodedMember { received, effects }: &'a DecodedMember,
 ) -> Result<PreparedMember<'a>, ViewFault> {
     let may_have_outcome = view.may_have_outcome(&received.id(), received.transaction().body.valid_until);
     let prior = if may_have_outcome { view.outcome(&received.id())? } else { None };
     let prior = prior.filter(|_| !is_planted(Flaw::NoDeduplication));
+    let refusal = check_signers(policies, received)?.map(Box::new);
     if prior.is_some() {
         return Ok(PreparedMember {
             received,
             prior,
+            refusal,
             effects,
             consumed_live: Vec::new(),
             referenced_live: Vec::new(),
@@ -97,6 +110,7 @@ fn look_up<'a>(
     let noted: Vec<_> = effects.noted.iter().map(|note| (note.index_key(), Sequence::default())).collect();
     Ok(PreparedMember {
         prior: None,
+        refusal,
         noted_before: if noted.is_empty() { None } else { view.first_settled(&noted)? },
         consumed_live,
         referenced_live: effects.referenced.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?,
@@ -153,7 +167,36 @@ fn reason_for_no_place(prepared: &PreparedMember<'_>, context: &BatchContext<'_>
     }
 }
 
-/// Assigns a place to every new transaction. A transaction has only one outcome, so one that was sequenced before, or
+/// Whether every member of a submission satisfies the policies. Records the refusals if not. A policy change that passes is
+/// applied at position `next`, which is `None` if the submission gets no position in any case.
+fn authorize<'a>(
+    members: impl Iterator<Item = (usize, &'a PreparedMember<'a>)> + Clone,
+    placed_here: &IdMap<TransactionId, usize>,
+    next: Option<Sequence>,
+    policies: &mut BatchPolicies<'_>,
+) -> Result<bool, ViewFault> {
+    let mut first_refused = None;
+    for (index, (member, prepared)) in members.clone().enumerate() {
+        let refusal = match (prepared.received.policy_change(), next) {
+            // a change is never part of a group
+            (Some(signed), Some(next)) if !prepared.is_duplicate(placed_here) => {
+                policies.change(signed, prepared.body().valid_until, next)?
+            }
+            _ => policies.recheck(prepared.received, prepared.refusal.as_deref())?,
+        };
+        if let Some(refusal) = refusal {
+            first_refused.get_or_insert(index);
+            policies.effects.refusals.insert(member, refusal);
+        }
+    }
+    let Some(index) = first_refused else { return Ok(true) };
+    for (member, _) in members {
+        policies.effects.refusals.entry(member).or_insert(PolicyRefusal::GroupMember(index));
+    }
+    Ok(false)
+}
+
+/// Assigns a place to every new, authorised transaction. A transaction has only one outcome, so one that was sequenced before, or
 /// that occurs earlier in this bundle, is a duplicate.
 ///
 /// If some members of a group were sequenced before, alone or in another group, the group is barred: the other members
@@ -162,8 +205,9 @@ pub(super) fn place(
     members: &[Option<PreparedMember<'_>>],
     submissions: &[Submission],
     context: &BatchContext<'_>,
+    policies: &mut BatchPolicies<'_>,
     hashing: SeededIds,
-) -> Placement {
+) -> Result<Placement, ViewFault> {
     let mut placement = Placement {
         transactions: Vec::new(),
         units: Vec::new(),
@@ -172,17 +216,18 @@ pub(super) fn place(
         hashing,
     };
     let mut placed_here = hashing.map::<TransactionId, usize>(members.len());
+    let position = |record: usize| context.next.plus(u64::try_from(record).expect("bundles are small"));
     for submission in submissions {
         let first = placement.transactions.len();
-        let sequenced = |member: usize| {
-            let prepared = members.get(member).and_then(Option::as_ref);
-            prepared.is_some_and(|prepared| prepared.prior.is_some() || placed_here.contains_key(&prepared.id()))
-        };
-        let barred_by = submission.members.clone().position(sequenced);
-        let mut prepared = submission.members.clone().filter_map(|member| members.get(member)?.as_ref());
-        let reason_for_no_place = prepared.find_map(|prepared| reason_for_no_place(prepared, context));
-        for member in submission.members.clone() {
-            let Some(prepared) = members.get(member).and_then(Option::as_ref) else { continue };
+        // the members of a submission pass validation together or not at all
+        let passed = submission.members.clone().filter_map(|member| Some((member, members.get(member)?.as_ref()?)));
+        let barred_by = passed.clone().position(|(_, prepared)| prepared.is_duplicate(&placed_here));
+        let mut reason_for_no_place = passed.clone().find_map(|(_, prepared)| reason_for_no_place(prepared, context));
+        let next = reason_for_no_place.is_none().then(|| position(first));
+        if !authorize(passed.clone(), &placed_here, next, policies)? {
+            reason_for_no_place.get_or_insert(MemberResult::Rejected);
+        }
+        for (member, prepared) in passed {
             let result = match (&prepared.prior, placed_here.get(&prepared.id())) {
                 (Some((sequence, outcome)), _) => {
                     MemberResult::Duplicate { sequence: *sequence, outcome: outcome.clone() }
@@ -190,7 +235,7 @@ pub(super) fn place(
                 (None, Some(record)) => MemberResult::Sequenced(*record),
                 (None, None) => reason_for_no_place.clone().unwrap_or_else(|| {
                     let record = placement.transactions.len();
-                    let sequence = context.next.plus(u64::try_from(record).expect("bundles are small"));
+                    let sequence = position(record);
                     placed_here.insert(prepared.id(), record);
                     placement.transactions.push(SequencedMember { member, sequence, stamp: submission.stamp });
                     placement.has_commands |= prepared.is_command();
@@ -203,5 +248,5 @@ pub(super) fn place(
         }
         placement.units.push(Unit { places: first..placement.transactions.len(), barred_by });
     }
-    placement
+    Ok(placement)
 }

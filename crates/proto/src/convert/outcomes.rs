@@ -179,7 +179,7 @@ impl TransactionStatus {
             }
             Some((record, wire.batch))
         };
-        let body = Some(wire.body.clone()).filter(|bytes| !bytes.is_empty());
+        let body = [&wire.extended_body, &wire.body].into_iter().find(|bytes| !bytes.is_empty()).cloned();
         let forgotten_until = LogTime::from_unix_millis(wire.forgotten_until_ms);
         Ok(Self { sequenced, body, head, forgotten_until })
     }
@@ -189,10 +189,18 @@ impl From<&TransactionStatus> for wire::TransactionStatus {
     fn from(status: &TransactionStatus) -> Self {
         let (record, batch) =
             status.sequenced.as_ref().map(|(record, batch)| (encoded(record), *batch)).unwrap_or_default();
+        let bytes = status.body.clone().unwrap_or_default();
+        // Older clients cannot decode format 2, but can take the events from the unsigned transaction.
+        let (body, extended_body) = match ReceivedTransaction::decode(&bytes) {
+            Ok(received) if received.policy_change().is_some() => (Bytes::new(), bytes),
+            Ok(received) if received.uses_policies() => (encoded(received.transaction()), bytes),
+            Ok(_) | Err(_) => (bytes, Bytes::new()),
+        };
         Self {
             record,
             batch,
-            body: status.body.clone().unwrap_or_default(),
+            body,
+            extended_body,
             head: encoded(&status.head),
             forgotten_until_ms: status.forgotten_until.unix_millis(),
             reason: status.sequenced.as_ref().and_then(|(record, _)| reason_of(record)),

@@ -1,0 +1,111 @@
+//! A signer's approval of a transaction, and the rule that compares it with the signer's policy.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flaws::{Flaw, is_planted};
+
+use super::key::{KeyClaim, KeySignatures, PublicKey};
+use super::rules::{Policy, PolicyId};
+use crate::identifier::{AtomicGroupId, Party, TransactionId, tagged_hash_of};
+use crate::signature::{Signature, message, transaction_message};
+
+/// The most signatures in one transaction, over all its signers.
+pub const SIGNATURES_MAX: usize = 2_048;
+
+/// The message that a policy's keys sign for a transaction. It names the party and the policy, so the signature is invalid for
+/// another party that uses the same key, and after any change of the policy.
+#[must_use]
+pub fn authorization_message(
+    id: &TransactionId,
+    group: Option<&AtomicGroupId>,
+    party: &Party,
+    policy: &PolicyId,
+) -> [u8; 48] {
+    message(b"seriatim sign pt", &tagged_hash_of(b"seriatim approve", &[], &(id, group, party, policy)))
+}
+
+/// One signer's approval of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
+pub enum Authorization {
+    /// The signature of [`crate::Body::signed_message`] by a party without a policy.
+    FoundingKey(Signature),
+    /// Signatures of [`authorization_message`] by a spend quorum.
+    Policy {
+        /// The policy under which the keys signed.
+        id: PolicyId,
+        /// The keys and their signatures.
+        signatures: KeySignatures,
+    },
+}
+
+/// Why a signer's keys do not authorise a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum AuthorizationFault {
+    /// The founding key or the named policy has been replaced. These signatures can never become valid.
+    #[error("its keys were replaced by a newer signing policy: sign again with the current keys")]
+    Retired,
+    /// The named policy is newer than the one in force.
+    #[error("it signed under a policy that is not in force: submit the policy change first")]
+    UnknownPolicy,
+    /// A key is not a spend key.
+    #[error("{0} is not one of its spend keys: sign with the keys in its policy")]
+    ForeignKey(PublicKey),
+    /// This many signatures are missing.
+    #[error("too few of its spend keys have signed: collect {0} more")]
+    ShortQuorum(usize),
+}
+
+impl Authorization {
+    /// Compares the keys with the signer's policy, if it has one. Does not verify signatures.
+    ///
+    /// # Errors
+    /// If they do not satisfy it.
+    pub fn check(&self, current: Option<(&PolicyId, &Policy)>) -> Result<(), AuthorizationFault> {
+        let (id, signatures, (current, policy)) = match (self, current) {
+            (Self::FoundingKey(_), None) => return Ok(()),
+            (Self::FoundingKey(_), Some(_)) if is_planted(Flaw::FoundingKeyNotRetired) => return Ok(()),
+            (Self::FoundingKey(_), Some(_)) => return Err(AuthorizationFault::Retired),
+            (Self::Policy { .. }, None) => return Err(AuthorizationFault::UnknownPolicy),
+            (Self::Policy { id, signatures }, Some(current)) => (id, signatures, current),
+        };
+        if id.version > current.version {
+            return Err(AuthorizationFault::UnknownPolicy);
+        }
+        if id != current {
+            return if is_planted(Flaw::RetiredPolicyAccepted) { Ok(()) } else { Err(AuthorizationFault::Retired) };
+        }
+        if let Some(key) = signatures.keys().find(|key| !policy.spend.keys.contains(key)) {
+            return if is_planted(Flaw::ForeignKeysAccepted) {
+                Ok(())
+            } else {
+                Err(AuthorizationFault::ForeignKey(*key))
+            };
+        }
+        match policy.spend.missing(signatures) {
+            0 => Ok(()),
+            missing => Err(AuthorizationFault::ShortQuorum(missing)),
+        }
+    }
+
+    /// The signatures to verify, if this is the party's approval of that transaction.
+    #[must_use]
+    pub fn claims(&self, transaction: &TransactionId, group: Option<&AtomicGroupId>, party: &Party) -> Vec<KeyClaim> {
+        match self {
+            &Self::FoundingKey(signature) => {
+                vec![KeyClaim { key: (*party).into(), message: transaction_message(transaction, group), signature }]
+            }
+            Self::Policy { id, signatures } => {
+                let message = authorization_message(transaction, group, party, id);
+                signatures.iter().map(|(&key, &signature)| KeyClaim { key, message, signature }).collect()
+            }
+        }
+    }
+
+    /// The number of signatures.
+    #[must_use]
+    pub fn signature_count(&self) -> usize {
+        match self {
+            Self::FoundingKey(_) => 1,
+            Self::Policy { signatures, .. } => signatures.len(),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Read credentials of parties with and without a policy.
+
+use std::fmt;
+use std::str::FromStr;
+
+use borsh::BorshDeserialize;
+use flaws::{Flaw, is_planted};
+
+use super::key::{KeyClaim, PublicKey};
+use super::rules::PolicyId;
+use super::state::PolicyState;
+use crate::identifier::{append_canonical_bytes, canonical_bytes, tagged_hash_of};
+use crate::pass::{Pass, PassFault, UnsignedPass, decode_text};
+use crate::signature::{Signature, message};
+
+/// Lets its holder read a party's data on a private ledger, until it expires or the party's policy changes.
+///
+/// A credential that the founding key signed has the same bytes and text as a [`Pass`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct ReadCredential {
+    /// The ledger, the party and the expiry.
+    pub content: UnsignedPass,
+    /// The signature, not verified yet.
+    pub signature: Signature,
+    /// The policy, and its key that signed; `None` for the founding key.
+    pub policy_key: Option<(PolicyId, PublicKey)>,
+}
+
+impl ReadCredential {
+    /// The message that a key of this policy signs.
+    #[must_use]
+    pub fn message(content: &UnsignedPass, policy: &PolicyId) -> [u8; 48] {
+        message(b"seriatim sign pr", &tagged_hash_of(b"seriatim pass 2.", &[], &(content, policy)))
+    }
+
+    /// The credential with this key's signature of [`Self::message`].
+    #[must_use]
+    pub const fn new(content: UnsignedPass, policy: PolicyId, key: PublicKey, signature: Signature) -> Self {
+        Self { content, signature, policy_key: Some((policy, key)) }
+    }
+
+    /// The canonical bytes.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = canonical_bytes(&(self.content, self.signature));
+        if let Some(policy_key) = &self.policy_key {
+            append_canonical_bytes(&mut bytes, policy_key);
+        }
+        bytes
+    }
+
+    /// Reads the canonical bytes.
+    ///
+    /// # Errors
+    /// If the bytes are not exactly one credential.
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, PassFault> {
+        let malformed = |_unreadable| PassFault::Malformed;
+        let (content, signature) = BorshDeserialize::deserialize(&mut bytes).map_err(malformed)?;
+        let policy_key = (!bytes.is_empty()).then(|| borsh::from_slice(bytes)).transpose().map_err(malformed)?;
+        Ok(Self { content, signature, policy_key })
+    }
+
+    /// The signature to verify. A valid signature proves nothing without [`Self::is_current`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn claim(&self) -> KeyClaim {
+        let (key, message) = match self.policy_key {
+            Some((policy, key)) => (key, Self::message(&self.content, &policy)),
+            None => (self.content.party.into(), self.content.message()),
+        };
+        KeyClaim { key, message, signature: self.signature }
+    }
+
+    /// Whether the signing key may read for a party in this state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_current(&self, state: Option<&PolicyState>) -> bool {
+        match (&self.policy_key, state) {
+            _ if is_planted(Flaw::RetiredCredentialAccepted) => true,
+            (Some((id, key)), Some(state)) => *id == state.id && state.policy.may_read(key),
+            (None, None) => true,
+            (Some(_), None) | (None, Some(_)) => false,
+        }
+    }
+}
+
+impl From<Pass> for ReadCredential {
+    fn from(Pass { content, signature }: Pass) -> Self {
+        Self { content, signature, policy_key: None }
+    }
+}
+
+// Omits the signature, so that logs never contain a usable credential.
+impl fmt::Debug for ReadCredential {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = formatter.debug_struct("ReadCredential");
+        fields.field("content", &self.content).field("policy_key", &self.policy_key).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for ReadCredential {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&hex::encode(self.encode()))
+    }
+}
+
+impl FromStr for ReadCredential {
+    type Err = PassFault;
+
+    fn from_str(text: &str) -> Result<Self, PassFault> {
+        Self::decode(&decode_text(text)?)
+    }
+}

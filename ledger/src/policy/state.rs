@@ -1,0 +1,211 @@
+//! A party's replicated policy state, and the rules by which changes move it.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flaws::{Flaw, is_planted};
+
+use super::change::{PolicyAction, SignedPolicyChange};
+use super::key::PublicKey;
+use super::rules::{Policy, PolicyFault, PolicyId, Quorum};
+use crate::quantity::{LogTime, Sequence};
+
+/// The clock that measures recovery delays. It follows log time, but a gap between two batches counts for at most one hour, so
+/// that a clock leap cannot skip the time in which the owner may veto.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, BorshSerialize, BorshDeserialize)]
+pub struct RecoveryClock {
+    /// The counted time since the batch that activated [`crate::protocol::Protocol::POLICIES`], in milliseconds.
+    pub elapsed_ms: u64,
+    /// The log time of the last batch.
+    pub log_time: LogTime,
+}
+
+impl RecoveryClock {
+    /// The most that one gap between batches counts, in milliseconds.
+    pub const GAP_MS_MAX: u64 = 3_600_000;
+
+    /// The clock in the next batch, which has this log time. Configuration changes are batches, too.
+    #[must_use]
+    pub fn advanced_to(self, log_time: LogTime) -> Self {
+        let gap_ms = log_time.unix_millis().saturating_sub(self.log_time.unix_millis());
+        let counted_ms = if is_planted(Flaw::LeapCompletesRecovery) { gap_ms } else { gap_ms.min(Self::GAP_MS_MAX) };
+        Self { elapsed_ms: self.elapsed_ms.saturating_add(counted_ms), log_time: log_time.max(self.log_time) }
+    }
+}
+
+/// What the ledger stores for a party that has a policy.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
+pub struct PolicyState {
+    /// The id of the policy in force.
+    pub id: PolicyId,
+    /// The policy in force.
+    pub policy: Policy,
+    /// The log position of the change that activated the policy. It applies from the next position.
+    pub since: Sequence,
+    /// The number of the party's changes so far, of all kinds.
+    pub revision: u64,
+    /// The number of recoveries that were started under this policy.
+    pub attempts: u64,
+    /// The last of those recoveries, unless it was vetoed.
+    pub pending: Option<PendingRecovery>,
+}
+
+/// A recovery that has started, and has been neither vetoed nor completed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
+pub struct PendingRecovery {
+    /// The policy that it will activate.
+    pub policy: Policy,
+    /// The log time at which it started.
+    pub started_at: LogTime,
+    /// The value of [`RecoveryClock::elapsed_ms`] from which it can complete.
+    pub due_ms: u64,
+}
+
+/// A committed change. Records are never pruned.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct PolicyRecord {
+    /// The change's log position.
+    pub sequence: Sequence,
+    /// The log time of its batch.
+    pub log_time: LogTime,
+    /// The change with its signatures.
+    pub signed: SignedPolicyChange,
+    /// The party's state after the change.
+    pub state: PolicyState,
+}
+
+/// Why a change does not apply to a party's current state.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChangeRefusal {
+    /// The change names a policy that is not in force.
+    #[error(
+        "the change was prepared for another version of the party's policy: read the policy and prepare a new change"
+    )]
+    OtherPolicy,
+    /// The new policy is invalid.
+    #[error(transparent)]
+    Invalid(#[from] PolicyFault),
+    /// A quorum is incomplete.
+    #[error("too few {role} keys have signed the change: collect {missing} more")]
+    ShortQuorum {
+        /// `admin`, `new admin` or `recovery`.
+        role: &'static str,
+        /// The number of missing signatures.
+        missing: usize,
+    },
+    /// A new key has not proved possession.
+    #[error("the new key {0} has not signed the change: every new key must sign, to prove that someone holds it")]
+    UnprovedKey(PublicKey),
+    /// A key that has no part in the change has signed.
+    #[error("the key {0} has no part in this change: remove its signature")]
+    ForeignKey(PublicKey),
+    /// The party has no recovery keys.
+    #[error("the party has no recovery keys: only its admin keys can change its policy")]
+    NoRecoveryKeys,
+    /// The recovery does not have the next number.
+    #[error("this recovery was already started or is out of sequence: prepare a new one")]
+    OtherAttempt,
+    /// The named recovery is not pending.
+    #[error("this recovery is not pending: read the policy to see whether it was vetoed or replaced")]
+    NotPending,
+    /// The recovery delay has not elapsed.
+    #[error("the recovery delay has not elapsed: try again in {} seconds", remaining_ms.div_ceil(1_000))]
+    TooEarly {
+        /// The remaining delay in milliseconds.
+        remaining_ms: u64,
+    },
+    /// The transaction that relays the change has expired.
+    #[error("the transaction that relays the change has expired: submit the change again")]
+    Expired,
+}
+
+impl PolicyState {
+    /// The party's state after a change at this log position, in a batch with this clock. Does not verify signatures.
+    ///
+    /// # Errors
+    /// If the change does not apply to `current`, or lacks a signer.
+    pub fn after(
+        current: Option<&Self>,
+        signed: &SignedPolicyChange,
+        sequence: Sequence,
+        clock: RecoveryClock,
+    ) -> Result<Self, ChangeRefusal> {
+        let (change, current_id) = (&signed.change, current.map(|state| state.id));
+        if change.previous != current_id && !is_planted(Flaw::PolicyChangeReplayed) {
+            return Err(ChangeRefusal::OtherPolicy);
+        }
+        let revision = current.map_or(1, |state| state.revision.saturating_add(1));
+        let activate = |policy: &Policy| Self {
+            id: PolicyId::of(&change.party, current_id, policy),
+            policy: policy.clone(),
+            since: sequence,
+            revision,
+            attempts: 0,
+            pending: None,
+        };
+        let pending = |attempt: &u64| {
+            let state = current.filter(|state| state.attempts == *attempt);
+            state.and_then(|state| Some((state, state.pending.as_ref()?))).ok_or(ChangeRefusal::NotPending)
+        };
+        match &change.action {
+            PolicyAction::Set(policy) => {
+                let founding = Policy::single(change.party.into());
+                let old = current.map_or(&founding, |state| &state.policy);
+                let quorum = if is_planted(Flaw::SpendKeysChangePolicy) { &old.spend } else { &old.admin };
+                check_signers(signed, old, "admin", quorum).map(|()| activate(policy))
+            }
+            PolicyAction::StartRecovery { attempt, policy } => {
+                let state = current.ok_or(ChangeRefusal::NoRecoveryKeys)?;
+                let recovery = state.policy.recovery.as_ref().ok_or(ChangeRefusal::NoRecoveryKeys)?;
+                if state.attempts.checked_add(1) != Some(*attempt) && !is_planted(Flaw::RecoveryReplayed) {
+                    return Err(ChangeRefusal::OtherAttempt);
+                }
+                check_signers(signed, &state.policy, "recovery", &recovery.quorum)?;
+                let due_ms = clock.elapsed_ms.saturating_add(recovery.delay_ms);
+                let pending = Some(PendingRecovery { policy: policy.clone(), started_at: clock.log_time, due_ms });
+                Ok(Self { revision, attempts: *attempt, pending, ..state.clone() })
+            }
+            PolicyAction::Veto { attempt } => {
+                let (state, recovery) = pending(attempt)?;
+                check_signers(signed, &state.policy, "admin", &state.policy.admin)?;
+                Ok(Self { revision, pending: is_planted(Flaw::VetoIgnored).then(|| recovery.clone()), ..state.clone() })
+            }
+            PolicyAction::CompleteRecovery { attempt } => {
+                let (_, recovery) = pending(attempt)?;
+                if let Some(key) = signed.signatures.keys().next() {
+                    return Err(ChangeRefusal::ForeignKey(*key));
+                }
+                let remaining_ms = recovery.due_ms.saturating_sub(clock.elapsed_ms);
+                if remaining_ms > 0 && !is_planted(Flaw::RecoveryDelayIgnored) {
+                    return Err(ChangeRefusal::TooEarly { remaining_ms });
+                }
+                Ok(activate(&recovery.policy))
+            }
+        }
+    }
+}
+
+/// Checks that `quorum` has signed, and that the new policy, if there is one, cannot lock the party out.
+fn check_signers(
+    signed: &SignedPolicyChange,
+    old: &Policy,
+    role: &'static str,
+    quorum: &Quorum,
+) -> Result<(), ChangeRefusal> {
+    let (signatures, new) = (&signed.signatures, signed.change.action.policy());
+    let require = |role, quorum: &Quorum| match quorum.missing(signatures) {
+        0 => Ok(()),
+        missing => Err(ChangeRefusal::ShortQuorum { role, missing }),
+    };
+    new.map_or(Ok(()), Policy::check_limits)?;
+    let (old_keys, new_keys) = (old.keys(), new.map(Policy::keys).unwrap_or_default());
+    if let Some(key) = signatures.keys().find(|key| !old_keys.contains(key) && !new_keys.contains(key)) {
+        return Err(ChangeRefusal::ForeignKey(*key));
+    }
+    require(role, quorum)?;
+    let Some(new) = new.filter(|_| !is_planted(Flaw::KeyPossessionUnchecked)) else { return Ok(()) };
+    if let Some(key) = new_keys.difference(&old_keys).find(|key| !signatures.contains_key(key)) {
+        return Err(ChangeRefusal::UnprovedKey(*key));
+    }
+    // A retained key may have been lost since it proved possession.
+    require("new admin", &new.admin)
+}

@@ -1,0 +1,87 @@
+//! The nodes' signed statement that a policy was in force, for offline proofs.
+//!
+//! The keys in a transaction prove nothing by themselves: they are not part of its id, so a receipt does not cover them.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::rules::{Policy, PolicyId};
+use super::state::PolicyState;
+use crate::check::LedgerIdentity;
+use crate::head::HeadSignature;
+use crate::identifier::{ClusterId, Party, tagged_hash_of};
+use crate::quantity::Sequence;
+use crate::signature::{SignatureClaim, SigningKey, message};
+
+/// States that a party's policy applied to a range of log positions.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct PolicyStatement {
+    /// The ledger.
+    pub cluster: ClusterId,
+    /// The ledger's Raft group.
+    pub group: u16,
+    /// The party.
+    pub party: Party,
+    /// The policy's id.
+    pub id: PolicyId,
+    /// The policy.
+    pub policy: Policy,
+    /// The position of the change that activated the policy. The range starts after it.
+    pub since: Sequence,
+    /// The first position that the statement does not cover. The policy may have stayed in force.
+    pub until: Sequence,
+}
+
+impl PolicyStatement {
+    /// The statement that the policy in this state applied to all later positions before `until`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(
+        LedgerIdentity { cluster, group }: LedgerIdentity,
+        party: Party,
+        state: &PolicyState,
+        until: Sequence,
+    ) -> Self {
+        Self { cluster, group, party, id: state.id, policy: state.policy.clone(), since: state.since, until }
+    }
+
+    /// Whether the statement covers this log position.
+    #[must_use]
+    pub fn covers(&self, sequence: Sequence) -> bool {
+        self.since < sequence && sequence < self.until
+    }
+
+    /// Signs the statement with a node's key.
+    #[must_use]
+    pub fn sign(&self, key: &SigningKey) -> HeadSignature {
+        HeadSignature { node: key.party(), signature: key.sign(&self.message()) }
+    }
+
+    /// Whether this is the named node's signature of the statement.
+    #[must_use]
+    pub fn is_signed(&self, signed: &HeadSignature) -> bool {
+        SignatureClaim { signer: signed.node, message: self.message(), signature: signed.signature }.holds()
+    }
+
+    fn message(&self) -> [u8; 48] {
+        message(b"seriatim sign pf", &tagged_hash_of(b"seriatim inforce", &[], self))
+    }
+}
+
+/// A statement and the node signatures collected for it.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct SignedPolicyStatement {
+    /// The signed content.
+    pub statement: PolicyStatement,
+    /// The signatures, not verified yet. At most one per node counts.
+    pub signatures: Vec<HeadSignature>,
+}
+
+impl SignedPolicyStatement {
+    /// Combines the parts without verifying them.
+    #[must_use]
+    pub const fn new(statement: PolicyStatement, signatures: Vec<HeadSignature>) -> Self {
+        Self { statement, signatures }
+    }
+}
