@@ -41,17 +41,25 @@ pub enum KeyFault {
 /// # Errors
 /// If the file cannot be read, others have access to it, or it does not hold a seed.
 pub fn read_seed(path: &Path) -> Result<[u8; 32], KeyFault> {
-    let fault = |source| KeyFault::File { path: path.to_owned(), source };
-    if let Some(mode) = exposed(path).map_err(fault)? {
-        return Err(KeyFault::Exposed { path: path.to_owned(), mode });
-    }
-    let text = seams::files::read_text(path).map_err(fault)?;
+    let text = read_secret(path)?;
     let mut seed = [0; 32];
     match hex::decode_to_slice(text.trim(), &mut seed) {
         Ok(()) => Ok(seed),
         // drop the decoder's error: it quotes a part of the secret
         Err(_secret) => Err(KeyFault::Malformed { path: path.to_owned() }),
     }
+}
+
+/// Reads a text file that holds a secret. Its permissions are checked as in [`read_seed`].
+///
+/// # Errors
+/// If the file cannot be read, or others have access to it.
+pub fn read_secret(path: &Path) -> Result<String, KeyFault> {
+    let fault = |source| KeyFault::File { path: path.to_owned(), source };
+    if let Some(mode) = exposed(path).map_err(fault)? {
+        return Err(KeyFault::Exposed { path: path.to_owned(), mode });
+    }
+    seams::files::read_text(path).map_err(fault)
 }
 
 /// Writes a seed to a new file that only its owner can read. Never replaces a file.

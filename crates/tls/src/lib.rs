@@ -36,7 +36,7 @@ pub use dialler::{Dialler, connect_plain};
 pub use fault::TlsFault;
 pub use files::{Files, OwnFiles};
 pub use identity::{ApplicationProtocol, Identity};
-pub use key_file::{KeyFault, read_seed, write_seed};
+pub use key_file::{KeyFault, read_secret, read_seed, write_seed};
 pub use peer::{Peer, PeerSlot};
 pub use resolver::{lookup_delay, lookup_problems, prefetch, resolve, timeout_excluding_lookup, with_lookup_problem};
 pub use role::{Role, RoleSyntax};
