@@ -116,6 +116,15 @@ pub enum ChangeRefusal {
     /// The transaction that relays the change has expired.
     #[error("the transaction that relays the change has expired: submit the change again")]
     Expired,
+    /// The change names another ledger.
+    #[error("the change was prepared for another ledger: connect to that ledger, or prepare a new change")]
+    OtherLedger,
+    /// A signature does not match the change.
+    #[error("the signature of {0} is not valid for this change: have that key sign again")]
+    FalseSignature(PublicKey),
+    /// The ledger's protocol version is too old.
+    #[error("the ledger does not support signing policies yet: its operator must upgrade it to protocol 11")]
+    NotActive,
 }
 
 impl PolicyState {
