@@ -1,10 +1,10 @@
 //! Applies a certified bundle: admits it, computes its effects, and installs them in memory.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
-use ledger::apply::{self, AdmissionFault, AdmittedBundle, BatchContext, BatchEffects, MemberResult};
+use ledger::apply::{
+    self, AdmissionFault, AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, PolicyEffects, PolicyView,
+};
 use ledger::bundle;
 use ledger::certificate::Certificate;
 use ledger::entry::{CertifiedBundle, Configuration, LogEntry, LogPayload};
@@ -20,6 +20,29 @@ use super::{AppliedEntry, BatchRecord, CoreRow, EntryResult, LedgerState, Memory
 
 /// The largest bundle that [`LedgerState::try_apply`] takes, unpacked: about thirty transactions, and 200 µs.
 const AT_ONCE_BYTES_MAX: usize = 24 * 1024;
+
+/// Everything that a bundle changes.
+pub(super) struct BundleEffects {
+    batch: BatchEffects,
+    policies: PolicyEffects,
+    /// For each policy change, whether its party had a pending recovery before the batch.
+    were_pending: Vec<bool>,
+}
+
+impl BundleEffects {
+    pub(super) fn of(
+        view: &dyn LedgerView,
+        before: &dyn PolicyView,
+        threads: &dyn Parallel,
+        context: &BatchContext<'_>,
+        decoded: &DecodedBundle,
+    ) -> Result<Self, ViewFault> {
+        let (batch, policies) = apply::apply_with_policies(view, before, threads, context, decoded)?;
+        let states = policies.records.iter().map(|record| before.policy(&record.signed.change.party));
+        let were_pending = states.map(|state| Ok(state?.is_some_and(|state| state.pending.is_some())));
+        Ok(Self { were_pending: were_pending.collect::<Result<_, ViewFault>>()?, batch, policies })
+    }
+}
 
 impl LedgerState {
     /// As [`Self::apply`], for a thread that must not wait. It takes only a small bundle that needs nothing from the disk, while
@@ -41,8 +64,8 @@ impl LedgerState {
             return None;
         };
         let digest = admitted.layout().digest();
-        let (results, batch, head) = memory.install(effects, certified.bundle, log_time, &position);
-        Some(AppliedEntry { bundle: Some(digest), result: EntryResult::Applied { results, batch }, head })
+        let (result, head) = memory.install(effects, certified.bundle, log_time, &position);
+        Some(AppliedEntry { bundle: Some(digest), result, head })
     }
 
     pub(super) fn apply_bundle(
@@ -70,8 +93,8 @@ impl LedgerState {
         let effects = self.effects(&view, &memory.core, threads, &admitted, log_time)?;
         let digest = admitted.layout().digest();
         drop(memory);
-        let (results, batch, head) = self.write().install(effects, certified.bundle, log_time, &position);
-        Ok(AppliedEntry { bundle: Some(digest), result: EntryResult::Applied { results, batch }, head })
+        let (result, head) = self.write().install(effects, certified.bundle, log_time, &position);
+        Ok(AppliedEntry { bundle: Some(digest), result, head })
     }
 
     pub(super) fn admit<'a>(
@@ -86,13 +109,14 @@ impl LedgerState {
 
     pub(super) fn effects(
         &self,
-        view: &dyn LedgerView,
+        view: &(impl LedgerView + PolicyView),
         core: &CoreRow,
         threads: &dyn Parallel,
         admitted: &AdmittedBundle<'_>,
         log_time: LogTime,
-    ) -> Result<BatchEffects, ViewFault> {
-        apply::apply(view, threads, &self.context(core, log_time), admitted)
+    ) -> Result<BundleEffects, ViewFault> {
+        let decoded = DecodedBundle::decode(admitted, threads, core.configuration.protocol);
+        BundleEffects::of(view, view, threads, &self.context(core, log_time), &decoded)
     }
 
     pub(super) fn context<'a>(&'a self, core: &'a CoreRow, log_time: LogTime) -> BatchContext<'a> {
@@ -121,18 +145,20 @@ pub(super) fn next_log_time(core: &CoreRow, stamped: LogTime) -> LogTime {
 impl Memory {
     pub(super) fn install(
         &mut self,
-        effects: BatchEffects,
+        BundleEffects { batch: effects, policies, were_pending }: BundleEffects,
         bundle: Vec<u8>,
         log_time: LogTime,
         position: &Bytes,
-    ) -> (Vec<MemberResult>, Option<Arc<BatchRecord>>, Head) {
+    ) -> (EntryResult, Head) {
+        let PolicyEffects { records: changes, refusals } = policies;
         self.move_to(position);
         let Some(first) = effects.records.first() else {
             assert!(
                 effects.created.is_empty() && effects.consumed.is_empty(),
                 "only sequenced transactions change outputs"
             );
-            return (effects.results, None, *self.core.commitments.head());
+            let result = EntryResult::Applied { results: effects.results, batch: None, refusals };
+            return (result, *self.core.commitments.head());
         };
         assert_eq!(
             first.sequence,
@@ -142,6 +168,10 @@ impl Memory {
         assert_eq!(effects.leaves.len(), effects.records.len(), "every outcome enters the Merkle log");
         let epoch = self.core.configuration.validators.epoch;
         self.core.advance_history(log_time, effects.expired_by);
+        self.core.advance_recovery_clock(log_time);
+        for (record, was_pending) in changes.into_iter().zip(were_pending) {
+            self.add_policy_change(record, was_pending);
+        }
         let tiles: Vec<(TileId, Vec<u8>)> = self.core.commitments.advance(&effects, log_time, epoch);
         let head = *self.core.commitments.head();
         self.core.live_outputs = live_after(self.core.live_outputs, &effects);
@@ -154,7 +184,7 @@ impl Memory {
         }
         let (record, results) = BatchRecord::of_bundle(head, bundle, effects);
         let batch = self.current.add_batch(record, tiles);
-        (results, Some(batch), head)
+        (EntryResult::Applied { results, batch: Some(batch), refusals }, head)
     }
 }
 

@@ -13,7 +13,7 @@ use storage::{DetachedContent, DetachedTables, SnapshotSink, StorageFault, Table
 
 use super::export::RowChunk;
 use super::remnants::{FIRST_WHOLE, FirstWhole};
-use super::{LedgerState, StateFault, StatePart, codec, lock, parts, tables};
+use super::{LedgerState, StateFault, StatePart, codec, lock, parts, policies, tables};
 
 /// A state that is being received. Dropping it leaves the present one untouched.
 #[derive(Debug)]
@@ -110,6 +110,13 @@ impl LedgerState {
         if !lock(&import.evidence).is_before(history) || core.evidence.as_ref().is_some_and(|it| !it.leads_to(history))
         {
             return Err(StateFault::ImportRefused("its evidence for provers does not fit its history"));
+        }
+        match policies::load(&|prefix, from, limit| import.tables.scan(Table::Meta, prefix, from, limit), &core) {
+            // this node's own tables need no repair
+            Err(StateFault::PoliciesCorrupt(_)) => {
+                return Err(StateFault::ImportRefused("its signing policies are corrupt"));
+            }
+            loaded => drop(loaded?),
         }
         (core.position, core.proofs) = (import.field(parts::POSITION)?, import.field(parts::PROOFS)?);
         let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no log position"))?;

@@ -1,5 +1,9 @@
 //! A view for a thread that must not wait for the disk: it answers from memory, or fails.
 
+use std::sync::Arc;
+
+use ledger::apply::PolicyView;
+use ledger::policy::{PolicyState, RecoveryClock};
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 
@@ -19,6 +23,16 @@ fn on_disk<T>() -> Result<T, ViewFault> {
 impl InMemory<'_> {
     fn is_recent(&self, id: &TransactionId) -> bool {
         self.0.overlays().any(|overlay| overlay.transactions.contains_key(id))
+    }
+}
+
+impl PolicyView for InMemory<'_> {
+    fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
+        self.0.policy_in_memory(party).map_or_else(on_disk, Ok)
+    }
+
+    fn recovery_clock(&self) -> RecoveryClock {
+        self.0.recovery_clock()
     }
 }
 

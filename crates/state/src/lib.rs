@@ -22,6 +22,7 @@ mod first_use;
 mod flush;
 mod governance;
 mod history;
+mod hold;
 mod import;
 mod in_memory;
 mod key_filter;
@@ -29,6 +30,7 @@ mod live;
 mod overlay;
 mod owners;
 mod parts;
+mod policies;
 mod prepared;
 mod proposals;
 mod proposed;
@@ -42,13 +44,13 @@ mod spent;
 mod tables;
 mod verified;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use ledger::apply::{AdmissionFault, BatchEffects, MemberResult};
+use ledger::apply::{AdmissionFault, BatchEffects, MemberResult, PolicyRefusal};
 use ledger::batch::BatchFault;
 use ledger::check::LedgerIdentity;
 use ledger::commitments::Commitments;
@@ -76,11 +78,14 @@ pub use export::{ChunkEntry, ChunkList, StateCopy, StateHashes, part_hash};
 pub use governance::PAGE_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
+pub use hold::{HoldUpdate, RestoreHold};
 pub use import::StateImport;
 use key_filter::KeyFilter;
 pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
 pub use parts::StatePart;
+use policies::PolicyIndex;
+pub use policies::{PolicyCheckpoint, PolicySummary};
 pub use prepared::PreparedBundle;
 pub use proposals::{OpenProposal, OpenProposals, PAGE_MAX as PROPOSALS_MAX};
 pub use registry::{DiskLineage, DiskRecord, Incarnation, Registry, RegistryUpdate, StaleDisk, Start};
@@ -153,6 +158,11 @@ pub enum StateFault {
         /// Live outputs that should be there.
         expected: u64,
     },
+    /// A row of the signing policies is missing or altered.
+    #[error(
+        "the stored signing policies are corrupt: {0}. Replace these tables from a healthy node or an intact backup"
+    )]
+    PoliciesCorrupt(&'static str),
     /// The ledger's protocol version is newer than this program knows.
     #[error(
         "the ledger uses protocol version {active}, but this binary supports versions up to {newest}: start a newer \
@@ -179,13 +189,13 @@ pub enum StateFault {
 }
 
 impl StateFault {
-    /// Whether the store reported corruption.
+    /// Whether the tables are corrupt, so that a repair would help.
     #[must_use]
     pub fn is_corruption(&self) -> bool {
         if let Self::View(ViewFault(source)) = self {
             return source.downcast_ref().is_some_and(Self::is_corruption);
         }
-        matches!(self, Self::Storage(fault) if fault.is_corruption())
+        matches!(self, Self::PoliciesCorrupt(_)) || matches!(self, Self::Storage(fault) if fault.is_corruption())
     }
 }
 
@@ -215,6 +225,8 @@ pub enum EntryResult {
         results: Vec<MemberResult>,
         /// The resulting batch.
         batch: Option<Arc<BatchRecord>>,
+        /// The members that the signing policies do not admit.
+        refusals: BTreeMap<usize, PolicyRefusal>,
     },
     /// A bundle was not admitted and had no effect.
     PassedOver(AdmissionFault),
@@ -227,7 +239,7 @@ pub enum EntryResult {
     Attested(Result<Option<Alarm>, AttestationRefusal>),
     /// The registry was updated.
     RegistryUpdated,
-    /// The entry was empty, or [`SEAL_ENTRY`], or a bundle while a restore waits for the governors.
+    /// The entry was empty, [`SEAL_ENTRY`], a [`HoldUpdate`], or a bundle while a restore waits for the governors.
     Nothing,
 }
 
@@ -290,6 +302,7 @@ struct Memory {
     flushed: Option<Flushed>,
     /// The ids that the store has in `Transactions`.
     stored_ids: Arc<KeyFilter>,
+    policy_index: PolicyIndex,
     /// Replaced whenever changes leave memory. Only its identity matters.
     generation: Arc<()>,
 }
@@ -299,6 +312,7 @@ impl Memory {
     fn over(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
         let stored_ids = Arc::new(KeyFilter::of(kv)?);
         Ok(Self {
+            policy_index: policies::load(&|prefix, from, limit| kv.scan(Table::Meta, prefix, from, limit), &core)?,
             current: Overlay::after(&core.history),
             core,
             sealed: None,
@@ -355,6 +369,12 @@ struct CoreRow {
     /// Whether pruning ignores the provers. Has a row of its own from protocol 10 on.
     #[borsh(skip)]
     prunes_unattested: bool,
+    /// From protocol 11 on. Has a row of its own too.
+    #[borsh(skip)]
+    policies: Option<PolicySummary>,
+    /// Has a row of its own too, once a restore has been held.
+    #[borsh(skip)]
+    hold: Option<Arc<RestoreHold>>,
 }
 
 impl CoreRow {
@@ -375,6 +395,8 @@ impl CoreRow {
             is_private: false,
             evidence: None,
             prunes_unattested: false,
+            policies: None,
+            hold: None,
         }
     }
 
@@ -435,7 +457,7 @@ impl CoreRow {
 
 impl LedgerState {
     /// Opens the state in `kv`, or starts an empty ledger if there is none. Checks all live outputs against the head,
-    /// which takes about a second per million.
+    /// which takes about a second per million, and the signing policies against their digest.
     ///
     /// # Errors
     /// The store fails, holds another ledger, or does not match its head.
@@ -571,6 +593,9 @@ impl LedgerState {
         if let Some(update) = RegistryUpdate::decode(bytes).filter(|_| self.protocol_newest >= Protocol::REGISTRY) {
             return Ok(self.update_registry(&update.map_err(unreadable)?, &position));
         }
+        if let Some(update) = HoldUpdate::decode(bytes).filter(|_| self.protocol_newest >= Protocol::POLICIES) {
+            return self.update_hold(&update.map_err(unreadable)?, &position);
+        }
         let entry = LogEntry::decode(bytes, self.protocol_newest).map_err(unreadable)?;
         match entry.payload {
             LogPayload::Bundle(_) if self.awaits_governors() => {
@@ -616,6 +641,7 @@ impl LedgerState {
             assert_eq!(epoch, memory.core.configuration.validators.epoch + 1, "every change begins the next epoch");
             memory.core.advance_history(log_time, LogTime::ZERO);
             let signed = memory.core.activate(accepted);
+            memory.core.advance_recovery_clock(log_time);
             memory.current.signed_changes.extend(signed);
             let tiles = memory.core.commitments.advance(&BatchEffects::default(), log_time, epoch);
             assert!(tiles.is_empty(), "a change of the configuration adds no leaf");
@@ -674,8 +700,8 @@ impl LedgerState {
         proposals::catch_up(&*self.kv, core.commitments.head().batch, &self.limits)?;
         first_use::catch_up(&*self.kv, &core, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
-        *lock(&self.durable) = DurableState::of(&core);
         *memory = Memory::over(&*self.kv, core)?;
+        *lock(&self.durable) = DurableState::of(&memory.core);
         Ok(position)
     }
 

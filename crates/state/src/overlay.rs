@@ -20,6 +20,7 @@ use super::codec::{self, OwnerKey, OwnerPrefix};
 use super::first_use::FirstUses;
 use super::live::LiveChange;
 use super::owners::{OwnerChanges, Owners};
+use super::policies::RecentPolicies;
 use super::proposed::Proposed;
 use super::spent::Spent;
 use super::{BatchRecord, StateFault};
@@ -43,6 +44,7 @@ pub(super) struct Overlay {
     /// The first description of each asset here, and its place in the order.
     pub(super) descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
     pub(super) first_uses: FirstUses,
+    pub(super) policies: RecentPolicies,
     /// The governors' changes by their numbers.
     pub(super) signed_changes: BTreeMap<u64, SignedChange>,
     pub(super) batches: BTreeMap<u64, Arc<BatchRecord>>,
@@ -129,9 +131,9 @@ impl Overlay {
         self.live.len() + self.spent.len() + self.transactions.len() + self.refunds.len()
     }
 
-    /// Bytes of batches.
+    /// Bytes of batches and policy changes.
     pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.policies.bytes
     }
 
     /// Approximate size of all rows and their keys, in bytes.
@@ -144,7 +146,7 @@ impl Overlay {
             + self.spent.len() * SPENT_BYTES
             + (self.transactions.len() + self.refunds.len()) * TRANSACTION_BYTES
             + self.batches.len() * BATCH_BYTES
-            + self.bytes
+            + self.bytes()
     }
 
     /// Adds a batch's changes to the unspent set. `older` is the overlay before this one, if there is one.

@@ -8,7 +8,7 @@ use ledger::effects::Refund;
 use storage::{DetachedTables, StorageFault, Table};
 
 use super::remnants::FirstWhole;
-use super::{CoreRow, StateFault, attestations, codec, first_use, proposals, prune, remnants, tables};
+use super::{CoreRow, StateFault, attestations, codec, first_use, hold, proposals, prune, remnants, tables};
 
 /// Keys in `Meta` of two fields of the core, which travel apart from it.
 pub(super) const POSITION: &[u8] = b"position";
@@ -21,7 +21,7 @@ pub(super) const SCRATCH: &[u8] = b"scratch";
 pub enum StatePart {
     /// All that decides outcomes, the settings, and the history. It follows from the batches alone.
     Ledger,
-    /// The position in the log, the members, and the registry.
+    /// The position in the log, the members, the registry, and the restore hold.
     Cluster,
     /// The attestations, the provers' progress, and the evidence that is retained from before the history.
     Proofs,
@@ -76,7 +76,7 @@ impl StatePart {
             Table::Meta => match key {
                 prune::FIRST_STORED | remnants::FIRST_WHOLE => return None,
                 _ if key.starts_with(SCRATCH) => return None,
-                POSITION | tables::REGISTRY | tables::RESTORED => Self::Cluster,
+                POSITION | tables::REGISTRY | tables::RESTORED | hold::HOLD => Self::Cluster,
                 PROOFS | tables::EVIDENCE => Self::Proofs,
                 _ if proposals::owns(key) => Self::Proposals,
                 _ if first_use::owns(key) => Self::FirstUses,

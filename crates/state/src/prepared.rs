@@ -14,9 +14,9 @@ use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 use storage::Table;
 
-use super::bundles::next_log_time;
+use super::bundles::{BundleEffects, next_log_time};
 use super::tables::View;
-use super::{AppliedEntry, EntryResult, LedgerState, StateFault, codec};
+use super::{AppliedEntry, LedgerState, StateFault, codec};
 
 /// A log entry with a bundle, ready to be applied.
 #[derive(Debug)]
@@ -56,11 +56,17 @@ impl LedgerState {
 
     fn prefetch(&self, decoded: &DecodedBundle) -> Option<Prefetched> {
         let (inputs, mut claims) = (Vec::from_iter(decoded.inputs().copied()), Vec::from_iter(decoded.new_claims()));
+        let mut uncached = Vec::new();
         let (ids, filter, generation) = self.view(|view| {
+            uncached.extend(decoded.parties().filter(|party| view.policy_in_memory(party).is_none()));
             claims.retain(|key| view.recent_claim(key).is_none());
             let ids: Vec<&OutputId> = inputs.iter().filter(|id| !view.has_changed(id)).collect();
             (ids, Arc::clone(&view.memory.stored_ids), Arc::clone(&view.memory.generation))
         });
+        // this only warms the cache: a policy may change before the bundle's turn
+        for party in uncached {
+            self.view(|view| view.policy_state(party)).ok()?;
+        }
         let (doubtful, mut unclaimed): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|key| filter.may_have(key.as_bytes()));
         let rows = self.stored_rows(Table::Transactions, doubtful.iter().map(TermsId::as_bytes))?;
@@ -102,10 +108,10 @@ impl LedgerState {
         std::hint::black_box(stored.inputs.iter().filter_map(|id| view.recent_place(id)?).max());
         let view = PrefetchedView { view, stored: if is_fresh { stored } else { Prefetched::default() } };
         let log_time = next_log_time(&memory.core, stamped);
-        let effects = ledger::apply::apply_decoded(&view, threads, &self.context(&memory.core, log_time), &decoded)?;
+        let effects = BundleEffects::of(&view, &view.view, threads, &self.context(&memory.core, log_time), &decoded)?;
         drop(memory);
-        let (results, batch, head) = self.write().install(effects, bundle, log_time, position);
-        let (bundle, result) = (Some(decoded.layout().digest()), EntryResult::Applied { results, batch });
+        let (result, head) = self.write().install(effects, bundle, log_time, position);
+        let bundle = Some(decoded.layout().digest());
         Ok(Some((AppliedEntry { bundle, result, head }, decoded)))
     }
 }

@@ -3,7 +3,7 @@
 use ledger::apply::AdmittedBundle;
 use ledger::parallel::Serial;
 
-use super::{BatchRecord, ChangeSource, LedgerState, StateFault};
+use super::{BatchRecord, ChangeSource, EntryResult, LedgerState, StateFault};
 
 impl LedgerState {
     /// Executes the next batch again, and checks that this gives the same record, head included.
@@ -17,7 +17,8 @@ impl LedgerState {
             self.configure(change, ChangeSource::Record, log_time, position)?.head == record.head
         } else if let Ok(admitted) = AdmittedBundle::recorded(&record.bundle, record.members(), &self.limits) {
             let effects = self.view(|view| self.effects(view, &view.memory.core, &Serial, &admitted, log_time))?;
-            self.write().install(effects, record.bundle.clone(), log_time, &position).1.as_deref() == Some(record)
+            let (result, _) = self.write().install(effects, record.bundle.clone(), log_time, &position);
+            matches!(result, EntryResult::Applied { batch: Some(redone), .. } if *redone == *record)
         } else {
             false
         };

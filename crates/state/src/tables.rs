@@ -23,7 +23,9 @@ use super::codec::{self, OwnerKey, SpentKey, SpentMark};
 use super::live::LiveChange;
 use super::overlay::Overlay;
 use super::references::Claim;
-use super::{BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance};
+use super::{
+    BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance, hold, policies,
+};
 
 /// Key in `Meta` of the core: all values besides rows.
 pub(super) const CORE: &[u8] = b"core";
@@ -71,6 +73,12 @@ pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> 
         let is_allowed = meta(PRUNE_UNATTESTED)?.and_then(|row| borsh::from_slice(&row).ok());
         core.prunes_unattested = is_allowed.ok_or(StateFault::Row("meta/prune-unattested"))?;
     }
+    if (Protocol::POLICIES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
+        let summary = meta(policies::SUMMARY)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.policies = Some(summary.ok_or(StateFault::Row("meta/policies"))?);
+    }
+    let hold = meta(hold::HOLD)?.map(|row| borsh::from_slice(&row).map(Arc::new));
+    core.hold = hold.transpose().map_err(|_reason| StateFault::Row("meta/restore-hold"))?;
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
         return Err(StateFault::OtherLedger);
@@ -190,6 +198,13 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     if let Some(evidence) = &core.evidence {
         encode(&|row| append_canonical_bytes(row, evidence), changes, Table::Meta, EVIDENCE);
         encode(&|row| row.push(core.prunes_unattested.into()), changes, Table::Meta, PRUNE_UNATTESTED);
+    }
+    overlay.policies.emit(changes);
+    if let Some(summary) = &core.policies {
+        encode(&|row| append_canonical_bytes(row, summary), changes, Table::Meta, policies::SUMMARY);
+    }
+    if let Some(hold) = &core.hold {
+        encode(&|row| append_canonical_bytes(row, &**hold), changes, Table::Meta, hold::HOLD);
     }
     if core.is_private {
         encode(&|row| row.push(1), changes, Table::Meta, PRIVATE);
@@ -476,7 +491,7 @@ fn check_retained(batch: u64, earliest_batch: u64) -> Result<(), StateFault> {
     if (1..earliest_batch).contains(&batch) { Err(StateFault::Pruned { earliest_batch }) } else { Ok(()) }
 }
 
-fn view_fault(fault: StateFault) -> ViewFault {
+pub(super) fn view_fault(fault: StateFault) -> ViewFault {
     ViewFault(Box::new(fault))
 }
 

@@ -35,6 +35,7 @@ pub(super) fn state(fault: StateFault) -> Problem {
         | StateFault::Entry { .. }
         | StateFault::View(_)
         | StateFault::Inconsistent { .. }
+        | StateFault::PoliciesCorrupt(_)
         | StateFault::NewerProtocol { .. }
         | StateFault::NotRedone { .. }
         | StateFault::ImportRefused(_)

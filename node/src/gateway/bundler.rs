@@ -276,7 +276,7 @@ async fn order(
             span.past("apply", decided.began, decided.ended);
         }
         match decided.as_deref().map(|decided| &decided.entry) {
-            Some(AppliedEntry { result: EntryResult::Applied { results, batch }, .. }) => {
+            Some(AppliedEntry { result: EntryResult::Applied { results, batch, .. }, .. }) => {
                 assert_eq!(results.len(), layout.members().len(), "every member of an applied bundle has a result");
                 let batch = batch.as_ref().map(|batch| (batch.head.batch, batch.records.as_slice()));
                 answers.applied = batch.map(|(number, _)| (number, Instant::now()));

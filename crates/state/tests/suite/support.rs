@@ -117,7 +117,7 @@ impl TestReplica {
     pub(crate) fn submit_any(&mut self, transactions: &[Transaction]) -> (Vec<MemberResult>, Vec<OutcomeRecord>) {
         let bundle = bundle_of(self.state(), transactions);
         match self.apply(LogPayload::Bundle(bundle)) {
-            EntryResult::Applied { results, batch } => {
+            EntryResult::Applied { results, batch, .. } => {
                 (results, batch.map_or_else(Vec::new, |batch| batch.records.clone()))
             }
             other @ (EntryResult::PassedOver(_)

@@ -1,0 +1,155 @@
+//! The restore hold, which keeps keys that a restore may have revived from being used.
+//!
+//! The hold is replicated beside the ledger, like the registry: an update makes no batch. Gateways and the leader enforce it.
+//!
+//! Invariants:
+//! 1. The hold decides no outcome, so replicas cannot diverge over it.
+//! 2. After the restore, no party's access is ever withdrawn. A lagging gateway is therefore only stricter than the leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use ledger::identifier::append_canonical_bytes;
+use ledger::policy::PolicyChange;
+use ledger::protocol::Protocol;
+use ledger::{Hash, Party};
+
+use super::{AppliedEntry, CoreRow, EntryResult, LedgerState, StateFault};
+
+/// The key in `Meta`. Only a ledger that has been held has this row.
+pub(super) const HOLD: &[u8] = b"restore-hold";
+/// The first bytes of an update: the protocol version that a binary must support, no log time, and a tag of its own. The version
+/// need not be active, because the backup may be older.
+const ENTRY_PREFIX: [u8; 10] = [Protocol::POLICIES.number(), 0, 0, 0, 0, 0, 0, 0, 0, 5];
+
+/// What a restored cluster refuses.
+#[derive(Debug, Clone, PartialEq, Eq, Default, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct RestoreHold {
+    /// Whether the cluster is closed to all parties.
+    pub is_closed: bool,
+    /// The parties that stay blocked when the cluster opens, each until the changes with these hashes have committed.
+    pub blocked: BTreeMap<Party, BTreeSet<Hash>>,
+}
+
+impl RestoreHold {
+    /// Whether the party's keys must not be accepted.
+    #[must_use]
+    pub fn blocks(&self, party: &Party) -> bool {
+        self.is_closed || self.blocked.contains_key(party)
+    }
+
+    /// Whether a blocked party is waiting for this change.
+    #[must_use]
+    pub fn awaits(&self, change: &PolicyChange) -> bool {
+        self.blocked.get(&change.party).is_some_and(|awaited| awaited.contains(&change.hash()))
+    }
+}
+
+/// A log entry that changes the hold. Repeating it has no further effect.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum HoldUpdate {
+    /// Keeps the change's party blocked until the change has committed. It has no effect on a party that already has access.
+    Await(Box<PolicyChange>),
+    /// Opens the cluster.
+    Resume {
+        /// Blocked parties that no longer wait for their lost changes.
+        unblock: Vec<Party>,
+    },
+}
+
+impl HoldUpdate {
+    /// The bytes of the log entry.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = ENTRY_PREFIX.to_vec();
+        append_canonical_bytes(&mut bytes, self);
+        bytes.into()
+    }
+
+    /// `None` if the entry is of another kind.
+    pub(super) fn decode(entry: &[u8]) -> Option<std::io::Result<Self>> {
+        entry.strip_prefix(&ENTRY_PREFIX).map(Self::try_from_slice)
+    }
+}
+
+impl CoreRow {
+    fn block_until(&mut self, change: &PolicyChange) {
+        if let Some(hold) = self.hold.as_mut().filter(|hold| hold.blocks(&change.party)) {
+            Arc::make_mut(hold).blocked.entry(change.party).or_default().insert(change.hash());
+        }
+    }
+
+    /// Unblocks a party once its last awaited change has committed.
+    pub(super) fn note_reapplied(&mut self, change: &PolicyChange) {
+        let Some(hold) = self.hold.as_mut().filter(|hold| hold.awaits(change)).map(Arc::make_mut) else { return };
+        let awaited = hold.blocked.entry(change.party).or_default();
+        awaited.remove(&change.hash());
+        if awaited.is_empty() {
+            hold.blocked.remove(&change.party);
+        }
+    }
+}
+
+impl LedgerState {
+    /// The hold, while the cluster is closed or a party is blocked.
+    #[must_use]
+    pub fn restore_hold(&self) -> Option<Arc<RestoreHold>> {
+        self.read().core.hold.as_ref().filter(|hold| hold.is_closed || !hold.blocked.is_empty()).cloned()
+    }
+
+    /// Closes a restored state, and blocks the party of each of these changes until that change has committed again. The hold is
+    /// stored by [`Self::reincarnate`].
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn begin_hold<'a>(&self, lost: impl IntoIterator<Item = &'a PolicyChange>) -> Result<(), StateFault> {
+        if is_planted(Flaw::RestoreNotHeld) {
+            return Ok(());
+        }
+        Arc::make_mut(self.write().core.hold.get_or_insert_default()).is_closed = true;
+        for change in lost {
+            if !self.has_committed(change)? {
+                self.write().core.block_until(change);
+            }
+        }
+        Ok(())
+    }
+
+    fn has_committed(&self, change: &PolicyChange) -> Result<bool, StateFault> {
+        Ok(self.policy_change_hashes(&change.party)?.contains(&change.hash()))
+    }
+
+    /// The hashes of all the party's committed changes.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn policy_change_hashes(&self, party: &Party) -> Result<BTreeSet<Hash>, StateFault> {
+        let (mut hashes, mut revision) = (BTreeSet::new(), 0);
+        while let Some(record) = self.policy_changes(party, revision, 1)?.pop() {
+            hashes.insert(record.signed.change.hash());
+            revision += 1;
+        }
+        Ok(hashes)
+    }
+
+    pub(super) fn update_hold(&self, update: &HoldUpdate, position: &Bytes) -> Result<AppliedEntry, StateFault> {
+        let is_outdated = matches!(update, HoldUpdate::Await(change) if self.has_committed(change)?);
+        let mut memory = self.write();
+        memory.move_to(position);
+        match update {
+            HoldUpdate::Await(_) if is_outdated => {}
+            HoldUpdate::Await(change) => memory.core.block_until(change),
+            HoldUpdate::Resume { unblock } => {
+                if let Some(hold) = memory.core.hold.as_mut().map(Arc::make_mut) {
+                    hold.is_closed = false;
+                    hold.blocked.retain(|party, _| !unblock.contains(party));
+                }
+            }
+        }
+        Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head: *memory.core.commitments.head() })
+    }
+}

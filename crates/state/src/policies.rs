@@ -1,0 +1,321 @@
+//! The parties' signing policies, from protocol 11 on. Their rows are never pruned.
+//!
+//! | Key in `Meta` | Value |
+//! |---|---|
+//! | `policies` | the [`PolicySummary`] |
+//! | `policy/`, party, revision from 1 | a committed change, with the state after it |
+//! | `policy/`, party, 2^64 − 1 | the party's current state |
+//!
+//! Invariants: the summary's digest covers every record, and a party's current state is that of its last record. Both are checked
+//! whenever tables are opened, because a missing row would revive a retired key.
+
+mod index;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use ledger::apply::PolicyView;
+use ledger::identifier::{canonical_bytes, tagged_hash};
+use ledger::policy::{PolicyRecord, PolicyState, RecoveryClock};
+use ledger::protocol::Protocol;
+use ledger::view::ViewFault;
+use ledger::{Hash, Head, LogTime, Party, Sequence};
+use storage::{KvChanges, StorageFault, Table};
+
+use super::tables::{View, view_fault};
+use super::{CoreRow, LedgerState, Memory, StateFault};
+pub(super) use index::PolicyIndex;
+
+pub(super) const SUMMARY: &[u8] = b"policies";
+const PREFIX: &[u8] = b"policy/";
+/// Takes the place of the revision in the key of a current state, which therefore follows the party's records.
+const CURRENT: u64 = u64::MAX;
+const ROWS_PER_SCAN: usize = 1_024;
+
+/// Totals over all policies. Every replica has the same summary after the same batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct PolicySummary {
+    /// The number of parties that have a policy.
+    pub parties: u64,
+    /// The number of committed changes.
+    pub changes: u64,
+    /// The number of parties with a pending recovery.
+    pub pending_recoveries: u64,
+    /// The log position after the last change.
+    pub unchanged_from: Sequence,
+    /// The XOR of the hashes of all records. It detects corruption and divergence, but not a deliberate collision.
+    pub digest: Hash,
+    /// The clock as of the last batch.
+    pub clock: RecoveryClock,
+}
+
+impl Default for PolicySummary {
+    fn default() -> Self {
+        Self {
+            parties: 0,
+            changes: 0,
+            pending_recoveries: 0,
+            unchanged_from: Sequence::default(),
+            digest: Hash::from_bytes([0; 32]),
+            clock: RecoveryClock::default(),
+        }
+    }
+}
+
+impl PolicySummary {
+    fn add(&mut self, record: &PolicyRecord, row: &[u8], was_pending: bool) {
+        self.parties += u64::from(record.state.revision == 1);
+        self.changes += 1;
+        self.pending_recoveries += u64::from(record.state.pending.is_some());
+        self.pending_recoveries -= u64::from(was_pending);
+        self.unchanged_from = self.unchanged_from.max(record.sequence.plus(1));
+        let hash = row_hash(row);
+        self.digest = Hash::from_bytes(std::array::from_fn(|index| self.digest.as_bytes()[index] ^ hash[index]));
+    }
+}
+
+fn key(party: &Party, revision: u64) -> Vec<u8> {
+    [PREFIX, party.as_bytes(), &revision.to_be_bytes()].concat()
+}
+
+fn row_hash(row: &[u8]) -> [u8; 32] {
+    tagged_hash(b"seriatim pol row", &[row])
+}
+
+fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
+    T::try_from_slice(row).map_err(|_reason| StateFault::PoliciesCorrupt("a row cannot be decoded"))
+}
+
+/// Scans `Meta`, given a prefix, a first key and a limit.
+type ScanMeta<'a> = dyn Fn(&[u8], &[u8], usize) -> Result<Vec<(Bytes, Bytes)>, StorageFault> + 'a;
+
+/// Checks all stored rows against the core's summary, and returns their index.
+pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, StateFault> {
+    let mut index = PolicyIndex::default();
+    let Some(expected) = core.policies.filter(|_| !is_planted(Flaw::StoredPoliciesOverlooked)) else {
+        return Ok(index);
+    };
+    let mut found = PolicySummary { clock: expected.clock, ..PolicySummary::default() };
+    let (mut previous, mut next_page) = (None::<(Party, PolicyState)>, Some(Vec::new()));
+    while let Some(from) = next_page {
+        let page = scan(PREFIX, &from, ROWS_PER_SCAN)?;
+        for (stored_key, row) in &page {
+            let is_expected = match previous.take() {
+                Some((party, state)) if *stored_key == key(&party, CURRENT) => {
+                    index.insert(party, row);
+                    *row == canonical_bytes(&state)
+                }
+                before => {
+                    let record: PolicyRecord = decode(row)?;
+                    let (party, revision) = (record.signed.change.party, record.state.revision);
+                    found.add(&record, row, before.as_ref().is_some_and(|(_, state)| state.pending.is_some()));
+                    previous = Some((party, record.state));
+                    *stored_key == key(&party, revision) && before.is_none_or(|(before, _)| before == party)
+                }
+            };
+            if !is_expected {
+                return Err(StateFault::PoliciesCorrupt("a party's state does not match its changes"));
+            }
+        }
+        next_page = page.get(ROWS_PER_SCAN - 1).map(|(last, _)| [last.as_ref(), &[0]].concat());
+    }
+    if found != expected || previous.is_some() {
+        return Err(StateFault::PoliciesCorrupt("the rows do not match their digest"));
+    }
+    Ok(index)
+}
+
+/// The changes in one overlay.
+#[derive(Debug, Default)]
+pub(super) struct RecentPolicies {
+    states: BTreeMap<Party, Arc<PolicyState>>,
+    /// Encoded records, by party and revision.
+    records: BTreeMap<(Party, u64), Vec<u8>>,
+    /// The approximate size of both.
+    pub(super) bytes: usize,
+}
+
+impl RecentPolicies {
+    pub(super) fn emit(&self, changes: &mut dyn KvChanges) {
+        for ((party, revision), row) in &self.records {
+            changes.put(Table::Meta, &key(party, *revision), row);
+        }
+        for (party, state) in &self.states {
+            changes.put(Table::Meta, &key(party, CURRENT), &canonical_bytes(&**state));
+        }
+    }
+}
+
+impl CoreRow {
+    /// Advances the recovery clock, as every batch does. The batch that activates protocol 11 starts it.
+    pub(super) fn advance_recovery_clock(&mut self, log_time: LogTime) {
+        if self.configuration.protocol >= Protocol::POLICIES {
+            let clock = RecoveryClock { elapsed_ms: 0, log_time };
+            let summary = self.policies.get_or_insert(PolicySummary { clock, ..PolicySummary::default() });
+            summary.clock = summary.clock.advanced_to(log_time);
+        }
+    }
+}
+
+impl Memory {
+    /// Adds a committed change. `was_pending` says whether the party had a pending recovery before the batch.
+    pub(super) fn add_policy_change(&mut self, record: PolicyRecord, was_pending: bool) {
+        let (party, row) = (record.signed.change.party, canonical_bytes(&record));
+        let recent = &mut self.current.policies;
+        let was_pending = recent.states.get(&party).map_or(was_pending, |state| state.pending.is_some());
+        self.core.policies.as_mut().expect("changes commit only from protocol 11 on").add(&record, &row, was_pending);
+        self.core.note_reapplied(&record.signed.change);
+        self.policy_index.insert(party, &canonical_bytes(&record.state));
+        recent.bytes += 3 * row.len();
+        recent.records.insert((party, record.state.revision), row);
+        recent.states.insert(party, Arc::new(record.state));
+    }
+}
+
+impl View<'_> {
+    /// The party's state or its absence, if memory has the answer.
+    pub(super) fn policy_in_memory(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
+        let index = &self.memory.policy_index;
+        if !index.may_have(party) {
+            return Some(None);
+        }
+        let recent = self.overlays().find_map(|overlay| overlay.policies.states.get(party));
+        recent.cloned().map(Some).or_else(|| index.cached(party))
+    }
+
+    pub(super) fn policy_state(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, StateFault> {
+        if let Some(known) = self.policy_in_memory(party) {
+            return Ok(known);
+        }
+        let row = self.kv.get(Table::Meta, &key(party, CURRENT))?;
+        if !self.memory.policy_index.matches(party, row.as_deref()) {
+            return Err(StateFault::PoliciesCorrupt("a party's state is missing or altered"));
+        }
+        let state = row.map(|row| decode::<PolicyState>(&row)).transpose()?.map(Arc::new);
+        self.memory.policy_index.cache(*party, state.clone());
+        Ok(state)
+    }
+
+    fn policy_record(&self, party: &Party, revision: u64) -> Result<PolicyRecord, StateFault> {
+        if let Some(row) = self.overlays().find_map(|overlay| overlay.policies.records.get(&(*party, revision))) {
+            return decode(row);
+        }
+        let row = self.kv.get(Table::Meta, &key(party, revision))?;
+        decode(&row.ok_or(StateFault::PoliciesCorrupt("a change is missing"))?)
+    }
+
+    /// The party's first record whose policy was activated at this log position or later. `newest` must be such a revision.
+    fn first_activation_from(&self, party: &Party, from: Sequence, newest: u64) -> Result<PolicyRecord, StateFault> {
+        let (mut low, mut high) = (1, newest);
+        while low < high {
+            let middle = u64::midpoint(low, high);
+            if self.policy_record(party, middle)?.state.since < from { low = middle + 1 } else { high = middle }
+        }
+        self.policy_record(party, low)
+    }
+}
+
+impl PolicyView for View<'_> {
+    fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
+        self.policy_state(party).map_err(view_fault)
+    }
+
+    fn recovery_clock(&self) -> RecoveryClock {
+        self.memory.core.policies.unwrap_or_default().clock
+    }
+}
+
+/// The state of each requested party, and the head and the clock at which they were read.
+type PolicyStates = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
+
+impl LedgerState {
+    /// The current states of these parties, from one consistent view. A party without a policy costs one lookup in memory.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn policies(&self, parties: &[Party]) -> Result<PolicyStates, StateFault> {
+        self.view(|view| {
+            let states = parties.iter().map(|party| view.policy_state(party)).collect::<Result<_, _>>()?;
+            Ok((states, *view.memory.core.commitments.head(), view.recovery_clock()))
+        })
+    }
+
+    /// At most `limit` of the party's changes after this revision, oldest first.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn policy_changes(
+        &self,
+        party: &Party,
+        after_revision: u64,
+        limit: usize,
+    ) -> Result<Vec<PolicyRecord>, StateFault> {
+        self.view(|view| {
+            let newest = view.policy_state(party)?.map_or(0, |state| state.revision);
+            (after_revision..newest).take(limit).map(|before| view.policy_record(party, before + 1)).collect()
+        })
+    }
+
+    /// The last state of the policy that applied at this log position, and the first position at which that policy is not known to apply.
+    ///
+    /// # Errors
+    /// The position is not applied yet, or the store fails.
+    pub fn policy_at(&self, party: &Party, sequence: Sequence) -> Result<Option<(PolicyState, Sequence)>, StateFault> {
+        self.view(|view| {
+            let size = view.memory.core.commitments.head().size;
+            if sequence >= size {
+                return Err(StateFault::OutOfRange);
+            }
+            let Some(current) = view.policy_state(party)? else { return Ok(None) };
+            if current.since < sequence {
+                return Ok(Some((PolicyState::clone(&current), size)));
+            }
+            let next = view.first_activation_from(party, sequence, current.revision)?;
+            let before = (next.state.revision > 1).then(|| view.policy_record(party, next.state.revision - 1));
+            Ok(before.transpose()?.map(|before| (before.state, next.sequence.plus(1))))
+        })
+    }
+
+    /// The totals over all policies, from memory.
+    #[must_use]
+    pub fn policy_summary(&self) -> PolicySummary {
+        self.read().core.policies.unwrap_or_default()
+    }
+
+    /// The summary for a comparison with another replica; `None` before protocol 11.
+    #[must_use]
+    pub fn policy_checkpoint(&self) -> Option<PolicyCheckpoint> {
+        let core = &self.read().core;
+        let head = core.commitments.head();
+        core.policies.map(|summary| PolicyCheckpoint { batch: head.batch, size: head.size, summary })
+    }
+}
+
+/// A replica's summary after one batch. Replicas exchange it with their heads, which do not cover the policy rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct PolicyCheckpoint {
+    batch: u64,
+    size: Sequence,
+    summary: PolicySummary,
+}
+
+impl PolicyCheckpoint {
+    /// How two replicas differ. They need not be at the same batch, as long as each has passed the other's last change.
+    #[must_use]
+    pub fn contradiction(&self, other: &Self) -> Option<String> {
+        let (own, theirs) = (&self.summary, &other.summary);
+        let is_comparable = own.unchanged_from <= other.size && theirs.unchanged_from <= self.size;
+        let differs =
+            if self.batch == other.batch { own != theirs } else { is_comparable && own.digest != theirs.digest };
+        differs.then(|| {
+            format!(
+                "their signing policies differ (this replica has {} changes with digest {}, and the other has {} with digest {})",
+                own.changes, own.digest, theirs.changes, theirs.digest
+            )
+        })
+    }
+}

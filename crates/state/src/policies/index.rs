@@ -1,0 +1,110 @@
+//! Which parties have a policy, and a cache of the states that were read recently. Both are bounded, and change no outcome.
+
+use std::fmt;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use foldhash::HashMap;
+use ledger::Party;
+use ledger::policy::PolicyState;
+
+/// The most parties in the index, which then takes 86 MB. Beyond this number, other parties are looked up in the cache or on disk.
+const INDEXED_MAX: usize = if cfg!(test) { 4 } else { 1_800_000 };
+/// The size of each half of the cache. A 2-of-3 policy takes about a kilobyte.
+const GENERATION_MAX: usize = 16_384;
+
+type Checksum = [u8; 8];
+type Generation = HashMap<Party, Option<Arc<PolicyState>>>;
+
+#[derive(Default)]
+pub(crate) struct PolicyIndex {
+    /// The checksum of each party's current state, so that a row cannot vanish or change unnoticed while the node runs.
+    checksums: HashMap<Party, Checksum>,
+    is_incomplete: bool,
+    /// The newer generation comes first, and replaces the older one when it is full.
+    cache: RwLock<[Generation; 2]>,
+}
+
+fn checksum(row: &[u8]) -> Checksum {
+    *super::row_hash(row).first_chunk().expect("a hash has 32 bytes")
+}
+
+impl PolicyIndex {
+    /// Records the row of a party's current state.
+    pub(super) fn insert(&mut self, party: Party, row: &[u8]) {
+        if self.checksums.len() < INDEXED_MAX || self.checksums.contains_key(&party) {
+            self.checksums.insert(party, checksum(row));
+        } else {
+            self.is_incomplete = true;
+        }
+        for generation in self.cache.get_mut().unwrap_or_else(PoisonError::into_inner) {
+            generation.remove(&party);
+        }
+    }
+
+    /// False only if the party has no policy.
+    pub(super) fn may_have(&self, party: &Party) -> bool {
+        self.is_incomplete || self.checksums.contains_key(party)
+    }
+
+    /// Whether this can be the row of the party's current state.
+    pub(super) fn matches(&self, party: &Party, row: Option<&[u8]>) -> bool {
+        self.checksums.get(party).is_none_or(|expected| row.map(checksum) == Some(*expected))
+    }
+
+    pub(super) fn cached(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
+        let generations = self.cache.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(state) = generations[0].get(party) {
+            return Some(state.clone());
+        }
+        let state = generations[1].get(party)?.clone();
+        drop(generations);
+        self.cache(*party, state.clone());
+        Some(state)
+    }
+
+    pub(super) fn cache(&self, party: Party, state: Option<Arc<PolicyState>>) {
+        let [newer, older] = &mut *self.cache.write().unwrap_or_else(PoisonError::into_inner);
+        if newer.len() >= GENERATION_MAX {
+            *older = std::mem::take(newer);
+        }
+        newer.insert(party, state);
+    }
+}
+
+impl fmt::Debug for PolicyIndex {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("PolicyIndex").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn party(number: usize) -> Party {
+        Party::from_bytes(super::super::row_hash(&number.to_be_bytes()))
+    }
+
+    #[test]
+    fn a_full_index_overlooks_no_party() {
+        let (mut index, late) = (PolicyIndex::default(), party(INDEXED_MAX));
+        (0..INDEXED_MAX).for_each(|number| index.insert(party(number), b"old"));
+        assert!(!index.may_have(&late));
+        index.cache(late, None);
+        index.insert(late, b"new");
+        index.insert(party(0), b"new");
+        assert!(index.may_have(&late) && index.cached(&late).is_none());
+        assert!(index.matches(&party(0), Some(b"new")) && !index.matches(&party(0), Some(b"old")));
+        assert_eq!(index.checksums.len(), INDEXED_MAX);
+    }
+
+    #[test]
+    fn the_cache_keeps_busy_parties_and_evicts_idle_ones() {
+        let (index, busy) = (PolicyIndex::default(), party(0));
+        for number in 0..=2 * GENERATION_MAX {
+            index.cache(party(number), None);
+            assert!(index.cached(&busy).is_some());
+        }
+        assert!(index.cached(&party(1)).is_none());
+    }
+}
