@@ -21,6 +21,7 @@ use crate::commands;
 use crate::evidence::{Chunk, Entry, Fate, Touched};
 use crate::frontier::{Frontier, Standing};
 use crate::hashing::{NameHashing, NameMap};
+use crate::policies::PolicyCollector;
 use crate::precomputed::Precomputed;
 use crate::replay::Replay;
 use crate::state::ReplayState;
@@ -181,11 +182,15 @@ pub(crate) fn collected_of(
         frontier: *replay.frontier(),
         log: replay.log().clone(),
     };
+    let mut policies = replay.policies().map(PolicyCollector::new);
     let mut lines = lines.into_iter();
     let chunk = |(position, range): (usize, Range<usize>)| {
         let (count, precomputed) = (range.len(), precomputed.get(range));
-        let chunk =
+        let mut chunk =
             collector.chunk(lines.by_ref().take(count).collect(), precomputed.unwrap_or_default(), position == last);
+        if let Some(policies) = &mut policies {
+            policies.add_evidence(&mut chunk);
+        }
         let keeps_rules = precomputed.is_some_and(|all| all.iter().all(|it| it.keeps_rules));
         Collected { chunk, log_after: collector.log.clone(), is_signed: false, keeps_rules }
     };
@@ -261,6 +266,7 @@ impl Collector<'_> {
             touched: listing.touched,
             change: self.change.clone(),
             after: self.frontier,
+            policies: None,
             head: ends_batch.then_some(head),
         }
     }

@@ -4,14 +4,16 @@
 //! group.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::entry::ConfigurationChange;
 use ledger::identifier::{append_canonical_bytes, canonical_bytes, tagged_hash};
+use ledger::policy::PolicyState;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
-    AtomicGroupId, ClusterId, Contract, Hash, Head, LogTime, Origin, OutcomeRecord, OutputId, RecordedOutcome,
+    AtomicGroupId, ClusterId, Contract, Hash, Head, LogTime, Origin, OutcomeRecord, OutputId, Party, RecordedOutcome,
     Sequence, TransactionId, merkle,
 };
 
@@ -56,6 +58,34 @@ pub struct Touched {
     pub before: Fate,
     /// Its state after the chunk.
     pub after: Fate,
+}
+
+/// The signing policies that a chunk reads and writes. Each authorisation and change names the policy that it claims to have read.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct PolicyEvidence {
+    /// The recovery clock at the frontier before the chunk, in milliseconds.
+    pub clock_before_ms: u64,
+    /// Every signer and every party whose policy changes, including those without a policy.
+    pub parties: BTreeMap<Party, TouchedPolicy>,
+}
+
+/// The policy states of one party during a chunk.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub struct TouchedPolicy {
+    /// The state before the chunk; `None` if the party has no policy.
+    pub before: Option<Box<PolicyState>>,
+    /// The state after each of the party's changes in the chunk.
+    pub written: Vec<PolicyState>,
+}
+
+impl TouchedPolicy {
+    /// The state after the chunk.
+    #[must_use]
+    pub fn after(&self) -> Option<&PolicyState> {
+        self.written.last().or(self.before.as_deref())
+    }
 }
 
 /// One transaction of the order.
@@ -112,7 +142,7 @@ const RECORD_BYTES: usize = 192;
 const TOUCHED_BYTES: usize = 256;
 
 /// A run of transactions of one batch, with all claims about it.
-#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     /// The ledger that the evidence is from.
     pub cluster: ClusterId,
@@ -136,6 +166,8 @@ pub struct Chunk {
     pub change: Option<ConfigurationChange>,
     /// The frontier after the chunk.
     pub after: Frontier,
+    /// The signing policies that the transactions read and write; `None` before protocol 11.
+    pub policies: Option<PolicyEvidence>,
     /// The batch's head, if the chunk ends its batch.
     pub head: Option<Head>,
 }
@@ -226,13 +258,68 @@ impl<'a> TouchedIndex<'a> {
     }
 }
 
+/// Introduces the policy evidence. A chunk without any has the 0 or 1 of its optional head here, and so keeps the encoding
+/// that earlier attestations cover.
+const POLICIES_TAG: u8 = 2;
+
+impl BorshSerialize for Chunk {
+    fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
+        let Self {
+            cluster,
+            group,
+            batch,
+            log_time,
+            before,
+            log,
+            entries,
+            barred,
+            touched,
+            change,
+            after,
+            policies,
+            head,
+        } = self;
+        (cluster, group, batch, log_time, before, log, entries, barred, touched, change, after).serialize(writer)?;
+        if let Some(policies) = policies {
+            (POLICIES_TAG, policies).serialize(writer)?;
+        }
+        head.serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Chunk {
+    fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
+        let (cluster, group, batch, log_time, before, log, entries, barred, touched, change, after) =
+            BorshDeserialize::deserialize_reader(reader)?;
+        let (policies, head) = match u8::deserialize_reader(reader)? {
+            POLICIES_TAG => (Some(PolicyEvidence::deserialize_reader(reader)?), Option::deserialize_reader(reader)?),
+            tag => (None, Option::deserialize_reader(&mut [tag].as_slice().chain(reader))?),
+        };
+        Ok(Self {
+            cluster,
+            group,
+            batch,
+            log_time,
+            before,
+            log,
+            entries,
+            barred,
+            touched,
+            change,
+            after,
+            policies,
+            head,
+        })
+    }
+}
+
 // Only the transaction's bytes are written. Its identifier is computed from them again.
 impl BorshSerialize for Entry {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         self.sequence.serialize(writer)?;
         // encoded like a list of bytes, without building one
         u32::try_from(self.received.encoded_bytes()).map_err(io::Error::other)?.serialize(writer)?;
-        self.received.transaction().serialize(writer)?;
+        self.received.serialize(writer)?;
         self.outcome.serialize(writer)?;
         self.observations.serialize(writer)?;
         self.observed_root.serialize(writer)?;

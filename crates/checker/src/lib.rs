@@ -6,7 +6,7 @@
 //! verdict and statistics ─► Attestation (signed, chained) ─► verified with the chunks alone, without Z3
 //! ```
 //! Flows in: evidence ([`Chunk`]): transactions in their order, claimed outcomes, observations, stamps, the claimed
-//! states of the outputs that they touch, and the frontiers before and after. Flows out: a [`Verdict`], and
+//! states of the outputs and policies that they touch, and the frontiers before and after. Flows out: a [`Verdict`], and
 //! attestations that anyone can verify in linear time.
 //!
 //! Invariants:
@@ -35,6 +35,7 @@ pub mod realtime;
 pub mod verdict;
 pub mod kept;
 mod governed;
+pub mod policies;
 pub mod archive;
 pub mod state;
 pub mod replay;
@@ -49,5 +50,5 @@ pub use replay::Replay;
 pub use verdict::{Counterexample, Finding, Invariant, Verdict};
 
 /// The version of the serial rule and of the evidence's encoding. Attestations contain it. From version 2 on, a replay
-/// verifies the signatures of transactions; the evidence is that of version 1.
-pub const CHECKER_VERSION: u16 = 2;
+/// verifies the signatures of transactions. Version 3 adds signing policies. Before protocol 11, the evidence is that of version 1.
+pub const CHECKER_VERSION: u16 = 3;

@@ -23,6 +23,7 @@ use crate::evidence::{Chunk, Entry, Fate};
 use crate::frontier::{Frontier, Standing};
 use crate::hashing::{NameHashing, NameMap};
 use crate::kept::ReplayedHistory;
+use crate::policies::{self, ReplayedPolicies};
 use crate::realtime::{self, Stamped};
 use crate::state::{History, Located, OutputKnowledge, ReplayState, Snapshot, SnapshotFault};
 use crate::verdict::{Counterexample, Finding, Invariant};
@@ -83,7 +84,7 @@ impl Replay {
     /// Continues from a snapshot that the caller has authenticated (against signed heads, say).
     ///
     /// # Errors
-    /// If the snapshot contradicts itself.
+    /// If the snapshot contradicts itself, or omits the signing policies.
     pub fn from_snapshot(
         cluster: ClusterId,
         group: u16,
@@ -210,6 +211,12 @@ impl Replay {
         self.kept.governed()
     }
 
+    /// The signing policies at this frontier; `None` before protocol 11.
+    #[must_use]
+    pub fn policies(&self) -> Option<&ReplayedPolicies> {
+        self.state.policies()
+    }
+
     /// The contracts of all live outputs. None of them is ever archived.
     pub fn live_contracts(&self) -> impl Iterator<Item = ledger::Contract> {
         self.state.live_contracts()
@@ -248,6 +255,7 @@ impl Replay {
         let real_time = realtime::scan(self.frontier.real_time, chunk.entries.iter().map(stamped));
         let real_time = real_time.map_err(Finding::Refuted)?;
         self.check_admission(chunk, collected.is_some_and(|collected| collected.keeps_rules))?;
+        self.check_policies(chunk)?;
         let located = self.state.locate(&chunk.touched);
         self.check_prior_states(chunk, &located, &placed, log_after.is_some())?;
         if chunk.entries.iter().any(pass::is_command) {
@@ -385,6 +393,19 @@ impl Replay {
             }
         }
         Ok(())
+    }
+
+    fn check_policies(&self, chunk: &Chunk) -> Result<(), Finding> {
+        match (self.policies(), &chunk.policies) {
+            _ if self.state.history() == History::Claimed => {}
+            (Some(known), Some(claimed)) => known.check_prior(claimed)?,
+            (None, None) => {}
+            (Some(_), None) | (None, Some(_)) => {
+                let message = "the evidence must list signing policies exactly if the active protocol has them";
+                return Err(Counterexample::new(Invariant::Completeness, message).into());
+            }
+        }
+        policies::check(chunk)
     }
 
     /// Checks that the claimed states before the chunk, and the log roots that transactions saw, are those of the replay.

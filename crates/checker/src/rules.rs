@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ledger::policy::SIGNATURES_MAX;
 use ledger::rejection::{Counted, Part};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
@@ -13,7 +14,7 @@ use ledger::{
 };
 
 use crate::counts::{check_count, to_u16, to_u64};
-use crate::{commands, notes, signatures};
+use crate::{commands, notes, policies, signatures};
 
 /// The data that the rules need besides the transaction.
 #[derive(Debug, Clone, Copy)]
@@ -65,9 +66,15 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
     if let Some(signer) = first_unordered(&body.signers) {
         return Err(Rejection::SignersUnsorted { signer });
     }
-    let signatures = received.transaction().signatures.len();
+    let signatures = signatures::signers_with_signatures(received);
     if signatures != body.signers.len() {
         return Err(Rejection::SignatureCount { signatures: to_u64(signatures), signers: to_u64(body.signers.len()) });
+    }
+    check_count(Counted::Signers, received.signature_count(), SIGNATURES_MAX)?;
+    if let Some(signed) = received.policy_change() {
+        // a change decodes only with an empty body
+        let is_valid = signed.change.action.policy().is_none_or(policies::is_valid);
+        return if is_valid { Ok(()) } else { Err(Rejection::Malformed {}) };
     }
     notes::judge(body)?;
     match &body.intent {

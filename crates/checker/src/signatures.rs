@@ -1,19 +1,21 @@
-//! The signatures of transactions, verified in batches by the ledger's one rule (ZIP-215).
+//! The signatures of transactions, verified by the ledger's rules: Ed25519 in batches (ZIP-215), and P-256 one by one.
 //!
 //! They depend on no state, so those of many batches can be verified together before any is replayed ([`screen`]). Heads do
 //! not cover them: a false one in a single node's record shows that this node or the ledger is wrong, but not which.
 
 use ledger::batch::BatchRecord;
-use ledger::signature::{SignatureClaim, all_hold, transaction_message};
+use ledger::policy::{Authorization, KeyClaim, authorization_message};
+use ledger::signature::transaction_message;
 use ledger::transaction::ReceivedTransaction;
-use ledger::{Intent, Sequence};
+use ledger::{Intent, Party, Sequence};
 
 use crate::archive::FactKey;
 use crate::collect::{self, Collected, Testimony, TestimonyFault};
 use crate::counts::to_u64;
+use crate::policies;
 use crate::precomputed::Precomputed;
 use crate::replay::Replay;
-use crate::verdict::{Counterexample, Invariant};
+use crate::verdict::{Counterexample, Finding, Invariant};
 
 /// Most signatures in one equation. A larger one saves next to nothing, and takes more memory.
 const CLAIMS_MAX: usize = 4_096;
@@ -33,7 +35,7 @@ pub fn screen<'a>(records: impl IntoIterator<Item = &'a BatchRecord>) -> Vec<Res
     let all_are_valid = hold(testimonies.iter().flatten().flat_map(placed).map(|(_, received)| received));
     let screened = |testimony: Testimony| {
         let checked = if all_are_valid { Ok(()) } else { check(placed(&testimony)) };
-        let count = placed(&testimony).map(|(_, received)| received.transaction().signatures.len()).sum();
+        let count = placed(&testimony).map(|(_, received)| received.signature_count()).sum();
         let precomputed = placed(&testimony).map(|(_, received)| Precomputed::of(received)).collect();
         Screened { verified: checked.map(|()| to_u64(count)), testimony, precomputed }
     };
@@ -54,6 +56,20 @@ impl Screened {
     /// The first transaction with a false signature.
     pub fn verified(&self) -> Result<u64, &Counterexample> {
         self.verified.as_ref().copied().map_err(|found| &**found)
+    }
+
+    /// Whether any transaction supplies its own keys, as format 2 does.
+    #[must_use]
+    pub fn uses_policies(&self) -> bool {
+        placed(&self.testimony).any(|(_, received)| received.uses_policies())
+    }
+
+    /// Compares the keys in the replay's next batch with the signing policies, without advancing the replay.
+    ///
+    /// # Errors
+    /// The first transaction that the policies do not admit.
+    pub fn check_policies(self, replay: &Replay) -> Result<(), Finding> {
+        self.whole(replay).iter().try_for_each(|collected| policies::check(collected.chunk()))
     }
 
     /// The keys that a replay will probably look up in its archive for this batch.
@@ -98,8 +114,13 @@ pub(crate) fn check<'a>(
         return Ok(());
     }
     transactions.try_for_each(|(sequence, received)| {
-        let why = match claims(received).find(|claim| !claim.holds()) {
-            Some(claim) => format!("the signature of {} is false", claim.signer),
+        let mut invalid = None;
+        for_each_claim(received, |party, claim| {
+            invalid = invalid.or_else(|| (!claim.holds()).then_some((party, claim.key)))
+        });
+        let why = match invalid {
+            Some((party, key)) if key == party.into() => format!("the signature of {party} is false"),
+            Some((party, key)) => format!("the signature of key {key} for {party} is false"),
             None if is_complete(received) => return Ok(()),
             None => "it has not one signature for each signer".to_owned(),
         };
@@ -115,12 +136,12 @@ pub(crate) fn hold<'a>(transactions: impl IntoIterator<Item = &'a ReceivedTransa
         if !is_complete(received) {
             return false;
         }
-        pending.extend(claims(received));
-        if pending.len() >= CLAIMS_MAX && !all_hold(&std::mem::take(&mut pending)) {
+        for_each_claim(received, |_, claim| pending.push(claim));
+        if pending.len() >= CLAIMS_MAX && !KeyClaim::all_hold(pending.drain(..)) {
             return false;
         }
     }
-    all_hold(&pending)
+    KeyClaim::all_hold(pending)
 }
 
 fn placed(testimony: &Testimony) -> impl Iterator<Item = (Sequence, &ReceivedTransaction)> + Clone {
@@ -128,12 +149,31 @@ fn placed(testimony: &Testimony) -> impl Iterator<Item = (Sequence, &ReceivedTra
 }
 
 fn is_complete(received: &ReceivedTransaction) -> bool {
-    received.transaction().signatures.len() == received.transaction().body.signers.len()
+    signers_with_signatures(received) == received.transaction().body.signers.len()
 }
 
-fn claims(received: &ReceivedTransaction) -> impl Iterator<Item = SignatureClaim> {
-    let transaction = received.transaction();
-    let message = transaction_message(&received.id(), transaction.body.atomic.as_ref());
-    let signed = transaction.body.signers.iter().zip(&transaction.signatures);
-    signed.map(move |(&signer, &signature)| SignatureClaim { signer, message, signature })
+/// The number of authorisations that contain a signature.
+pub(crate) fn signers_with_signatures(received: &ReceivedTransaction) -> usize {
+    received.authorizations().filter(|authorization| authorization.signature_count() != 0).count()
+}
+
+/// Visits every signature with the party for which it was made. Deliberately independent of the list that validators verify.
+fn for_each_claim(received: &ReceivedTransaction, mut visit: impl FnMut(Party, KeyClaim)) {
+    let (transaction, body) = (received.id(), &received.transaction().body);
+    let founding_message = transaction_message(&transaction, body.atomic.as_ref());
+    for (&party, authorization) in body.signers.iter().zip(received.authorizations()) {
+        match &*authorization {
+            &Authorization::FoundingKey(signature) => {
+                visit(party, KeyClaim { key: party.into(), message: founding_message, signature });
+            }
+            Authorization::Policy { id, signatures } => {
+                let message = authorization_message(&transaction, body.atomic.as_ref(), &party, id);
+                signatures.iter().for_each(|(&key, &signature)| visit(party, KeyClaim { key, message, signature }));
+            }
+        }
+    }
+    if let Some(signed) = received.policy_change() {
+        let (party, message) = (signed.change.party, signed.change.message());
+        signed.signatures.iter().for_each(|(&key, &signature)| visit(party, KeyClaim { key, message, signature }));
+    }
 }

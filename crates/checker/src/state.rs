@@ -19,6 +19,7 @@ use crate::evidence::{Chunk, Fate, Touched};
 use crate::frontier::Frontier;
 use crate::hashing::{NameHashing, NameMap};
 use crate::kept::ReplayedHistory;
+use crate::policies::ReplayedPolicies;
 use crate::segments::Segments;
 
 pub use snapshot::{Snapshot, SnapshotFault};
@@ -124,6 +125,8 @@ pub(crate) struct ReplayState {
     holdings: Option<PositionIndex>,
     /// The active protocol version.
     protocol: Protocol,
+    /// Empty before protocol 11. Policies are never pruned or archived.
+    policies: ReplayedPolicies,
     /// Without one, all of the past stays in memory.
     pub(crate) archive: Option<ArchiveLink>,
 }
@@ -147,6 +150,7 @@ impl ReplayState {
             settled: NameMap::with_hasher(NameHashing::with_seed(seed)),
             holdings: None,
             protocol: Protocol::FIRST,
+            policies: ReplayedPolicies::default(),
             archive: None,
         }
     }
@@ -154,6 +158,9 @@ impl ReplayState {
     pub(crate) fn of_snapshot(snapshot: &Snapshot, seed: u64) -> Result<Self, SnapshotFault> {
         let history = if snapshot.whole { History::Whole } else { History::SinceSnapshot };
         let mut state = Self { protocol: snapshot.protocol, ..Self::new(history, seed) };
+        if snapshot.protocol >= Protocol::POLICIES && snapshot.frontier != Frontier::genesis() {
+            state.policies = snapshot.policies.clone().ok_or(SnapshotFault::PoliciesMissing)?;
+        }
         let mut digest = UnspentDigest::default();
         let mut counts: BTreeMap<TransactionId, (Option<Sequence>, usize)> = BTreeMap::new();
         for (id, sequence) in &snapshot.sequenced {
@@ -299,6 +306,11 @@ impl ReplayState {
         self.protocol
     }
 
+    /// The signing policies, if the active protocol has them.
+    pub(crate) fn policies(&self) -> Option<&ReplayedPolicies> {
+        (self.protocol >= Protocol::POLICIES).then_some(&self.policies)
+    }
+
     /// Activates this protocol version.
     pub(crate) const fn raise(&mut self, protocol: Protocol) {
         self.protocol = protocol;
@@ -338,6 +350,7 @@ impl ReplayState {
             whole: self.history == History::Whole,
             protocol: self.protocol,
             settled: Vec::new(),
+            policies: self.policies().cloned(),
         };
         snapshot.extend(self.facts());
         for name in self.names.iter() {
@@ -486,6 +499,7 @@ impl ReplayState {
         located: &[Located],
         settled: &BTreeMap<TermsId, TransactionId>,
     ) {
+        self.policies.apply(chunk);
         let rows: Vec<TransactionRow> = self.add_rows(chunk);
         for (terms, settled_by) in settled {
             self.settled.extend(self.row_of(settled_by).map(|row| (*terms, row)));

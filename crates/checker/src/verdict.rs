@@ -63,7 +63,7 @@ pub enum Invariant {
     Order,
     /// The evidence lists exactly the outputs that its transactions name, with their right identifiers.
     Completeness,
-    /// No transaction in the order breaks an order-free rule.
+    /// No transaction in the log breaks a stateless rule or a signing policy.
     Admission,
     /// A group is complete, and takes effect as a whole or not at all.
     Group,
@@ -137,7 +137,22 @@ pub struct Counterexample {
     pub words: String,
 }
 
+/// Starts the description of a policy violation. Such a violation cannot have an [`Invariant`] of its own, because released
+/// binaries could not decode the attestation.
+const UNAUTHORIZED: &str = "the transaction has a log position, but is not authorised: ";
+
 impl Counterexample {
+    pub(crate) fn unauthorized(why: &str) -> Self {
+        Self::new(Invariant::Admission, format!("{UNAUTHORIZED}{why}"))
+    }
+
+    /// Whether the replay found that a transaction does not satisfy a signing policy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unauthorized(&self) -> bool {
+        self.invariant == Invariant::Admission && self.words.starts_with(UNAUTHORIZED)
+    }
+
     /// A counterexample that names no transaction or output yet.
     #[must_use]
     pub fn new(invariant: Invariant, words: impl Into<String>) -> Self {

@@ -9,9 +9,10 @@ use ledger::{Contract, Hash, Origin, OutputId, Sequence, TermsId, TransactionId,
 use crate::archive::Fact;
 use crate::frontier::Frontier;
 use crate::kept::ReplayedHistory;
+use crate::policies::ReplayedPolicies;
 
 /// A state from which a replay can start instead of genesis.
-#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     /// The frontier at which it was taken.
     pub frontier: Frontier,
@@ -31,11 +32,11 @@ pub struct Snapshot {
     /// Whether nothing of the past is left out. The caller vouches for that.
     pub whole: bool,
     /// The active protocol version at that frontier.
-    #[borsh(serialize_with = "write_protocol", deserialize_with = "read_protocol")]
     pub protocol: Protocol,
     /// Settled terms and notes with their transactions, as far as the ledger remembers. Those count that `sequenced` has too.
-    #[borsh(serialize_with = "write_settled", deserialize_with = "read_settled")]
     pub settled: Vec<(TermsId, TransactionId)>,
+    /// All signing policies. Required from protocol 11, even if the snapshot is not `whole`.
+    pub policies: Option<ReplayedPolicies>,
 }
 
 impl Snapshot {
@@ -54,6 +55,33 @@ impl Snapshot {
         self.settled.sort_unstable();
         // of two batches that ended at one size, the later one counts
         self.roots.sort_unstable_by_key(|(size, _, batch)| (*size, *batch));
+    }
+}
+
+// From protocol 11 no field is omitted. Older binaries, which would ignore the policies, cannot decode that form.
+impl BorshSerialize for Snapshot {
+    fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
+        let Self { frontier, log, live, spent, sequenced, roots, kept, whole, protocol, settled, policies } = self;
+        (frontier, log, live, spent, sequenced, roots, kept, whole).serialize(writer)?;
+        write_protocol(protocol, writer)?;
+        if *protocol < Protocol::POLICIES {
+            write_settled(settled, writer)
+        } else {
+            (settled, policies).serialize(writer)
+        }
+    }
+}
+
+impl BorshDeserialize for Snapshot {
+    fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
+        let (frontier, log, live, spent, sequenced, roots, kept, whole) = BorshDeserialize::deserialize_reader(reader)?;
+        let protocol = read_protocol(reader)?;
+        let (settled, policies) = if protocol < Protocol::POLICIES {
+            (read_settled(reader)?, None)
+        } else {
+            BorshDeserialize::deserialize_reader(reader)?
+        };
+        Ok(Self { frontier, log, live, spent, sequenced, roots, kept, whole, protocol, settled, policies })
     }
 }
 
@@ -103,6 +131,9 @@ pub enum SnapshotFault {
     /// An output is listed twice.
     #[error("an output is listed twice")]
     Repeated,
+    /// The snapshot does not say which parties have signing policies.
+    #[error("the snapshot omits the ledger's signing policies: start from a prover checkpoint or from the first batch")]
+    PoliciesMissing,
 }
 
 #[cfg(test)]

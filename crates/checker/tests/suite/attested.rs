@@ -174,6 +174,7 @@ fn snapshot(scene: &Scene, batches: usize, whole: bool) -> Snapshot {
         whole,
         protocol: Protocol::NEWEST,
         settled: Vec::new(),
+        policies: replay.policies().cloned(),
     }
 }
 

@@ -1,0 +1,115 @@
+//! A second implementation of the rules for signing policies. It compares keys; [`crate::signatures`] verifies that they signed.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use ledger::Sequence;
+use ledger::policy::{
+    Authorization, KEYS_MAX, KeySignatures, PendingRecovery, Policy, PolicyAction, PolicyChange, PolicyId, PolicyState,
+    PublicKey, Quorum, SignedPolicyChange,
+};
+
+use super::BatchTime;
+
+/// The permitted recovery delays in milliseconds: one second to 365 days.
+const DELAYS_MS: RangeInclusive<u64> = 1_000..=31_536_000_000;
+
+/// An error describes the broken rule.
+type RuleResult = Result<(), &'static str>;
+
+/// Whether a policy has reachable thresholds and usable keys, and stays within the limits.
+pub(crate) fn is_valid(policy: &Policy) -> bool {
+    let is_reachable = |quorum: &Quorum| quorum.threshold > 0 && usize::from(quorum.threshold) <= quorum.keys.len();
+    quorums(policy).all(|quorum| is_reachable(quorum) && quorum.keys.len() <= KEYS_MAX)
+        && policy.readers.len() <= KEYS_MAX
+        && policy.recovery.iter().all(|recovery| DELAYS_MS.contains(&recovery.delay_ms))
+        && keys(policy).into_iter().all(PublicKey::is_valid)
+}
+
+pub(super) fn check_signer(current: Option<&PolicyState>, authorization: &Authorization) -> RuleResult {
+    let Authorization::Policy { id, signatures } = authorization else {
+        return require(current.is_none(), "the founding key has signed although a policy has replaced it");
+    };
+    let state = current.filter(|state| state.id == *id).ok_or("the named policy is not in force")?;
+    let spend = &state.policy.spend;
+    require(signatures.keys().all(|key| spend.keys.contains(key)), "a key outside the spend quorum has signed")?;
+    require(has_signed(spend, signatures), "too few spend keys have signed")
+}
+
+pub(super) fn check_change(current: Option<&PolicyState>, signed: &SignedPolicyChange, time: BatchTime) -> RuleResult {
+    let SignedPolicyChange { change, signatures, .. } = signed;
+    require(change.previous == current.map(|state| state.id), "the named policy is not in force")?;
+    let founding = Policy::single(change.party.into());
+    let (old, attempts) = current.map_or((&founding, 0), |state| (&state.policy, state.attempts));
+    let pending = |attempt: u64| {
+        let pending = current.and_then(|state| state.pending.as_ref());
+        pending.filter(|_| attempt == attempts).ok_or("the named recovery is not pending")
+    };
+    let by_admins = require(has_signed(&old.admin, signatures), "too few admin keys have signed");
+    match &change.action {
+        PolicyAction::Set(new) => by_admins.and_then(|()| check_keys(old, Some(new), signatures)),
+        PolicyAction::StartRecovery { attempt, policy } => {
+            let recovery = old.recovery.as_ref().ok_or("the party has no recovery keys")?;
+            require(attempt.checked_sub(1) == Some(attempts), "the recovery does not have the next number")?;
+            require(has_signed(&recovery.quorum, signatures), "too few recovery keys have signed")?;
+            check_keys(old, Some(policy), signatures)
+        }
+        PolicyAction::Veto { attempt } => {
+            pending(*attempt).and(by_admins).and_then(|()| check_keys(old, None, signatures))
+        }
+        PolicyAction::CompleteRecovery { attempt } => {
+            require(pending(*attempt)?.due_ms <= time.clock_ms, "the recovery delay has not elapsed")?;
+            require(signatures.is_empty(), "an unrelated key has signed")
+        }
+        _ => Err("the action is unknown"),
+    }
+}
+
+/// The state after a change, whether or not the change is permitted. `None` if it lacks the state that it modifies.
+pub(super) fn next_state(
+    current: Option<&PolicyState>,
+    change: &PolicyChange,
+    sequence: Sequence,
+    time: BatchTime,
+) -> Option<PolicyState> {
+    let revision = current.map_or(0, |state| state.revision).saturating_add(1);
+    let activated = match &change.action {
+        PolicyAction::Set(policy) => policy,
+        PolicyAction::CompleteRecovery { .. } => &current?.pending.as_ref()?.policy,
+        PolicyAction::Veto { .. } => return Some(PolicyState { revision, pending: None, ..current?.clone() }),
+        PolicyAction::StartRecovery { attempt, policy } => {
+            let due_ms = time.clock_ms.saturating_add(current?.policy.recovery.as_ref()?.delay_ms);
+            let pending = Some(PendingRecovery { policy: policy.clone(), started_at: time.log_time, due_ms });
+            return Some(PolicyState { revision, attempts: *attempt, pending, ..current?.clone() });
+        }
+        _ => return None,
+    };
+    let id = PolicyId::of(&change.party, current.map(|state| state.id), activated);
+    Some(PolicyState { id, policy: activated.clone(), since: sequence, revision, attempts: 0, pending: None })
+}
+
+/// Checks that only the keys of the two policies have signed, and that the party can use the new policy.
+fn check_keys(old: &Policy, new: Option<&Policy>, signatures: &KeySignatures) -> RuleResult {
+    let old_keys = keys(old);
+    let added: BTreeSet<_> = new.into_iter().flat_map(keys).filter(|key| !old_keys.contains(key)).collect();
+    let other_signers: BTreeSet<_> = signatures.keys().filter(|key| !old_keys.contains(key)).collect();
+    require(other_signers.is_subset(&added), "an unrelated key has signed")?;
+    require(added.is_subset(&other_signers), "a new key has not signed")?;
+    require(new.is_none_or(|new| has_signed(&new.admin, signatures)), "too few new admin keys have signed")
+}
+
+fn has_signed(quorum: &Quorum, signatures: &KeySignatures) -> bool {
+    signatures.keys().filter(|key| quorum.keys.contains(key)).count() >= usize::from(quorum.threshold)
+}
+
+fn quorums(policy: &Policy) -> impl Iterator<Item = &Quorum> {
+    policy.recovery.iter().map(|recovery| &recovery.quorum).chain([&policy.spend, &policy.admin])
+}
+
+fn keys(policy: &Policy) -> BTreeSet<&PublicKey> {
+    quorums(policy).flat_map(|quorum| &quorum.keys).chain(&policy.readers).collect()
+}
+
+const fn require(holds: bool, otherwise: &'static str) -> RuleResult {
+    if holds { Ok(()) } else { Err(otherwise) }
+}
