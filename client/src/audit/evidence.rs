@@ -3,10 +3,10 @@
 //! A replay cannot be taken back, so a second node is asked about each batch first. If it disagrees, or the batch is wrong, all
 //! are asked, and the version that most of them serve counts.
 
-use checker::Replay;
 use checker::collect::TestimonyFault;
 use checker::frontier::Standing;
 use checker::signatures::{Screened, screen};
+use checker::{Counterexample, Finding, Replay};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::batch::BatchRecord;
@@ -60,16 +60,40 @@ impl Client {
     /// If no node provides it, or it has a false signature that may be one node's doing.
     #[compiled_once]
     pub async fn compared_batch(&self, batch: u64) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
+        self.compare_versions(batch, None).await
+    }
+
+    /// Like [`Self::compared_batch`] for the replay's next batch, and also compares its keys with the signing policies.
+    ///
+    /// # Errors
+    /// As [`Self::compared_batch`], or if it has an unauthorised transaction that may be one node's doing.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn compared_next_batch(&self, replay: &Replay) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
+        self.compare_versions(replay.frontier().batch + 1, Some(replay)).await
+    }
+
+    async fn compare_versions(
+        &self,
+        batch: u64,
+        replay: Option<&Replay>,
+    ) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
         let (source, mut evidence) = self.evidence_and_source(batch).await?;
         let mut reader = EvidenceReader::new(self, 1);
         let record = reader.next_record(&mut evidence).await?;
         let versions = self.versions_of_batch(source, &record).await;
-        let chosen = most_served(&versions).min_by_key(|version| version.fault().is_some());
+        let unauthorized = |version: &ServedBatch| {
+            let replay = replay?;
+            let finding = Box::new(screen([&version.record]).pop()?.ok()?.check_policies(replay).err()?);
+            Some((version.record.clone(), AuditFault::Refuted { batch, finding }))
+        };
+        let refuted: Vec<_> = versions.iter().filter_map(unauthorized).collect();
+        let chosen = most_served(&versions).min_by_key(|version| known_fault(version, &refuted).is_some());
         let Some(chosen) = chosen else { return Ok((record, Vec::new())) };
-        if let Some(why) = chosen.fault() {
+        if let Some(why) = known_fault(chosen, &refuted) {
             reader.require_second_node(chosen, &why).await?;
         }
-        reader.name_liars(chosen, &versions, &[]);
+        reader.name_liars(chosen, &versions, &refuted);
         Ok((chosen.record.clone(), reader.lies))
     }
 }
@@ -228,8 +252,8 @@ impl<'a> EvidenceReader<'a> {
         for version in most_served(&versions) {
             if let Some(tried) = refuted.iter().position(|(tried, _)| *tried == version.record) {
                 let (_, fault) = refuted.swap_remove(tried);
-                // an only node's wrong outcome is refuted as it stands, but its signatures are under no head
-                if self.client.endpoints() > 1 || version.fault().is_some() {
+                // an only node's wrong outcome is refuted as it stands, but no head covers its signatures and keys
+                if self.client.endpoints() > 1 || version.needs_second_node(counterexample(&fault)) {
                     self.require_second_node(version, &reason(&fault)).await?;
                 }
                 return Err(fault);
@@ -263,8 +287,7 @@ impl<'a> EvidenceReader<'a> {
     /// Names the nodes whose version is wrong, or is outnumbered by the chosen one.
     fn name_liars(&mut self, chosen: &ServedBatch, versions: &[ServedBatch], refuted: &[(BatchRecord, AuditFault)]) {
         for version in versions.iter().filter(|version| version.record != chosen.record) {
-            let tried = refuted.iter().find(|(tried, _)| *tried == version.record);
-            let why = tried.map(|(_, fault)| reason(fault)).or_else(|| version.fault());
+            let why = known_fault(version, refuted);
             if why.is_none() && version.endpoints.len() >= chosen.endpoints.len() {
                 continue;
             }
@@ -297,6 +320,18 @@ fn most_served(versions: &[ServedBatch]) -> impl Iterator<Item = &ServedBatch> {
 /// Ends the audit if the fault is the auditor's own, such as a failing disk.
 fn unless_own(fault: AuditFault) -> Result<AuditFault, AuditFault> {
     if matches!(fault, AuditFault::Problem(_)) { Err(fault) } else { Ok(fault) }
+}
+
+/// Why a version is invalid, if it is among the refuted ones or has a fault that needs no state to detect.
+fn known_fault(version: &ServedBatch, refuted: &[(BatchRecord, AuditFault)]) -> Option<String> {
+    let tried = refuted.iter().find(|(tried, _)| *tried == version.record);
+    tried.map(|(_, fault)| reason(fault)).or_else(|| version.fault())
+}
+
+fn counterexample(fault: &AuditFault) -> Option<&Counterexample> {
+    let AuditFault::Refuted { finding, .. } = fault else { return None };
+    let Finding::Refuted(counterexample) = &**finding else { return None };
+    Some(counterexample)
 }
 
 fn reason(fault: &AuditFault) -> String {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use checker::Counterexample;
 use checker::signatures::screen;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -75,6 +76,17 @@ impl ServedBatch {
             Ok(screened) => screened.verified().err().map(ToString::to_string),
             Err(fault) => Some(format!("the record contradicts itself: {fault}")),
         }
+    }
+
+    /// Whether one node could have caused the record's refutation without contradicting the head. Heads cover neither
+    /// signatures nor keys, so a node can corrupt a signature, drop one, or substitute its own key or a retired one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_second_node(&self, refutation: Option<&Counterexample>) -> bool {
+        let Some(Ok(screened)) = screen([&self.record]).pop() else { return true };
+        screened.verified().is_err()
+            || screened.uses_policies()
+            || refutation.is_some_and(Counterexample::is_unauthorized)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use checker::Verdict;
 use client::{Client, SecondOpinion, ServedBatch, Witnesses};
 use futures::stream::{self, BoxStream, StreamExt};
 use ledger::batch::BatchRecord;
@@ -78,8 +79,9 @@ impl Disputes {
         own
     }
 
-    /// Finds who is at fault for a record that `source` sent, and that was not accepted for this reason.
-    pub(crate) async fn blame(&self, source: usize, record: &BatchRecord, why: &str) -> Blame {
+    /// Finds who is at fault for a record that `source` sent, and that was not accepted with this verdict.
+    pub(crate) async fn blame(&self, source: usize, record: &BatchRecord, verdict: &Verdict) -> Blame {
+        let why = &verdict.to_string();
         self.save(source, record, why);
         let versions = self.all.versions_of_batch(source, record).await;
         let Some(own) = versions.iter().find(|version| version.record == *record) else {
@@ -94,7 +96,7 @@ impl Disputes {
             Some(other) if other.endpoints.len() >= own.endpoints.len() => {
                 return Blame::Node(self.name_liar(source, other, why));
             }
-            Some(_) | None if own.endpoints.len() > 1 || self.is_only_source(source, own).await => {
+            Some(_) | None if own.endpoints.len() > 1 || self.is_only_source(source, own, verdict).await => {
                 return Blame::Ledger;
             }
             Some(_) | None => {}
@@ -118,10 +120,11 @@ impl Disputes {
         self.shared.is_faulty(self.address(node))
     }
 
-    /// Whether there is nobody else to ask. Signatures are under no head, so for a false one the ledger must have no other node.
-    async fn is_only_source(&self, source: usize, version: &ServedBatch) -> bool {
+    /// Whether there is nobody else to ask. No head covers signatures and keys, so to refute those, the ledger must have no other node.
+    async fn is_only_source(&self, source: usize, version: &ServedBatch, verdict: &Verdict) -> bool {
+        let refutation = if let Verdict::Refuted(counterexample) = verdict { Some(&**counterexample) } else { None };
         (0..self.addresses.len()).all(|node| self.address(node) == self.address(source) || self.is_faulty(node))
-            && (version.fault().is_none() || !self.all.has_several_voters().await)
+            && (!version.needs_second_node(refutation) || !self.all.has_several_voters().await)
     }
 
     fn name_liar(&self, liar: usize, other: &ServedBatch, why: &str) -> String {

@@ -528,10 +528,9 @@ impl LedgerFollower {
 
     /// Handles evidence that was not accepted. The prover is stuck only if the ledger itself is at fault.
     async fn cross_check(&self, session: &mut Session, verdict: &Verdict, record: &BatchRecord) -> SessionEnd {
-        let why = verdict.to_string();
-        match self.disputes.blame(self.current, record, &why).await {
+        match self.disputes.blame(self.current, record, verdict).await {
             Blame::Node(what) => SessionEnd::Retry(what),
-            Blame::Ledger => SessionEnd::Stuck(why),
+            Blame::Ledger => SessionEnd::Stuck(verdict.to_string()),
             // this may last, so the batches before it are attested meanwhile
             Blame::Unknown(what) => self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(what)),
         }

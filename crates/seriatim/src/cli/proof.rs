@@ -49,7 +49,8 @@ Examples:
 
 Kinds of conflicts: read after write (spends or references an output that another transaction
 creates), write after write (both consume the same output), write after read (consumes an output
-that another references).")]
+that another references). A transaction also reads the signing policy of each signer, and a policy
+change writes it.")]
 pub(crate) struct ShowArguments {
     /// Number of the batch
     #[arg(value_name = "BATCH", value_parser = clap::value_parser!(u64).range(1..))]
@@ -125,7 +126,7 @@ async fn replayed_before(client: &Client, mut replay: Replay, batch: u64) -> any
     }
     let progress = progress::proofs();
     let earlier = client.replay_up_to(batch - 1, &mut replay, |record| progress(record.head.batch, batch)).await?;
-    let (record, lies) = client.compared_batch(batch).await?;
+    let (record, lies) = client.compared_next_batch(&replay).await?;
     progress(batch, batch);
     earlier.iter().chain(&lies).for_each(|lie| eprintln!("warning: {lie}"));
     Ok((record, replay))
