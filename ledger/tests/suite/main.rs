@@ -6,6 +6,7 @@ use testing::{history, model, scenario, support};
 
 mod rules;
 mod properties;
+mod policies;
 mod certification;
 mod golden;
 mod vectors;

@@ -1,0 +1,385 @@
+//! Signing policies: who can sign at each log position, and which changes apply.
+
+use std::time::Duration;
+
+use ledger::apply::{
+    AdmittedBundle, BatchContext, DecodedBundle, MemberResult, PolicyRefusal, PolicyTable, apply_with_policies,
+};
+use ledger::bundle::BundleBuilder;
+use ledger::check::check_submissions;
+use ledger::history::KeptHistory;
+use ledger::identifier::canonical_bytes;
+use ledger::parallel::{Parallel, Serial};
+use ledger::policy::{
+    Authorization, AuthorizationFault, ChangeRefusal, P256Key, Policy, PolicyAction, PolicyChange, PolicyFault,
+    PolicyId, PublicKey, Quorum, ReadCredential, SignedPolicyChange, authorization_message,
+};
+use ledger::protocol::Protocol;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{
+    AssetType, AtomicGroupId, Body, Contract, Grant, Intent, Limits, LogTime, Movements, Party, Sequence, Signature,
+    Transaction, UnsignedPass,
+};
+
+use crate::support::{MapState, Scrambled, identity, key, party};
+use Answer::{Committed, Duplicate, Invalid, Refused};
+
+const HOUR_MS: u64 = 3_600_000;
+const NEVER: LogTime = LogTime::from_unix_millis(10_000 * HOUR_MS);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Answer {
+    Committed,
+    Duplicate,
+    /// By stateless validation, with this error number.
+    Invalid(u16),
+    Refused(PolicyRefusal),
+    Skipped,
+}
+
+#[derive(Default)]
+struct Ledger {
+    state: MapState,
+    policies: PolicyTable,
+    now: LogTime,
+    protocol: Option<Protocol>,
+}
+
+impl Ledger {
+    /// A ledger on which Alice has this policy, whose keys have these names.
+    fn with(policy: Policy, keys: &str) -> Self {
+        let mut ledger = Self::default();
+        assert_eq!(ledger.change(PolicyAction::Set(policy), &format!("alice {keys}")), Committed);
+        ledger
+    }
+
+    fn id(&self) -> Option<PolicyId> {
+        self.policies.states.get(&party("alice")).map(|state| state.id)
+    }
+
+    fn size(&self) -> u64 {
+        self.state.outcomes.len().try_into().unwrap()
+    }
+
+    fn change(&mut self, action: PolicyAction, keys: &str) -> Answer {
+        self.submit(relayed(self.id(), action, keys, self.size()))
+    }
+
+    fn spend(&mut self, keys: &str) -> Answer {
+        self.submit(signed(&body(self.size(), &["alice"]), self.id(), keys))
+    }
+
+    fn submit(&mut self, transaction: ReceivedTransaction) -> Answer {
+        match check_submissions(&[std::slice::from_ref(&transaction)], &identity(), &Limits::V1).concat().remove(0) {
+            Ok(_) => self.apply(&[vec![transaction]]).remove(0),
+            Err(rejection) => Invalid(rejection.code()),
+        }
+    }
+
+    /// Applies one certified bundle, serially and on several threads.
+    fn apply(&mut self, submissions: &[Vec<ReceivedTransaction>]) -> Vec<Answer> {
+        let mut bundle = BundleBuilder::new();
+        for members in submissions {
+            bundle.push(Sequence::default(), &Vec::from_iter(members.iter().map(canonical_bytes)));
+        }
+        let (all, bundle) = (Vec::from_iter((0..).take(bundle.transactions())), bundle.finish());
+        let admitted = AdmittedBundle::recorded(&bundle, &all, &Limits::V1).unwrap();
+        let context = BatchContext {
+            next: Sequence::new(self.size()),
+            log_time: self.now,
+            limits: &Limits::V1,
+            validity_ms_max: NEVER.unix_millis(),
+            history: &KeptHistory::default(),
+            protocol: self.protocol.unwrap_or(Protocol::POLICIES),
+        };
+        let run = |threads: &dyn Parallel| {
+            let decoded = DecodedBundle::decode(&admitted, threads, context.protocol);
+            apply_with_policies(&self.state, &self.policies, threads, &context, &decoded).unwrap()
+        };
+        assert_eq!(run(&Serial), run(&Scrambled));
+        let (effects, policies) = run(&Serial);
+        assert!(effects.records.iter().all(|record| record.outcome.is_committed()));
+        if !effects.records.is_empty() {
+            self.policies.advance(self.now, &policies.records);
+        }
+        self.state.outcomes.extend(effects.records.into_iter().map(|it| (it.transaction, (it.sequence, it.outcome))));
+        let answer = |(member, result)| match (result, policies.refusals.get(&member)) {
+            (MemberResult::Sequenced(_), _) => Committed,
+            (MemberResult::Duplicate { .. }, _) => Duplicate,
+            (_, Some(refusal)) => Refused(refusal.clone()),
+            (_, None) => Answer::Skipped,
+        };
+        effects.results.into_iter().enumerate().map(answer).collect()
+    }
+}
+
+/// The key named `hsm` uses P-256.
+fn sign(name: &str, message: &[u8; 48]) -> (PublicKey, Signature) {
+    if name == "hsm" {
+        let key = P256Key::from_seed([0xff; 32]);
+        return (key.public_key(), key.sign(message));
+    }
+    (party(name).into(), key(name).sign(message))
+}
+
+fn public(name: &str) -> PublicKey {
+    sign(name, &[0; 48]).0
+}
+
+fn quorum(threshold: u8, keys: &str) -> Quorum {
+    Quorum::new(threshold, keys.split_whitespace().map(public))
+}
+
+fn single(name: &str) -> Policy {
+    Policy::single(public(name))
+}
+
+/// Creates a grant, which needs no input.
+fn body(nonce: u64, signers: &[&str]) -> Body {
+    let mut signers = Vec::from_iter(signers.iter().map(|name| party(name)));
+    signers.sort();
+    let grant = Grant { asset: AssetType { issuer: signers[0], symbol: "USD".parse().unwrap() }, owner: signers[0] };
+    let intent = Intent::Movements(Movements { outputs: vec![Contract::Grant(grant)], ..Movements::default() });
+    let (cluster, notes) = (identity().cluster, Vec::new());
+    Body { cluster, group: 0, valid_until: NEVER, nonce, seen_head: None, signers, notes, intent, atomic: None }
+}
+
+/// Under a policy, `keys` sign for Alice. All other signatures are those of founding keys.
+fn signed(body: &Body, policy: Option<PolicyId>, keys: &str) -> ReceivedTransaction {
+    let authorize = |signer: &Party| match policy.filter(|_| *signer == party("alice")) {
+        Some(id) => {
+            let message = authorization_message(&body.id(), body.atomic.as_ref(), signer, &id);
+            Authorization::Policy { id, signatures: keys.split_whitespace().map(|name| sign(name, &message)).collect() }
+        }
+        None if *signer == party("alice") => Authorization::FoundingKey(key("alice").sign_transaction(body)),
+        None => Authorization::FoundingKey(key(&counterparty()).sign_transaction(body)),
+    };
+    ReceivedTransaction::encode_authorized(body.clone(), body.signers.iter().map(authorize).collect()).0
+}
+
+/// The name of a party that precedes Alice among the signers.
+fn counterparty() -> String {
+    (0..1_000).map(|number| format!("bob{number}")).find(|name| party(name) < party("alice")).unwrap()
+}
+
+fn relayed(previous: Option<PolicyId>, action: PolicyAction, keys: &str, nonce: u64) -> ReceivedTransaction {
+    let mut signed = SignedPolicyChange::from(PolicyChange::new(identity().cluster, party("alice"), previous, action));
+    signed.signatures = keys.split_whitespace().map(|name| sign(name, &signed.change.message())).collect();
+    ReceivedTransaction::encode_policy_change(signed, 0, NEVER, nonce).0
+}
+
+fn unauthorized(fault: AuthorizationFault) -> Answer {
+    Refused(PolicyRefusal::Signer { party: party("alice"), fault })
+}
+
+fn refused(refusal: ChangeRefusal) -> Answer {
+    Refused(PolicyRefusal::Change(refusal))
+}
+
+#[test]
+fn a_rotation_applies_from_the_next_position_of_its_own_bundle() {
+    let (mut bundle, mut expected, mut old) = (Vec::new(), Vec::new(), (None, "alice".to_owned()));
+    for round in 0..12 {
+        let name = format!("key{round}");
+        let new = (Some(PolicyId::of(&party("alice"), old.0, &single(&name))), name);
+        let [before, after] = [0, 1].map(|step| body(2 * round + step, &["alice"]));
+        let steps = [
+            (signed(&after, new.0, &new.1), unauthorized(AuthorizationFault::UnknownPolicy)),
+            (signed(&before, old.0, &old.1), Committed),
+            (relayed(old.0, PolicyAction::Set(single(&new.1)), &format!("{} {}", old.1, new.1), 0), Committed),
+            (signed(&after, old.0, &old.1), unauthorized(AuthorizationFault::Retired)),
+            (signed(&after, new.0, &new.1), Committed),
+        ];
+        for (transaction, answer) in steps {
+            bundle.push(vec![transaction]);
+            expected.push(answer);
+        }
+        old = new;
+    }
+    let mut ledger = Ledger::default();
+    assert_eq!(ledger.apply(&bundle), expected);
+    assert_eq!((ledger.size(), ledger.id()), (36, old.0));
+    assert_eq!(ledger.apply(&bundle[1..3]), [Duplicate, Duplicate]);
+    assert_eq!(ledger.submit(signed(&body(99, &["alice"]), None, "")), unauthorized(AuthorizationFault::Retired));
+}
+
+#[test]
+fn any_quorum_commits_once_and_other_keys_do_not_block_it() {
+    let mut ledger = Ledger::with(Policy::new(quorum(2, "a b hsm"), quorum(1, "admin")), "a b hsm admin");
+    let swap = body(1, &["alice", &counterparty()]);
+    for (keys, expected) in [
+        ("", Invalid(107)),
+        ("a", unauthorized(AuthorizationFault::ShortQuorum(1))),
+        ("a admin", unauthorized(AuthorizationFault::ForeignKey(public("admin")))),
+        ("a b mallory", unauthorized(AuthorizationFault::ForeignKey(public("mallory")))),
+        ("a hsm", Committed),
+        ("a b", Duplicate),
+    ] {
+        assert_eq!(ledger.submit(signed(&swap, ledger.id(), keys)), expected, "{keys}");
+    }
+    let mut repeated = canonical_bytes(&signed(&swap, ledger.id(), "a b"));
+    let last_key = repeated.len() - 97;
+    repeated.copy_within(last_key.., last_key - 97);
+    assert!(ReceivedTransaction::decode(&repeated).is_err());
+}
+
+#[test]
+fn one_unauthorized_member_leaves_its_group_without_positions() {
+    let mut ledger = Ledger::with(single("a"), "a");
+    let bodies = [body(1, &[&counterparty()]), body(2, &["alice"])];
+    let atomic = Some(AtomicGroupId::of(&[bodies[0].id(), bodies[1].id()]));
+    let group = |policy| Vec::from(bodies.clone().map(|body| signed(&Body { atomic, ..body }, policy, "a")));
+    assert_eq!(
+        ledger.apply(&[group(None), group(ledger.id())]),
+        [Refused(PolicyRefusal::GroupMember(1)), unauthorized(AuthorizationFault::Retired), Committed, Committed]
+    );
+}
+
+#[test]
+fn a_change_needs_the_admin_quorum_and_cannot_lock_the_party_out() {
+    let policy = |admins| Policy::new(quorum(1, "spender"), quorum(admins, "a b c"));
+    let mut ledger = Ledger::with(policy(2), "spender a b c");
+    let (first, short) = (ledger.id(), |role, missing| refused(ChangeRefusal::ShortQuorum { role, missing }));
+    for (new, keys, expected) in [
+        (single("spender"), "spender", short("admin", 2)),
+        (single("d"), "a d", short("admin", 1)),
+        (single("d"), "a b d alice", refused(ChangeRefusal::ForeignKey(public("alice")))),
+        (policy(2).with_readers([public("d")]), "a b", refused(ChangeRefusal::UnprovedKey(public("d")))),
+        (policy(3), "a b", short("new admin", 1)),
+        (policy(4), "a b c", Invalid(100)),
+        (policy(0), "a b c", Invalid(100)),
+        (policy(2).with_readers([PublicKey::Ed25519([0; 32])]), "a b", Invalid(100)),
+        (policy(2).with_recovery(quorum(1, "a"), Duration::ZERO), "a b", Invalid(100)),
+        (policy(2), "b c", Committed),
+    ] {
+        assert_eq!(ledger.change(PolicyAction::Set(new), keys), expected, "{keys}");
+    }
+    assert_eq!(
+        ledger.submit(relayed(first, PolicyAction::Set(policy(2)), "b c", 99)),
+        refused(ChangeRefusal::OtherPolicy)
+    );
+    // a faulty validator may certify an invalid policy
+    let fault = PolicyFault::Threshold { role: "admin", threshold: 0, keys: 3 };
+    assert_eq!(
+        ledger.apply(&[vec![relayed(ledger.id(), PolicyAction::Set(policy(0)), "a b", 0)]]),
+        [refused(fault.into())]
+    );
+    ledger.now = NEVER;
+    assert_eq!(ledger.change(PolicyAction::Set(policy(2)), "a b"), refused(ChangeRefusal::Expired));
+}
+
+#[test]
+fn a_recovery_completes_only_after_its_delay_and_without_a_veto() {
+    let mut ledger = Ledger::with(single("a").with_recovery(quorum(1, "r"), Duration::from_millis(2 * HOUR_MS)), "a r");
+    let start = |attempt| PolicyAction::StartRecovery { attempt, policy: single("new") };
+    let (complete, veto) = (|attempt| PolicyAction::CompleteRecovery { attempt }, PolicyAction::Veto { attempt: 1 });
+    let early = |remaining_ms| refused(ChangeRefusal::TooEarly { remaining_ms });
+    let short = |role| refused(ChangeRefusal::ShortQuorum { role, missing: 1 });
+    for (action, keys, expected) in [
+        (start(1), "a new", short("recovery")),
+        (start(1), "r new", Committed),
+        (complete(1), "", early(2 * HOUR_MS)),
+        (veto.clone(), "r", short("admin")),
+        (veto.clone(), "a", Committed),
+        (complete(1), "", refused(ChangeRefusal::NotPending)),
+        (start(1), "r new", refused(ChangeRefusal::OtherAttempt)),
+        (start(2), "r new", Committed),
+        (veto, "a", refused(ChangeRefusal::NotPending)),
+    ] {
+        assert_eq!(ledger.change(action.clone(), keys), expected, "{action:?}");
+    }
+    ledger.now = ledger.now.plus_millis(1_000 * HOUR_MS);
+    assert_eq!(ledger.spend("a"), Committed);
+    assert_eq!(ledger.change(complete(2), ""), early(HOUR_MS), "a leap counts as one hour");
+    ledger.now = ledger.now.plus_millis(HOUR_MS - 1);
+    assert_eq!(ledger.change(complete(2), ""), early(1));
+    ledger.now = ledger.now.plus_millis(1);
+    assert_eq!(ledger.change(complete(2), ""), Committed);
+    assert_eq!(ledger.spend("a"), unauthorized(AuthorizationFault::ForeignKey(public("a"))));
+    assert_eq!(ledger.spend("new"), Committed);
+}
+
+#[test]
+fn format_2_has_no_effect_before_its_protocol_version() {
+    let mut ledger = Ledger { protocol: Some(Protocol::PRUNING_WAITS), ..Ledger::default() };
+    assert_eq!(ledger.change(PolicyAction::Set(single("a")), "alice a"), Answer::Skipped);
+    assert_eq!(ledger.spend(""), Committed);
+}
+
+#[test]
+fn every_changed_byte_of_a_signed_part_fails_validation() {
+    let id = PolicyId::of(&party("alice"), None, &single("a"));
+    let change = relayed(Some(id), PolicyAction::Set(single("hsm")), "a hsm", 0);
+    // whoever relays a change chooses `valid_until` and the nonce
+    for (original, unsigned) in
+        [(signed(&body(1, &["alice", &counterparty()]), Some(id), "a hsm"), 0..0), (change, 34..50)]
+    {
+        let bytes = canonical_bytes(&original);
+        assert_eq!(ReceivedTransaction::decode(&bytes).unwrap(), original);
+        for position in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[position] ^= 1;
+            let Ok(received) = ReceivedTransaction::decode(&changed) else { continue };
+            assert_eq!(canonical_bytes(&received), changed);
+            let is_valid = check_submissions(&[&[received]], &identity(), &Limits::V1)[0][0].is_ok();
+            assert_eq!(is_valid, unsigned.contains(&position), "byte {position}");
+        }
+    }
+}
+
+#[test]
+fn parties_without_a_policy_have_only_format_1() {
+    let (body, signature) = (body(1, &["alice"]), key("alice").sign_transaction(&body(1, &["alice"])));
+    let plain = Transaction { body: body.clone(), signatures: vec![signature] };
+    assert_eq!(canonical_bytes(&signed(&body, None, "")), plain.encode());
+    let extended = canonical_bytes(&(body, 0_u32, 2_u8, vec![Authorization::FoundingKey(signature)]));
+    assert!(ReceivedTransaction::decode(&extended).is_err());
+}
+
+#[test]
+fn a_read_credential_is_valid_only_under_the_policy_that_it_names() {
+    let policy = single("a").with_readers([public("hsm")]).with_recovery(quorum(1, "r"), Duration::from_secs(1));
+    let mut ledger = Ledger::with(policy.clone(), "a hsm r");
+    let (content, id) = (UnsignedPass::new(identity().cluster, [1; 16], party("alice"), NEVER), ledger.id().unwrap());
+    let [spender, reader, recovery] = ["a", "hsm", "r"].map(|name| {
+        let (key, signature) = sign(name, &ReadCredential::message(&content, &id));
+        ReadCredential::new(content, id, key, signature)
+    });
+    let all = [content.sign(&key("alice")).to_string().parse().unwrap(), spender, reader, recovery];
+    assert!(all.iter().all(|it| it.claim().holds() && it.to_string().parse() == Ok(*it)));
+    assert_eq!(all.map(|it| it.to_string().len()), [304, 450, 452, 450]);
+    assert_eq!(all.map(|it| it.is_current(None)), [true, false, false, false]);
+    let current = |ledger: &Ledger| all.map(|it| it.is_current(Some(&ledger.policies.states[&party("alice")])));
+    assert_eq!(current(&ledger), [false, true, true, false]);
+    assert_eq!(ledger.change(PolicyAction::Set(policy), "a"), Committed);
+    assert_eq!(current(&ledger), [false; 4]);
+}
+
+#[test]
+fn public_keys_parse_as_people_type_them() {
+    for key in ["a", "hsm"].map(public) {
+        assert_eq!(format!(" {}\r\n", key.to_string().to_uppercase()).parse(), Ok(key));
+        assert!(format!("{key}00").parse::<PublicKey>().is_err());
+    }
+    assert_eq!(party("a").address().parse(), Ok(public("a")));
+    assert!(format!("p256:02{}", "ff".repeat(32)).parse::<PublicKey>().is_err());
+}
+
+/// A difference here invalidates stored logs and signed changes.
+#[test]
+fn the_encodings_never_change() {
+    let policy = Policy::new(quorum(2, "a b hsm"), quorum(1, "c")).with_readers([public("d")]);
+    let policy = policy.with_recovery(quorum(1, "r"), Duration::from_secs(60));
+    let id = PolicyId::of(&party("alice"), None, &policy);
+    let actions = [
+        PolicyAction::Set(policy.clone()),
+        PolicyAction::StartRecovery { attempt: 1, policy },
+        PolicyAction::Veto { attempt: 2 },
+        PolicyAction::CompleteRecovery { attempt: 3 },
+    ];
+    let changes = actions.map(|action| relayed(Some(id), action, "a b", 7)).map(|it| (it.id(), it));
+    let payment = signed(&body(1, &["alice", &counterparty()]), Some(id), "a b");
+    let credential =
+        ReadCredential::message(&UnsignedPass::new(identity().cluster, [1; 16], party("alice"), NEVER), &id);
+    assert_eq!(blake3::hash(&canonical_bytes(&(changes, payment, credential))).to_string(), "@GOLD@");
+}
