@@ -12,6 +12,7 @@ pub mod processes;
 pub mod sustained;
 pub mod stages;
 pub mod party;
+pub mod signers;
 pub mod schedule;
 pub mod pool;
 pub mod trade;

@@ -13,6 +13,7 @@ use crate::preload::preload;
 use crate::processes::{self, Watched};
 use crate::report::Report;
 use crate::schedule::Schedule;
+use crate::signers::{Algorithm, PartyKeys, set_policies};
 use crate::sustained::Sustained;
 use crate::trade::{Market, TradeFault, TradeOptions};
 
@@ -38,6 +39,8 @@ pub struct Load {
     pub signs_observed_head: bool,
     /// How many live outputs the ledger is filled with before the run.
     pub live_outputs: u64,
+    /// How many parties that do not trade get a signing policy before the run.
+    pub idle_policies: u64,
     /// How long the load runs before the measurement. Not part of any figure.
     pub warm_up: Duration,
     /// How long the measurement takes.
@@ -69,8 +72,8 @@ pub struct LoadSummary {
 
 /// Is told about the progress of a run.
 pub trait LoadObserver: Sync {
-    /// `done` live outputs have been issued, `of` so many.
-    fn preloaded(&self, done: u64, of: u64);
+    /// `done` of the `what` that fill the ledger have been created, `of` so many.
+    fn preloaded(&self, what: &'static str, done: u64, of: u64);
     /// This many pairs of parties are about to get the assets that they settle with.
     fn endowing(&self, pairs: usize);
     /// The load starts.
@@ -96,10 +99,15 @@ impl Load {
         let preparing = if self.signs_observed_head { nodes.client().connect()? } else { connections[0].clone() };
         let mut done = LoadSummary::default();
         if self.live_outputs > 0 {
-            let progress = |issued| observer.preloaded(issued, self.live_outputs);
+            let progress = |issued| observer.preloaded("outputs", issued, self.live_outputs);
             let mut preloaded = preload(&preparing, self.trade.run, self.live_outputs, &progress).await?;
             done.acknowledged.append(&mut preloaded.acknowledged);
             done.supply.push(preloaded.supply);
+        }
+        if self.idle_policies > 0 {
+            let keys = |number| PartyKeys::new(self.trade.run, &format!("idle {number}"), Some(Algorithm::Ed25519));
+            let progress = |set| observer.preloaded("policies", set, self.idle_policies);
+            done.acknowledged.extend(set_policies(&preparing, (0..self.idle_policies).map(keys), &progress).await?);
         }
         observer.endowing(self.trade.pairs);
         let market = Market::open(&preparing, self.trade).await?;

@@ -9,6 +9,7 @@
 mod trade_context;
 mod open_loop;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -21,6 +22,7 @@ use tokio::time::{Duration, Instant};
 use crate::meter::Meter;
 use crate::party::{created, key_of};
 use crate::schedule::Schedule;
+use crate::signers::{Algorithm, set_policies};
 
 use trade_context::{Pair, RETRY_TIMEOUT, TradeContext};
 
@@ -51,6 +53,8 @@ pub struct TradeOptions {
     pub settlements_per_transaction: usize,
     /// Whether one party is on one side of every settlement.
     pub hot: bool,
+    /// If set, every trading party has a 2-of-3 policy with keys of this algorithm.
+    pub policies: Option<Algorithm>,
     /// The number of the run, from which its parties' keys are derived.
     pub run: u64,
 }
@@ -125,6 +129,11 @@ impl Market {
         });
         let mut pairs: Vec<Pair> = (0..options.pairs).map(|pair| Pair::new(&options, pair)).collect();
         let mut acknowledged = Vec::new();
+        if options.policies.is_some() {
+            let parties: BTreeMap<_, _> =
+                pairs.iter().flat_map(|pair| &pair.sides).map(|side| (side.key.party(), side.key.clone())).collect();
+            acknowledged = set_policies(client, parties.into_values(), &|_| ()).await?;
+        }
         for (side, issuer) in issuers.iter().enumerate() {
             for chunk in pairs.chunks_mut(ISSUE_OUTPUTS) {
                 let mut builder = client.begin().await?;

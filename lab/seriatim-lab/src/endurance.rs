@@ -104,7 +104,14 @@ pub(crate) async fn run(plan: EndurancePlan) -> anyhow::Result<EnduranceReport> 
 }
 
 async fn market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
-    let options = TradeOptions { pairs, steps: Steps::Two, settlements_per_transaction, hot: false, run: fresh_run() };
+    let options = TradeOptions {
+        pairs,
+        steps: Steps::Two,
+        settlements_per_transaction,
+        hot: false,
+        policies: None,
+        run: fresh_run(),
+    };
     Ok(Market::open(client, options).await?)
 }
 

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use client::{Client, Key, Outcome, SignedTransaction, Submitter, TransactionBuilder};
+use client::{Client, Outcome, SignedTransaction, Submitter, TransactionBuilder};
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Leg, Quantity, Terms, TransactionId};
 use tokio::time::{Duration, Instant, sleep};
 
 use super::{Steps, TradeFault, TradeOptions};
 use crate::meter::Meter;
-use crate::party::{allocations, key_of, positions_of};
+use crate::party::{allocations, positions_of};
+use crate::signers::PartyKeys;
 
 /// How long allocations are valid, in milliseconds.
 const ALLOCATION_MS: u64 = 600_000;
@@ -29,7 +30,7 @@ pub(super) struct Pair {
 
 #[derive(Debug, Clone)]
 pub(super) struct TradeSide {
-    pub(super) key: Key,
+    pub(super) key: PartyKeys,
     /// Its positions, by asset.
     pub(super) positions: [Vec<LiveOutput>; 2],
 }
@@ -41,8 +42,10 @@ impl Pair {
             0 => format!("alice {number}"),
             _ => format!("bob {number}"),
         };
-        let side =
-            |side: usize| TradeSide { key: key_of(options.run, &name(side)), positions: [Vec::new(), Vec::new()] };
+        let side = |side: usize| TradeSide {
+            key: PartyKeys::new(options.run, &name(side), options.policies),
+            positions: [Vec::new(), Vec::new()],
+        };
         Self { sides: [side(0), side(1)], acknowledged: Vec::new(), rounds: 0 }
     }
 }
@@ -207,8 +210,8 @@ impl TradeContext {
 /// A signed transaction, and the outputs that it creates if it commits.
 type Signed = (SignedTransaction, Vec<LiveOutput>);
 
-fn signed(builder: &TransactionBuilder, keys: &[&Key]) -> Result<Signed, TradeFault> {
-    let prepared = keys.iter().try_fold(builder.prepare()?, |prepared, key| prepared.sign(key))?;
+fn signed(builder: &TransactionBuilder, keys: &[&PartyKeys]) -> Result<Signed, TradeFault> {
+    let prepared = keys.iter().try_fold(builder.prepare()?, |prepared, key| key.sign(prepared))?;
     let outputs = prepared.outputs();
     Ok((prepared.finish()?, outputs))
 }

@@ -9,6 +9,7 @@ use bench::meter::Meter;
 use bench::preload::preload;
 use bench::report::Report;
 use bench::schedule::Schedule;
+use bench::signers::Algorithm;
 use bench::trade::{Market, Steps, TradeOptions, Traded};
 use client::Client;
 use client::testkit::LocalLedger;
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 const LENGTH: Duration = Duration::from_secs(4);
 
 async fn open_market(client: &Client, steps: Steps, hot: bool) -> Market {
-    let options = TradeOptions { pairs: 3, steps, settlements_per_transaction: 2, hot, run: 1 };
+    let options = TradeOptions { pairs: 3, steps, settlements_per_transaction: 2, hot, policies: None, run: 1 };
     Market::open(client, options).await.unwrap()
 }
 
@@ -46,6 +47,23 @@ async fn offered_settlements_commit_and_pass_the_audit() {
         assert_eq!(u64::try_from(traded.acknowledged.len()).unwrap(), ledger.size());
         let transactions = if steps == Steps::One { 100 } else { 200 };
         assert_eq!(ledger.size(), 2 + transactions, "two issues, and two settlements in each transaction");
+        let expected = ExpectedState { acknowledged: &traded.acknowledged, supply: &traded.supply };
+        audit(&[client], &expected, &|_, _| {}, &mut report).await;
+        assert!(report.is_good(), "{:?}", report.problems);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn parties_with_policies_settle_with_either_algorithm() {
+    for (algorithm, steps, hot, size) in
+        [(Algorithm::Ed25519, Steps::Two, false, 6 + 2 + 200), (Algorithm::P256, Steps::One, true, 4 + 2 + 100)]
+    {
+        let ledger = LocalLedger::new("load");
+        let client = ledger.client();
+        let options =
+            TradeOptions { pairs: 3, steps, settlements_per_transaction: 2, hot, policies: Some(algorithm), run: 1 };
+        let (traded, mut report) = offer(Market::open(&client, options).await.unwrap(), &client).await;
+        assert_eq!((traded.problems, ledger.size()), (Vec::<String>::new(), size), "policies, issuances and trades");
         let expected = ExpectedState { acknowledged: &traded.acknowledged, supply: &traded.supply };
         audit(&[client], &expected, &|_, _| {}, &mut report).await;
         assert!(report.is_good(), "{:?}", report.problems);

@@ -113,6 +113,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
         steps: Steps::Two,
         settlements_per_transaction: arguments.settlements_per_tx,
         hot: false,
+        policies: None,
         run: fresh_run(),
     };
     let client = trading_client(&cluster)?;

@@ -175,6 +175,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
             steps: Steps::Two,
             settlements_per_transaction: 1,
             hot: false,
+            policies: None,
             run: fresh_run(),
         };
         let market = tokio::select! {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ::bench::html::load_page;
 use ::bench::load::{Arrivals, Load};
 use ::bench::schedule::Schedule;
+use ::bench::signers::Algorithm;
 use ::bench::trade::{Steps, TradeOptions};
 use anyhow::Context as _;
 use clap::value_parser;
@@ -43,6 +44,7 @@ Examples:
   seriatim bench load --in-flight 64 --settlements-per-tx 50
   seriatim bench load --rtt 70ms --one-transaction --rate 500
   seriatim bench load --hot --in-flight 128
+  seriatim bench load --policies p256 --validators 4
   seriatim bench load --live-outputs 2000000 --no-audit
   seriatim bench load --endpoints 10.0.0.1:7400,10.0.0.2:7400 --connections 8";
 
@@ -83,6 +85,12 @@ pub(crate) struct LoadArguments {
     /// Number of unspent outputs to preload before measuring
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=1_000_000_000))]
     live_outputs: u64,
+    /// Give every trading party a 2-of-3 signing policy with keys of this algorithm
+    #[arg(long, value_name = "ALGORITHM", num_args = 0..=1, default_missing_value = "ed25519", value_parser = ["ed25519", "p256"])]
+    policies: Option<String>,
+    /// Number of other parties' signing policies to preload before measuring. The ledger never deletes them
+    #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=10_000_000))]
+    idle_policies: u64,
     /// Nodes of a running cluster, separated by commas
     #[arg(long, alias = "endpoint", value_parser = typed::address, value_delimiter = ',', conflicts_with_all = ["nodes", "validators", "provers", "rtt", "bandwidth"])]
     endpoints: Vec<String>,
@@ -164,11 +172,16 @@ impl LoadArguments {
                 steps: if self.one_transaction { Steps::One } else { Steps::Two },
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
                 hot: self.hot,
+                policies: self
+                    .policies
+                    .as_ref()
+                    .map(|name| if name == "p256" { Algorithm::P256 } else { Algorithm::Ed25519 }),
                 run: fresh_run(),
             },
             connections: usize::from(self.connections),
             signs_observed_head: self.sign_observed_head,
             live_outputs: self.live_outputs,
+            idle_policies: self.idle_policies,
             warm_up: Duration::from_secs(self.warm_up),
             duration: Duration::from_secs(self.duration),
         })
@@ -200,6 +213,8 @@ impl LoadArguments {
             .chain(governors)
             .chain(self.private.then(|| ("private", true.to_string())))
             .chain(steps)
+            .chain(self.policies.clone().map(|algorithm| ("policies", algorithm)))
+            .chain((self.idle_policies > 0).then(|| ("idle-policies", self.idle_policies.to_string())))
             .chain(self.sign_observed_head.then(|| ("sign-observed-head", true.to_string())))
             .chain(self.topology.flags())
             .map(|(name, value)| (name.to_owned(), value))

@@ -167,15 +167,17 @@ impl RunDisplay {
 }
 
 impl LoadObserver for RunDisplay {
-    fn preloaded(&self, done: u64, of: u64) {
+    fn preloaded(&self, what: &'static str, done: u64, of: u64) {
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        let bar = shown.preload.get_or_insert_with(|| progress::bar("Preloading unspent outputs", "outputs"));
+        let bar = shown.preload.get_or_insert_with(|| progress::bar("Preloading", what));
         bar.set_length(of);
         bar.set_position(done);
+        if done >= of {
+            shown.preload = None;
+        }
     }
 
     fn endowing(&self, pairs: usize) {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner).preload = None;
         if self.run_options.shown {
             eprintln!("Issuing cash and bonds to {pairs} pairs of parties");
         }

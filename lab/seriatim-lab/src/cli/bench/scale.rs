@@ -113,11 +113,13 @@ impl ScaleArguments {
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
                 steps: Steps::Two,
                 hot: false,
+                policies: None,
                 run: fresh_run(),
             },
             connections: usize::from(self.connections),
             signs_observed_head: false,
             live_outputs: 0,
+            idle_policies: 0,
             warm_up: Duration::from_secs(self.warm_up),
             duration,
         })
