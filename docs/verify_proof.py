@@ -1,4 +1,7 @@
-"""Verifies a settlement's proof by encoding.md alone, and prints its verdict. Needs `pip install blake3 pynacl`."""
+"""Verifies a settlement's proof by encoding.md alone, and prints its verdict.
+
+Needs `pip install blake3 pynacl`, and `cryptography` for proofs with P-256 keys.
+"""
 
 import argparse
 import hashlib
@@ -18,7 +21,8 @@ from nacl import bindings as sodium
 
 # The page's tables. `|` begins a kind, in the order of the tags. Id also stands for Party, and u64 for Time.
 LAYOUT = """
-Transaction body:Body atomic:Id? signatures:[Signature];  Asset issuer:Id symbol:Symbol;  SeenHead size:u64 log_root:Id;
+Transaction body:Body atomic:Id? signatures:[Signature] authorizations:Extension;
+Asset issuer:Id symbol:Symbol;  SeenHead size:u64 log_root:Id;
 Body cluster:Id group:u16 valid_until:u64 nonce:u64 seen_head:SeenHead? signers:[Id] notes:Notes intent:Intent;
 Intent | movements inputs:[Input] references:[Output] outputs:[Contract] supply:[SupplyChange] terms:[TermsEntry]
     | command command:Command;  Command | transfer asset:Asset payer:Id owner:Id quantity:Quantity | settle terms:Terms;
@@ -39,13 +43,19 @@ Statement version:u16 cluster:Id group:u16 first:u64 last:u64 before:Frontier af
 Frontier batch:u64 standing:Flag size:u64 log_root:Id unspent:Id real_time:u64 log_time:u64 epoch:u64;
 Verdict | proved | refuted invariant:Invariant transactions:[Named] input:u16? output:Id? words:String
     | inconclusive why:String;  Named sequence:u64? transaction:Id;
+Authorization | founding signature:Signature | policy id:PolicyId signatures:{KeySignature};
+PolicyId version:u64 hash:Id;  KeySignature key:Key signature:Signature;  Key | ed25519 point:Id | p256 point:Point;
+Policy spend:Quorum admin:Quorum readers:{Key} recovery:Recovery?;  Quorum threshold:u8 keys:{Key};
+Recovery quorum:Quorum delay:u64;  SignedPolicy statement:PolicyStatement signatures:[Signed];
+PolicyStatement cluster:Id group:u16 party:Id id:PolicyId policy:Policy since:u64 until:u64;
 SignedDescription description:FirstDescription signatures:[Signed];
 FirstDescription cluster:Id group:u16 sequence:u64 asset:Asset name:Text64 decimals:Decimals
 """
 TYPES = {each.split()[0]: [kind.split() for kind in each.split("|")] for each in LAYOUT.split(";")}
-SIZES = {"u8": 1, "u16": 2, "u32": 4, "u64": 8, "Quantity": 16, "Id": 32, "Signature": 64}
+SIZES = {"u8": 1, "u16": 2, "u32": 4, "u64": 8, "Quantity": 16, "Id": 32, "Point": 33, "Signature": 64}
 LARGEST = {"Flag": 1, "Invariant": 12, "Decimals": 38, "Symbol": 16, "Text64": 64, "Text140": 140}
 ORDER = 2**252 + 27742317777372353535851937790883648493
+P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 NEUTRAL = (1).to_bytes(32, "little")
 STATES = ["settled", "proposed", "rejected", "withdrawn", "expired"]
 
@@ -78,6 +88,15 @@ def read(source: io.BytesIO, name: str) -> Any:
         return read(source, name[:-1]) if read(source, "Flag") else None
     if name.startswith("["):
         return [read(source, name[1:-1]) for _ in range(read(source, "u32"))]
+    if name.startswith("{"):
+        items = read(source, f"[{name[1:-1]}]")
+        require(all(a < b for a, b in pairwise(getattr(it, "key", it).raw for it in items)), "keys are out of order")
+        return items
+    if name == "Extension":
+        require((marker := source.read(1)) in (b"", b"\2"), "an extension that no proof has")
+        items = read(source, "[Authorization]") if marker else []
+        require(not marker or any(it.kind == "policy" for it in items), "format 2 without a policy")
+        return items
     start = source.tell()
     if name == "Notes":
         if not source.getvalue().startswith(b"\2", start):
@@ -102,21 +121,23 @@ def unhex(text: Any) -> bytes:
     return bytes.fromhex(text)
 
 
-def unpack(file: bytes) -> tuple[bytes, bytes | None, list[Value]]:
-    """The canonical bytes, the subject and the signed descriptions of a file in any of its forms."""
+def unpack(file: bytes) -> tuple[bytes, bytes | None, list[Value], list[Value]]:
+    """The canonical bytes, the subject, the descriptions and the policies of a file in any of its forms."""
     if file.startswith(b"\0"):
-        return file, None, []
+        return file, None, [], []
     text = file.decode("utf-16" if file[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
     if not text.lstrip(" \t\r\n").startswith("{"):
-        return unhex(re.sub("[ \t\r\n]", "", text)), None, []
+        return unhex(re.sub("[ \t\r\n]", "", text)), None, [], []
     members = dict(pairs := json.loads(text, object_pairs_hook=tuple, parse_float=str))
     require(len(members) == len(pairs), "a member is there twice")
     require(members.pop("check_with", "seriatim verify proof") == "seriatim verify proof", "another check_with")
     canonical = unhex(members.pop("canonical", None))
     if not members:
-        return canonical, None, []
-    require(members.pop("version", 1) == 2 and set(members) == {"subject", "descriptions"}, "neither version 1 nor 2")
-    return canonical, unhex(members["subject"]), decode(unhex(members["descriptions"]), "[SignedDescription]")
+        return canonical, None, [], []
+    known = [(2, {"subject", "descriptions"}), (3, {"subject", "descriptions", "policies"})]
+    require((members.pop("version", 1), set(members)) in known, "the members do not match a known version")
+    policies = decode(unhex(members["policies"]), "[SignedPolicy]") if "policies" in members else []
+    return canonical, unhex(members["subject"]), decode(unhex(members["descriptions"]), "[SignedDescription]"), policies
 
 
 def digest(*parts: bytes) -> bytes:
@@ -135,6 +156,21 @@ def signature_holds(key: bytes, message: bytes, signature: bytes) -> bool:
     times, base = sodium.crypto_scalarmult_ed25519_noclamp, sodium.crypto_scalarmult_ed25519_base_noclamp
     left = base((8 * s % ORDER).to_bytes(32, "little")) if s % ORDER else NEUTRAL
     return s < ORDER and left == add(r, times(k.to_bytes(32, "little"), key) if k and key != NEUTRAL else NEUTRAL)
+
+
+def p256_signature_holds(key: bytes, message: bytes, signature: bytes) -> bool:
+    # imported here, so that other proofs verify without this package
+    from cryptography.exceptions import InvalidSignature
+    from cryptography.hazmat.primitives.asymmetric import ec, utils
+    from cryptography.hazmat.primitives.hashes import SHA256
+
+    r, s = int.from_bytes(signature[:32], "big"), int.from_bytes(signature[32:], "big")
+    try:
+        point = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), key)
+        point.verify(utils.encode_dss_signature(r, s), message, ec.ECDSA(SHA256()))
+    except (InvalidSignature, ValueError):
+        return False
+    return 2 * s < P256_ORDER
 
 
 def signers(signatures: list[Value], message: bytes, what: str) -> set[bytes]:
@@ -168,19 +204,46 @@ def consistent(one: Value, other: Value, path: list[bytes]) -> bool:
     return walk(start, index, last, rest) == (small.log_root, large.log_root)
 
 
-def checked_body(proof: Value, trust: Value) -> Any:
-    """Rules 3.1 to 3.4."""
+def check_signatures(transaction: Value, record: Value, statements: list[Value]) -> None:
+    """Rules 3.3 and 3.7, given the policy statements that enough trusted nodes signed."""
+    body, group, its_id = transaction.body, transaction.atomic, record.transaction
+    require(not (transaction.signatures and transaction.authorizations), "signatures in both formats")
+    given = transaction.authorizations or [Value(kind="founding", signature=it) for it in transaction.signatures]
+    require(len(given) == len(body.signers), "a party's signature is false")
+    plain = b"seriatim sign gm" + digest(b"seriatim member.", group, its_id) if group else b"seriatim sign tx" + its_id
+    for party, each in zip(body.signers, given):
+        if each.kind == "founding":
+            require(signature_holds(party, plain, each.signature), "a party's signature is false")
+            continue
+        approval = digest(b"seriatim approve", its_id, b"\1" + group if group else b"\0", party, each.id.raw)
+        for it in each.signatures:
+            holds = p256_signature_holds if it.key.kind == "p256" else signature_holds
+            require(holds(it.key.point, b"seriatim sign pt" + approval, it.signature), "a party's signature is false")
+        named, keys = (body.cluster, body.group, party, each.id), {it.key.raw for it in each.signatures}
+        own = [it for it in statements if (it.cluster, it.group, it.party, it.id) == named]
+        quorums = [it.policy.spend for it in own if it.since < record.sequence < it.until]
+        is_met = any(keys <= {key.raw for key in it.keys} and len(keys) >= max(it.threshold, 1) for it in quorums)
+        require(is_met, "the keys do not satisfy a stated policy")
+
+
+def trusted_statements(policies: list[Value], trust: Value) -> Iterator[Value]:
+    for each in policies:
+        message = b"seriatim sign pf" + digest(b"seriatim inforce", each.statement.raw)
+        if len(signers(each.signatures, message, "a policy statement") & set(trust.node_key)) >= trust.require:
+            yield each.statement
+
+
+def checked_body(proof: Value, trust: Value, statements: list[Value]) -> Any:
+    """Rules 3.1 to 3.4, and 3.7."""
     head, record, transaction = proof.head, proof.record, decode(proof.transaction, "Transaction")
     require(head.cluster == digest(b"seriatim cluster", trust.cluster.encode()), "the head is of another ledger")
     nodes = signers(proof.signatures, b"seriatim sign hd" + digest(b"seriatim head...", head.raw), "a head")
     require(len(nodes & set(trust.node_key)) >= trust.require, "too few trusted nodes signed")
     root = walk(digest(b"\0", record.raw), record.sequence, head.size - 1, proof.inclusion)[1]
     require(record.sequence < head.size and root == head.log_root, "the record is not in the log")
-    body, group, its_id = transaction.body, transaction.atomic, record.transaction
-    require(its_id == digest(b"seriatim body...", body.raw), "the record is of another transaction")
-    signed = b"seriatim sign gm" + digest(b"seriatim member.", group, its_id) if group else b"seriatim sign tx" + its_id
-    holding = [signature_holds(key, signed, each) for key, each in zip(body.signers, transaction.signatures)]
-    require(all(holding) and len(body.signers) == len(transaction.signatures), "a party's signature is false")
+    body = transaction.body
+    require(record.transaction == digest(b"seriatim body...", body.raw), "the record is of another transaction")
+    check_signatures(transaction, record, statements)
     require((body.cluster, body.group) == (head.cluster, head.group), "the transaction is for another ledger")
     payers = [note.party for note in body.notes if note.kind == "reference"]
     if command := getattr(body.intent, "command", None):
@@ -242,12 +305,13 @@ def is_backed(payment: Value, body: Value) -> bool:
 
 def verify(file: bytes, trust: Value) -> list[str]:
     """The verdict, then each settlement that it is about, with its legs. Raises ValueError if the file is refused."""
-    canonical, subject, descriptions = unpack(file)
+    canonical, subject, descriptions, policies = unpack(file)
+    statements = list(trusted_statements(policies, trust))
     require(canonical[:1] == b"\0" and (proofs := decode(canonical[1:], "[TransactionProof]")), "no transaction")
     require(all(a.record.sequence < b.record.sequence for a, b in pairwise(proofs)), "transactions are out of order")
     found: dict[tuple[bytes, int], list[Value]] = {}
     for proof in proofs:
-        happened, sequence = list(events(body := checked_body(proof, trust))), proof.record.sequence
+        happened, sequence = list(events(body := checked_body(proof, trust, statements))), proof.record.sequence
         check_attestations(proof, trust)
         require(subject in [None, *(event[0] for event in happened)], "a transaction is not about the subject")
         for its_id, name, legs, paid in happened:

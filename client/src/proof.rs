@@ -5,6 +5,8 @@
 //!
 //! Deliberately absent: the evidence. Whoever trusts no prover replays the ledger ([`crate::Client::audit`]).
 
+mod policies;
+
 use std::collections::BTreeSet;
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -12,9 +14,9 @@ use checker::Attestation;
 use ledger::check::{LedgerIdentity, check_structure};
 use ledger::head::HeadSignature;
 use ledger::merkle::verify_consistency;
-use ledger::signature::SignatureClaim;
+use ledger::policy::SignedPolicyStatement;
 use ledger::transaction::ReceivedTransaction;
-use ledger::{Hash, Head, Limits, Party, Receipt, Rejection, Sequence, SignedHead, Transaction, TransactionId};
+use ledger::{Hash, Head, Limits, Party, Receipt, Rejection, Sequence, SignedHead, TransactionId};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
@@ -22,6 +24,8 @@ use seams::compiled_once;
 use crate::client::Client;
 use crate::heads::TrustedNodes;
 use crate::text::visible_text;
+
+pub(crate) use policies::TrustedPolicies;
 
 /// The transactions of one settlement with their proofs, oldest first. Encodings get new variants, never changes.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -90,6 +94,16 @@ pub enum InvalidProof {
     /// The transaction should never have been ordered, as if a payer is not among its signers.
     #[error("the log contains a transaction that fails stateless validation, so a validator is faulty: {0}")]
     BrokenRule(Rejection),
+    /// No statement by enough trusted nodes shows a policy of this party that the transaction's keys satisfy.
+    #[error(
+        "the proof does not show that the keys which signed for {} satisfied its signing policy at that time: download it \
+         again from a current node, desk or wallet",
+        .0.address()
+    )]
+    Unauthorized(Party),
+    /// A statement of this party's policy has an invalid signature, or none.
+    #[error("a node's signature of the policy of {} is invalid: download the proof again", .0.address())]
+    PolicyStatement(Party),
 }
 
 impl TransactionProof {
@@ -97,9 +111,32 @@ impl TransactionProof {
     ///
     /// # Errors
     /// If too few trusted nodes have signed, or any signature, or an attestation of a trusted prover does not hold.
+    /// Also fails if a signer has a signing policy, which requires [`Self::verify_with_policies`].
     pub fn verify(&self, nodes: &TrustedNodes, provers: &[Party]) -> Result<ProvedTransaction, InvalidProof> {
+        self.verify_with_policies(nodes, provers, &[])
+    }
+
+    /// As [`Self::verify`], with the result of [`Client::policy_statements`].
+    ///
+    /// # Errors
+    /// As [`Self::verify`], or if the statements do not show that the transaction's keys satisfied its signers' policies.
+    pub fn verify_with_policies(
+        &self,
+        nodes: &TrustedNodes,
+        provers: &[Party],
+        statements: &[SignedPolicyStatement],
+    ) -> Result<ProvedTransaction, InvalidProof> {
+        self.verify_trusting(nodes, provers, &TrustedPolicies::verify(statements, nodes, None)?)
+    }
+
+    pub(crate) fn verify_trusting(
+        &self,
+        nodes: &TrustedNodes,
+        provers: &[Party],
+        policies: &TrustedPolicies<'_>,
+    ) -> Result<ProvedTransaction, InvalidProof> {
         let signatures = checked_receipt(&self.receipt, nodes)?;
-        let transaction = checked_transaction(&self.transaction, &self.receipt)?;
+        let transaction = checked_transaction(&self.transaction, &self.receipt, policies)?;
         let mut proved = ProvedTransaction { transaction, signatures, provers: BTreeSet::new() };
         for (attestation, consistency) in &self.attestations {
             let invalid = |why| InvalidProof::Attestation { prover: attestation.prover, why };
@@ -150,25 +187,30 @@ pub(crate) fn checked_signers(signed: &SignedHead) -> Result<BTreeSet<Party>, In
 }
 
 /// Decodes the transaction that a receipt is about, and checks it.
-pub(crate) fn checked_transaction(bytes: &[u8], receipt: &Receipt) -> Result<ReceivedTransaction, InvalidProof> {
+pub(crate) fn checked_transaction(
+    bytes: &[u8],
+    receipt: &Receipt,
+    policies: &TrustedPolicies<'_>,
+) -> Result<ReceivedTransaction, InvalidProof> {
     let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.id() == receipt.record.transaction);
     let received = received.ok_or(InvalidProof::OtherTransaction)?;
-    checked_alone(&received, &receipt.head.head).map(|()| received)
+    checked_alone(&received, &receipt.head.head, policies, Some(receipt.record.sequence)).map(|()| received)
 }
 
-/// Checks the signatures and the order-free rules, without which signatures would say nothing: those demand that every payer signs.
-pub(crate) fn checked_alone(received: &ReceivedTransaction, head: &Head) -> Result<(), InvalidProof> {
-    if !is_signed(received.transaction()) {
+/// Checks the signatures, the signers' policies at position `at`, and the stateless rules, which require every payer to sign.
+pub(crate) fn checked_alone(
+    received: &ReceivedTransaction,
+    head: &Head,
+    policies: &TrustedPolicies<'_>,
+    at: Option<Sequence>,
+) -> Result<(), InvalidProof> {
+    let is_complete = received.authorizations().count() == received.transaction().body.signers.len();
+    if !is_complete || !received.claims().all(|(_, claim)| claim.holds()) {
         return Err(InvalidProof::Unsigned);
     }
     let identity = LedgerIdentity { cluster: head.cluster, group: head.group };
-    check_structure(received, &identity, &Limits::V1).map_err(InvalidProof::BrokenRule)
-}
-
-fn is_signed(Transaction { body, signatures }: &Transaction) -> bool {
-    let message = body.signed_message();
-    let holds = |(&signer, &signature)| SignatureClaim { signer, message, signature }.holds();
-    body.signers.len() == signatures.len() && body.signers.iter().zip(signatures).all(holds)
+    check_structure(received, &identity, &Limits::V1).map_err(InvalidProof::BrokenRule)?;
+    policies.check(received, at)
 }
 
 /// Size and root of both logs, the shorter one first.

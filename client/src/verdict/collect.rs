@@ -55,7 +55,7 @@ impl Client {
         let subject = Hash::from_bytes(*NoteId::of_reference(party, reference).as_bytes());
         let proof = self.transaction_proof(&event.transaction).await?;
         let descriptions = self.signed_descriptions(event.legs.iter().map(|leg| leg.asset).collect()).await?;
-        Ok(Some(ProofFile::collected(subject, vec![proof], descriptions)))
+        self.add_policies(ProofFile::collected(subject, vec![proof], descriptions)).await.map(Some)
     }
 
     /// The proof of what has become of terms. `None` if the ledger does not know them.
@@ -107,7 +107,14 @@ impl Client {
             assets.extend(event.allocations.iter().map(|(_, locked)| locked.asset));
         }
         let descriptions = self.signed_descriptions(assets).await?;
-        Ok(Some(ProofFile::collected(Hash::from_bytes(*terms.as_bytes()), proofs, descriptions)))
+        self.add_policies(ProofFile::collected(Hash::from_bytes(*terms.as_bytes()), proofs, descriptions))
+            .await
+            .map(Some)
+    }
+
+    async fn add_policies(&self, file: ProofFile) -> Result<ProofFile, Problem> {
+        let policies = self.policy_statements(&file.transactions).await?;
+        Ok(file.with_policies(policies))
     }
 }
 

@@ -16,7 +16,7 @@ use super::readable::{compare, contradiction, cut, unknown};
 use super::{InvalidFile, ProofVerdict, ProvedSettlement, VerifiedFile, VerifiedTransaction, content};
 use crate::address_book::AddressBook;
 use crate::amount::with_decimals;
-use crate::proof::checked_alone;
+use crate::proof::{TrustedPolicies, checked_alone};
 
 /// The last millisecond that RFC 3339 can write.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
@@ -26,10 +26,11 @@ pub(super) fn check(
     file: &mut VerifiedFile,
     claimed: &Value,
     earlier: Option<&Value>,
+    policies: &TrustedPolicies<'_>,
     book: &AddressBook,
 ) -> Result<(), InvalidFile> {
     let Some(last) = file.transactions.last() else { return Ok(()) };
-    let earlier = earlier_events(earlier, last)?;
+    let earlier = earlier_events(earlier, last, policies)?;
     let is_claimed = |it: &ProvedSettlement| match it.terms {
         Some(terms) => claimed["terms"].as_str().is_some_and(|text| text.eq_ignore_ascii_case(&terms.to_string())),
         None => claimed["terms"].is_null() && it.references.iter().any(|(_, it)| claimed["reference"] == it.as_str()),
@@ -63,6 +64,7 @@ pub(super) fn check(
 fn earlier_events(
     member: Option<&Value>,
     last: &VerifiedTransaction,
+    policies: &TrustedPolicies<'_>,
 ) -> Result<Vec<Vec<SettlementEvent>>, InvalidFile> {
     let Some(member) = member else { return Ok(Vec::new()) };
     let unreadable =
@@ -70,7 +72,7 @@ fn earlier_events(
     let events = |item: &Value| {
         let bytes = content::hexadecimal("earlier_transactions", item)?;
         let received = ReceivedTransaction::decode(&bytes).ok().ok_or_else(unreadable)?;
-        let checked = checked_alone(&received, &last.receipt.head.head);
+        let checked = checked_alone(&received, &last.receipt.head.head, policies, None);
         checked.map_err(|fault| InvalidFile::Transaction { transaction: received.id(), fault })?;
         Ok(SettlementEvent::of(received.id(), Sequence::default(), &received.transaction().body))
     };

@@ -1,14 +1,15 @@
-//! The file with a settlement's proof, in both versions.
+//! The file with a settlement's proof, in all versions.
 
 use checker::Verdict;
 use ledger::Hash;
 use ledger::description::SignedDescription;
 use ledger::identifier::canonical_bytes;
+use ledger::policy::SignedPolicyStatement;
 use serde_json::{Value, json};
 
 use super::settlement::id_of;
 use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, content, readable};
-use crate::proof::{InvalidProof, SettlementProof, TransactionProof};
+use crate::proof::{InvalidProof, SettlementProof, TransactionProof, TrustedPolicies};
 
 const CHECK_WITH: &str = "seriatim verify proof";
 
@@ -30,39 +31,53 @@ pub struct ProofFile {
     pub subject: Option<Hash>,
     /// The descriptions of its assets. Version 1 has none.
     pub descriptions: Vec<SignedDescription>,
+    /// The signing policies of its signers. Only version 3 has them.
+    pub policies: Vec<SignedPolicyStatement>,
 }
 
 impl ProofFile {
     /// A file of version 2.
     #[must_use]
     pub const fn new(subject: Hash, transactions: Vec<TransactionProof>, descriptions: Vec<SignedDescription>) -> Self {
-        Self { transactions, subject: Some(subject), descriptions }
+        Self { transactions, subject: Some(subject), descriptions, policies: Vec::new() }
     }
 
-    /// Reads a file of either version, as bytes, in hexadecimal or as JSON.
+    /// Adds the result of [`crate::Client::policy_statements`]. Unless that is empty, the file then has version 3.
+    #[must_use]
+    pub fn with_policies(self, policies: Vec<SignedPolicyStatement>) -> Self {
+        Self { policies, ..self }
+    }
+
+    /// Reads a file of any version, as bytes, in hexadecimal or as JSON.
     ///
     /// # Errors
     /// If it is no proof, or has anything that a proof does not have.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
         let (SettlementProof::V1(transactions), mut members) = content::read(content, "proof")?;
         let version = members.remove("version");
-        if let Some(version) = version.as_ref().filter(|version| **version != 2) {
+        if let Some(version) = version.as_ref().filter(|version| **version != 2 && **version != 3) {
             let version = readable::cut(&version.to_string());
             return Err(InvalidFile::Unreadable(format!("it has version {version}: verify it with a newer binary")));
         }
         let subject = content::take(&mut members, "subject", "subject")?;
         let descriptions = content::take(&mut members, "descriptions", "list of descriptions")?;
+        let policies = content::take(&mut members, "policies", "list of policy statements")?;
+        if policies.is_some() != version.as_ref().is_some_and(|version| *version == 3) {
+            let why = "it must have the field policies if and only if it has version 3: download it again";
+            return Err(InvalidFile::Unreadable(why.to_owned()));
+        }
+        let policies = policies.unwrap_or_default();
         readable::compare("", &members.into(), &json!({ "check_with": CHECK_WITH }))?;
         match (version, subject, descriptions) {
-            (None, None, None) => Ok(Self { transactions, subject: None, descriptions: Vec::new() }),
-            (Some(_), Some(subject), Some(descriptions)) => Ok(Self::new(subject, transactions, descriptions)),
+            (None, None, None) => Ok(Self { transactions, subject: None, descriptions: Vec::new(), policies }),
+            (Some(_), Some(_), Some(descriptions)) => Ok(Self { transactions, subject, descriptions, policies }),
             _ => Err(InvalidFile::Unreadable(
                 "it has only some of the fields version, subject and descriptions".to_owned(),
             )),
         }
     }
 
-    /// The file as JSON. Programs that know only version 1 can verify it too.
+    /// The file as JSON. Programs that know only version 1 can verify it too, unless a signer has a policy.
     #[must_use]
     pub fn to_json(&self) -> String {
         let canonical = canonical_bytes(&SettlementProof::V1(self.transactions.clone()));
@@ -71,6 +86,10 @@ impl ProofFile {
             file["version"] = Value::from(2);
             file["subject"] = subject.to_string().into();
             file["descriptions"] = hex::encode(canonical_bytes(&self.descriptions)).into();
+            if !self.policies.is_empty() {
+                file["version"] = Value::from(3);
+                file["policies"] = hex::encode(canonical_bytes(&self.policies)).into();
+            }
         }
         format!("{file:#}\n")
     }
@@ -89,7 +108,7 @@ impl ProofFile {
             return inconsistent("one of its transactions was rejected");
         }
         let mut unchecked = Vec::new();
-        let transactions = self.transactions.iter().map(|proof| verified(proof, keys, &mut unchecked));
+        let transactions = self.transactions.iter().map(|proof| verified(proof, &self.policies, keys, &mut unchecked));
         let transactions = transactions.collect::<Result<_, _>>()?;
         let mut file = VerifiedFile::of(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
         let is_about = |it: &VerifiedTransaction| it.events.iter().any(|event| Some(id_of(event)) == self.subject);
@@ -104,6 +123,7 @@ impl ProofFile {
 
 fn verified(
     proof: &TransactionProof,
+    policies: &[SignedPolicyStatement],
     keys: &mut dyn KeySource,
     unchecked: &mut Vec<String>,
 ) -> Result<VerifiedTransaction, InvalidFile> {
@@ -112,7 +132,13 @@ fn verified(
     let attestations: Vec<_> = proof.attestations.iter().map(|(attestation, _)| attestation).collect();
     let nodes = keys.nodes_for(&receipt.head).map_err(InvalidFile::Untrusted)?;
     let (provers, required) = keys.provers_for(&receipt.head.head, &attestations);
-    let proved = proof.verify(&nodes, &provers).map_err(invalid)?;
+    let policies = TrustedPolicies::verify(policies, &nodes, keys.present_nodes().as_ref()).map_err(invalid)?;
+    let proved = proof.verify_trusting(&nodes, &provers, &policies).map_err(invalid)?;
+    if proved.transaction.policy_change().is_some() {
+        return Err(InvalidFile::Inconsistent(
+            "one of its transactions is a policy change, not a settlement".to_owned(),
+        ));
+    }
     for (attestation, consistency) in &proof.attestations {
         let prover = attestation.prover;
         let is_about_it = proof.is_about_receipt(attestation, consistency);

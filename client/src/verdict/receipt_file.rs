@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use ledger::Receipt;
 use ledger::description::SignedDescription;
+use ledger::policy::SignedPolicyStatement;
 use serde_json::Value;
 
 use super::content::{self, Members};
 use super::{InvalidFile, KeySource, ProvedSettlement, VerifiedFile, VerifiedTransaction, desk_receipt, readable};
 use crate::address_book::AddressBook;
-use crate::proof::{checked_receipt, checked_transaction};
+use crate::proof::{TrustedPolicies, checked_receipt, checked_transaction};
 
 /// A receipt, and all else that its file says. It proves nothing before [`Self::verify`].
 #[derive(Debug, Clone)]
@@ -17,6 +18,7 @@ pub struct ReceiptFile {
     receipt: Receipt,
     transaction: Option<Vec<u8>>,
     descriptions: Vec<SignedDescription>,
+    policies: Vec<SignedPolicyStatement>,
     readable: Members,
 }
 
@@ -32,7 +34,8 @@ impl ReceiptFile {
         let transaction = readable.remove("transaction_canonical");
         let transaction = transaction.map(|text| content::hexadecimal("transaction_canonical", &text)).transpose()?;
         let descriptions = content::take(&mut readable, "descriptions", "list of descriptions")?.unwrap_or_default();
-        Ok(Self { receipt, transaction, descriptions, readable })
+        let policies = content::take(&mut readable, "policies", "list of policy statements")?.unwrap_or_default();
+        Ok(Self { receipt, transaction, descriptions, policies, readable })
     }
 
     /// The receipt, not verified.
@@ -56,7 +59,7 @@ impl ReceiptFile {
                     .to_owned(),
             });
         }
-        let verified = self.verified(keys)?;
+        let (verified, policies) = self.verified(keys)?;
         let claimed = Value::from(readable);
         readable::compare("", &claimed, &readable::receipt(&self.receipt, &verified.events, &claimed))?;
 
@@ -67,22 +70,26 @@ impl ReceiptFile {
         let mut file = VerifiedFile::of(vec![verified], &self.descriptions, keys.present_nodes().as_ref())?;
         file.settlements.extend(unnamed);
         match (settlement, earlier) {
-            (Some(settlement), earlier) => desk_receipt::check(&mut file, &settlement, earlier.as_ref(), book)?,
+            (Some(settlement), earlier) => {
+                desk_receipt::check(&mut file, &settlement, earlier.as_ref(), &policies, book)?
+            }
             (None, Some(_)) => return Err(readable::unknown("earlier_transactions")),
             (None, None) => {}
         }
         Ok(file)
     }
 
-    fn verified(&self, keys: &mut dyn KeySource) -> Result<VerifiedTransaction, InvalidFile> {
+    fn verified(&self, keys: &mut dyn KeySource) -> Result<(VerifiedTransaction, TrustedPolicies<'_>), InvalidFile> {
         let receipt = &self.receipt;
         let invalid = |fault| InvalidFile::Transaction { transaction: receipt.record.transaction, fault };
         let nodes = keys.nodes_for(&receipt.head).map_err(InvalidFile::Untrusted)?;
         let signatures = checked_receipt(receipt, &nodes).map_err(invalid)?;
-        let transaction = self.transaction.as_ref().map(|bytes| checked_transaction(bytes, receipt));
+        let policies =
+            TrustedPolicies::verify(&self.policies, &nodes, keys.present_nodes().as_ref()).map_err(invalid)?;
+        let transaction = self.transaction.as_ref().map(|bytes| checked_transaction(bytes, receipt, &policies));
         let transaction = transaction.transpose().map_err(invalid)?;
         keys.accept_head(&receipt.head).map_err(InvalidFile::Untrusted)?;
-        Ok(VerifiedTransaction {
+        let verified = VerifiedTransaction {
             receipt: receipt.clone(),
             events: transaction.as_ref().map(|it| receipt.record.events(it)).unwrap_or_default(),
             transaction,
@@ -91,6 +98,7 @@ impl ReceiptFile {
             provers_trusted: 0,
             provers: BTreeSet::new(),
             signature_provers: BTreeSet::new(),
-        })
+        };
+        Ok((verified, policies))
     }
 }

@@ -16,6 +16,7 @@ import verify_proof
 REQUIRE = verify_proof.require
 # most files differ from the one before in one byte
 verify_proof.signature_holds = functools.cache(verify_proof.signature_holds)
+verify_proof.p256_signature_holds = functools.cache(verify_proof.p256_signature_holds)
 verify_proof.decode = functools.lru_cache(verify_proof.decode)
 
 

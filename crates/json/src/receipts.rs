@@ -2,6 +2,7 @@
 
 use ledger::Receipt;
 use ledger::description::SignedDescription;
+use ledger::policy::SignedPolicyStatement;
 use ledger::transaction::ReceivedTransaction;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -27,6 +28,9 @@ pub struct ReceiptView {
     /// The descriptions of the transaction's assets, signed by the nodes, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     descriptions: Option<String>,
+    /// The signing policies of the transaction's signers, signed by the nodes, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policies: Option<String>,
 }
 
 impl From<&Receipt> for ReceiptView {
@@ -39,6 +43,7 @@ impl From<&Receipt> for ReceiptView {
             transaction_canonical: None,
             events: Vec::new(),
             descriptions: None,
+            policies: None,
         }
     }
 }
@@ -48,6 +53,12 @@ impl ReceiptView {
     #[must_use]
     pub fn describing(self, descriptions: &[SignedDescription]) -> Self {
         Self { descriptions: (!descriptions.is_empty()).then(|| canonical(&descriptions)), ..self }
+    }
+
+    /// Adds the signing policies of the transaction's signers.
+    #[must_use]
+    pub fn with_policies(self, policies: &[SignedPolicyStatement]) -> Self {
+        Self { policies: (!policies.is_empty()).then(|| canonical(&policies)), ..self }
     }
 
     /// Adds the canonical bytes of the receipt's transaction.

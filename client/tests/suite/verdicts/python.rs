@@ -17,11 +17,13 @@ use super::log::*;
 use crate::support::{ClientFixture, quantity, symbol};
 
 /// Checks of the Python program, by its words. Without any one of them, it accepts a file that Rust refuses.
-const CHECKS: [&str; 26] = [
+const CHECKS: [&str; 28] = [
     "bytes follow the end",
     "a member is there twice",
     "another check_with",
-    "neither version 1 nor 2",
+    "the members do not match a known version",
+    "a policy statement is false",
+    "the keys do not satisfy a stated policy",
     "transactions are out of order",
     "the head is of another ledger",
     "a head is false",
@@ -56,7 +58,9 @@ async fn the_python_verifier_agrees_on_true_and_spoiled_files() {
         for name in ["paid", "paid-hexadecimal", "settled-bytes"] {
             change_each_byte(&mut both, name, &vector(&format!("{name}.proof")));
         }
-        for name in ["paid", "settled", "proposed", "paid-in-a-group", "expired-without-proposal"] {
+        for name in
+            ["paid", "settled", "proposed", "paid-in-a-group", "paid-under-a-policy", "expired-without-proposal"]
+        {
             change_each_encoded_byte(&mut both, name, &vector(&format!("{name}.proof")));
         }
         change_what_keys_sign(&mut both);
@@ -136,7 +140,7 @@ fn change_each_byte(both: &mut Verifiers, name: &str, file: &[u8]) {
 /// The bytes that JSON holds in hexadecimal.
 fn change_each_encoded_byte(both: &mut Verifiers, name: &str, file: &[u8]) {
     let (members, text): (Value, _) = (serde_json::from_slice(file).unwrap(), str::from_utf8(file).unwrap());
-    for member in ["canonical", "subject", "descriptions"] {
+    for member in ["canonical", "subject", "descriptions", "policies"] {
         let Some(digits) = members[member].as_str() else { continue };
         let start = text.find(&format!("\"{digits}\"")).unwrap() + 1;
         for (place, byte) in hex::decode(digits).unwrap().into_iter().enumerate() {

@@ -177,6 +177,7 @@ fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
         ("member-twice", "1", "twice", replaced("{", "{ \"version\": 2,")),
         ("other-advice", "1", "check_with", replaced("seriatim verify proof", "nothing")),
         ("version-3", "1", "version 3", replaced("\"version\": 2", "\"version\": 3")),
+        ("version-4", "1", "newer binary", replaced("\"version\": 2", "\"version\": 4")),
         ("no-transaction", "2", "no transaction", changed(paid(), |it| it.transactions.clear())),
         ("out-of-order", "2", "out of order", changed(settled(), |it| it.transactions.reverse())),
         (
@@ -301,7 +302,7 @@ fn settlements(file: &VerifiedFile) -> Value {
 #[test]
 fn the_vectors_of_the_manual_hold_or_are_refused_for_their_reasons() {
     let (mut files, mut holding, mut failing) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, verdict, content) in valid() {
+    for (name, verdict, content) in valid().into_iter().chain(super::policies::valid()) {
         let verified = verify_proof(&content, &mut keys()).unwrap_or_else(|fault| panic!("{name}: {fault}"));
         assert_eq!(verified.verdict().name(), verdict, "{name}");
         assert_eq!(
@@ -314,7 +315,7 @@ fn the_vectors_of_the_manual_hold_or_are_refused_for_their_reasons() {
         );
         files.push((format!("{name}.proof"), content));
     }
-    for (name, rule, words, content) in invalid() {
+    for (name, rule, words, content) in invalid().into_iter().chain(super::policies::invalid()) {
         let fault = verify_proof(&content, &mut keys()).map(|_| name).unwrap_err().to_string();
         assert!(fault.contains(words), "{name}: {fault}");
         failing.push(json!({ "file": format!("invalid-{name}.proof"), "rule": rule }));

@@ -307,7 +307,10 @@ fn print_transaction(transaction: &VerifiedTransaction, ledger: &str) {
     println!("  in the log of {} transactions with root {}", head.size, head.log_root);
     println!("  signed by {} of the {} named nodes", transaction.signatures, transaction.nodes.keys.len());
     if let Some(received) = &transaction.transaction {
-        println!("  with the signatures of all its signers ({})", received.transaction().signatures.len());
+        match received.policy_change() {
+            Some(signed) => println!("  as a change to the signing policy of {}", signed.change.party.address()),
+            None => println!("  with the signatures of all its signers ({})", received.signature_count()),
+        }
     }
     if transaction.provers_trusted > 0 {
         let (found, named) = (transaction.provers.len(), transaction.provers_trusted);

@@ -95,6 +95,9 @@ pub(super) async fn receipt(
         let received = transaction.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
         let view = ReceiptView::from(&receipt).with(&receipt, transaction.as_deref());
+        let transaction = transaction.unwrap_or_default().into();
+        let proof = client::TransactionProof { transaction, receipt: receipt.clone(), attestations: Vec::new() };
+        let view = view.with_policies(&client.policy_statements(&[proof]).await?);
         format!("{:#}\n", json::value(view.describing(&client.signed_descriptions(assets).await?))).into_bytes()
     } else {
         canonical_bytes(&receipt)

@@ -1,0 +1,108 @@
+//! Proof vectors for a payer with a 2-of-3 policy that has keys of both algorithms.
+
+use client::InvalidProof;
+use client::verdict::{KeySource, ProofFile};
+use ledger::check::LedgerIdentity;
+use ledger::policy::{
+    Authorization, Policy, PolicyId, PolicyState, PolicyStatement, PublicKey, Quorum, Recovery, SignedPolicyStatement,
+    authorization_message,
+};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Body, ClusterId, Sequence, Signature};
+
+use super::log::*;
+
+const OFFICERS: [u8; 2] = [31, 32];
+/// Stands for the P-256 key among the signers.
+const HSM: u8 = 0;
+// ECDSA is randomised, so the key's signature of `payment` is fixed here, in both of its forms. OpenSSL made it with the scalar 7.
+const P256_KEY: &str = "p256:028e533b6fa0bf7b4625bb30667c01fb607ef9f8b8a80fef5b300628703187b2a3";
+const R: &str = "b95fbfa7d0102371f5cc03f493ba8ad2219b942d80d6f9b46fe02565a5f9765f";
+const LOW_S: &str = "3c56e88548374087d9b5ba3116e17a3cf2961b647f2288fa611b8a1eb6dc3b30";
+const HIGH_S: &str = "c3a91779b7c8bf79264a45cee91e85c2ca50df4927f5158a929e40a44586ea21";
+
+fn payment() -> Body {
+    transfer(ALICE, "P-1", asset("USD", BANK), 2_500)
+}
+
+fn public_key(name: u8) -> PublicKey {
+    if name == HSM { P256_KEY.parse().unwrap() } else { party(name).into() }
+}
+
+fn policy() -> Policy {
+    Policy::new(Quorum::new(2, [OFFICERS[0], OFFICERS[1], HSM].map(public_key)), Quorum::new(1, [public_key(33)]))
+        .with_recovery(Quorum::new(1, [public_key(34)]), Recovery::DEFAULT_DELAY)
+}
+
+fn first_id() -> PolicyId {
+    PolicyId::of(&party(ALICE), None, &policy())
+}
+
+/// The payment as these keys sign it under policy `id`, with a statement that `nodes` sign after `change`.
+fn paid(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut PolicyStatement)) -> ProofFile {
+    let message = authorization_message(&payment().id(), None, &party(ALICE), &id);
+    let sign = |&name: &u8| match name {
+        HSM => Signature::from_bytes(hex::decode([R, LOW_S].concat()).unwrap().try_into().unwrap()),
+        _ => key(name).sign(&message),
+    };
+    let signatures = signers.iter().map(|name| (public_key(*name), sign(name))).collect();
+    let mut file = file(payment_id(ALICE, "P-1"), &[payment()]);
+    file.transactions[0].transaction =
+        ReceivedTransaction::encode_authorized(payment(), vec![Authorization::Policy { id, signatures }]).1;
+    let state = PolicyState {
+        id: first_id(),
+        policy: policy(),
+        since: Sequence::new(2),
+        revision: 1,
+        attempts: 0,
+        pending: None,
+    };
+    let identity = LedgerIdentity { cluster: ClusterId::of_name(LEDGER), group: 0 };
+    let mut statement = PolicyStatement::new(identity, party(ALICE), &state, Sequence::new(4));
+    change(&mut statement);
+    let signatures = nodes.iter().map(|node| statement.sign(&key(*node))).collect();
+    file.with_policies(vec![SignedPolicyStatement::new(statement, signatures)])
+}
+
+fn signed_by(signers: &[u8]) -> ProofFile {
+    paid(signers, first_id(), &NODES, |_| ())
+}
+
+pub(super) fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+    vec![("paid-under-a-policy", "settled", signed_by(&[OFFICERS[0], HSM]).to_json().into())]
+}
+
+pub(super) fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
+    let stated = |change| paid(&OFFICERS, first_id(), &NODES, change);
+    let unauthorized = [
+        ("policy-missing", signed_by(&OFFICERS).with_policies(Vec::new())),
+        ("policy-short-quorum", signed_by(&[HSM])),
+        ("policy-foreign-key", signed_by(&[OFFICERS[0], MALLORY])),
+        (
+            "policy-other-version",
+            paid(&OFFICERS, PolicyId::of(&party(ALICE), Some(first_id()), &policy()), &NODES, |_| ()),
+        ),
+        ("policy-stated-by-one-node", paid(&OFFICERS, first_id(), &[NODES[0], NODES[0], MALLORY], |_| ())),
+        ("policy-retired", stated(|it| it.until = Sequence::new(3))),
+        ("policy-set-later", stated(|it| it.since = Sequence::new(3))),
+        ("policy-of-another-party", stated(|it| it.party = party(MALLORY))),
+        ("policy-of-another-ledger", stated(|it| it.cluster = ClusterId::of_name("another"))),
+    ];
+    let mut substituted = signed_by(&[MALLORY]);
+    substituted.policies[0].statement.policy = Policy::single(public_key(MALLORY));
+    let high_s = signed_by(&[OFFICERS[0], HSM]).to_json().replace(LOW_S, HIGH_S);
+    let mut vectors = Vec::from(unauthorized.map(|(name, file)| (name, "3.7", "does not show", file.to_json().into())));
+    vectors.push(("policy-substituted", "3.7", "signature of the policy", substituted.to_json().into()));
+    vectors.push(("policy-high-s", "3.3", "signatures of its signers", high_s.into()));
+    vectors
+}
+
+#[test]
+fn the_keys_in_a_transaction_prove_nothing_without_a_statement() {
+    let file = signed_by(&OFFICERS);
+    let proof = &file.transactions[0];
+    let nodes = keys().nodes_for(&proof.receipt.head).unwrap();
+    assert_eq!(proof.verify(&nodes, &[]).unwrap_err(), InvalidProof::Unauthorized(party(ALICE)));
+    assert_eq!(proof.verify_with_policies(&nodes, &[], &file.policies).unwrap().transaction.id(), payment().id());
+    assert_eq!(ProofFile::read(file.to_json().as_bytes()), Ok(file));
+}
