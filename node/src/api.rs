@@ -11,6 +11,7 @@ pub mod governance;
 pub mod proofs;
 pub mod reader;
 pub mod reads;
+mod policies;
 mod references;
 pub mod status;
 pub mod submit;
@@ -58,7 +59,7 @@ use crate::network::{Channels, TrafficClass};
 use crate::replica::Replica;
 use progress::Outage;
 use rates::Rates;
-use reader::VerifiedPasses;
+use reader::VerifiedCredentials;
 use turns::Turns;
 use updates::RecentUpdates;
 
@@ -127,7 +128,7 @@ struct ApiInner {
     process_health: ProcessHealth,
     outage: watch::Sender<Option<Outage>>,
     recent: RecentUpdates,
-    passes: VerifiedPasses,
+    credentials: VerifiedCredentials,
     intake: Intake,
     unattested: std::sync::Mutex<proof_health::UnattestedCache>,
     idempotency_keys: IdempotencyKeys,
@@ -160,7 +161,7 @@ impl Api {
             forming: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             recent: RecentUpdates::default(),
-            passes: VerifiedPasses::default(),
+            credentials: VerifiedCredentials::default(),
             intake: Intake::default(),
             unattested: std::sync::Mutex::default(),
             idempotency_keys: IdempotencyKeys::default(),

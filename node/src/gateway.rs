@@ -14,6 +14,7 @@ mod bundler;
 mod forward;
 mod pace;
 mod traced;
+mod unauthorised;
 mod waiting;
 pub(crate) mod window;
 
@@ -26,14 +27,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use ledger::{Head, Rejection, Sequence};
 use proto::convert::Decision;
-use seams::Transport;
 use seams::stages::Stage;
 use seams::traces::Span;
+use seams::{Compute, Transport};
 use sequencer::Sequencer;
 use state::LedgerState;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
-use validator::ValidatorPool;
+use validator::{PolicyWork, ValidatorPool};
 
 use crate::clocks::Clocks;
 use crate::restore_guard::RestoreGuard;
@@ -92,7 +93,7 @@ pub struct GatewayOptions {
     pub bundles_in_flight_max: usize,
     /// A bundle is closed at this many transactions.
     pub bundle_transactions_max: usize,
-    /// A bundle is closed at this many bytes.
+    /// A bundle is closed at this many bytes, including its [`PolicyWork`].
     pub bundle_bytes_max: usize,
     /// How long one forwarding attempt may take before the next one.
     pub forward_timeout: Duration,
@@ -141,6 +142,9 @@ pub enum Refusal {
     /// The submission is invalid.
     #[error("{0}")]
     Malformed(String),
+    /// The submission uses signing policies, which too few validators support.
+    #[error("too few validators support signing policies: ask an operator to upgrade the validators")]
+    OutdatedValidators,
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
@@ -190,6 +194,8 @@ pub struct GatewayDependencies {
     pub pool: ValidatorPool,
     /// Carries calls to the cluster's other processes.
     pub transport: Arc<dyn Transport>,
+    /// Runs work that may read the disk.
+    pub compute: Arc<dyn Compute>,
     /// The source of log time, used on the leader.
     pub clocks: Arc<Clocks>,
     /// Watches the newest head.
@@ -236,6 +242,7 @@ pub type GatewayPermits = Box<dyn fmt::Debug + Send + Sync>;
 struct PendingSubmission {
     stamp: Sequence,
     members: Vec<Bytes>,
+    work: PolicyWork,
     /// When it was admitted.
     arrived: Instant,
     deadline: Instant,
@@ -332,10 +339,22 @@ impl Gateway {
         if let Some(long) = members.iter().find(|member| member.len() > limits.transaction_bytes_max) {
             return Ok(self.answer_too_large(&members, long.len()));
         }
+        let work = PolicyWork::of(&members);
+        if work.uses_policies() && self.lacks_policy_support() {
+            return Err(Refusal::OutdatedValidators);
+        }
         let (reply, answers) = oneshot::channel();
         let stamp = self.0.dependencies.heads.borrow().size;
-        let pending =
-            PendingSubmission { stamp, members, arrived: Instant::now(), deadline, reply, span, _permits: permits };
+        let pending = PendingSubmission {
+            stamp,
+            members,
+            work,
+            arrived: Instant::now(),
+            deadline,
+            reply,
+            span,
+            _permits: permits,
+        };
         self.reserve(&pending)?;
         let lane = match lane {
             Lane::Light => &self.0.light,
@@ -346,6 +365,11 @@ impl Gateway {
             Some(delays) => send_at(delays.due(&pending.members), pending, lane.clone()),
         }
         Ok(answers)
+    }
+
+    fn lacks_policy_support(&self) -> bool {
+        let GatewayDependencies { pool, state, .. } = &self.0.dependencies;
+        pool.lacks_policy_support(&state.configuration().validators)
     }
 
     /// Refuses all members, because a group is atomic and one of them is too large.

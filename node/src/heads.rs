@@ -9,7 +9,7 @@
 //! starts its own round without waiting for those in flight.
 
 mod collection;
-mod descriptions;
+mod statements;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,8 +20,10 @@ use bytes::Bytes;
 use flaws::{Flaw, is_planted};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
+use ledger::description::FirstDescription;
 use ledger::head::HeadSignature;
 use ledger::identifier::canonical_bytes;
+use ledger::policy::PolicyStatement;
 use ledger::signature::SigningKey;
 use ledger::{Head, Party, Sequence, SignedHead};
 use seams::{Address, CallError};
@@ -31,6 +33,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::collection::SignatureCollection;
+use self::statements::{Statement, StatementCaches};
 use crate::peers::Peers;
 use crate::round_trips::RoundTrips;
 
@@ -112,7 +115,7 @@ pub struct Heads {
     peers: Peers,
     newest: watch::Receiver<Head>,
     signed: Mutex<VecDeque<SignedHead>>,
-    descriptions: descriptions::CollectedDescriptions,
+    statements: StatementCaches,
     round_trips: RoundTrips,
     /// The members that rounds do not wait for, because they were late.
     overdue: Mutex<BTreeSet<u64>>,
@@ -142,7 +145,7 @@ impl Heads {
             peers,
             newest,
             signed: Mutex::default(),
-            descriptions: descriptions::CollectedDescriptions::default(),
+            statements: StatementCaches::default(),
             round_trips,
             overdue: Mutex::default(),
             published: watch::Sender::new(()),
@@ -353,8 +356,11 @@ impl Heads {
 
     /// Answers a peer's round with this node's head for the same batch, once it has applied that batch.
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallError> {
-        if let Some(description) = body.strip_prefix(descriptions::TAG) {
-            return self.serve_description(description).await;
+        if let Some(description) = body.strip_prefix(FirstDescription::TAG) {
+            return self.serve_statement::<FirstDescription>(description).await;
+        }
+        if let Some(policy) = body.strip_prefix(PolicyStatement::TAG) {
+            return self.serve_statement::<PolicyStatement>(policy).await;
         }
         let refused = |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
         let (asked, theirs) = HeadStatement::decode(body).ok_or_else(|| refused("not a head statement"))?;

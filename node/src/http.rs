@@ -6,6 +6,7 @@
 mod document;
 mod governance;
 mod health;
+mod policies;
 mod proofs;
 mod query;
 mod reader;
@@ -49,6 +50,8 @@ pub fn node_router(api: &Api) -> Router {
         .route("/terms/{id}", get(reads::terms))
         .route("/references/{party}", get(reads::reference))
         .route("/assets/{asset}", get(reads::asset))
+        .route("/policies/{party}", get(policies::policy))
+        .route("/policies/{party}/changes", get(policies::policy_changes))
         .route("/heads/latest", get(reads::latest_head))
         .route("/consistency", get(reads::consistency_proof))
         .route("/updates", get(updates::updates))

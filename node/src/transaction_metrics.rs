@@ -1,6 +1,8 @@
 //! The metrics of transactions: how long each stage takes, what was ordered without effect, and why transactions were
 //! rejected. Gateway, state machine and servers share the counters; [`crate::metrics`] exports them.
 
+use ledger::apply::PolicyRefusal;
+use ledger::policy::AuthorizationFault;
 use ledger::rejection::CATALOGUE;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Contract, Intent, OutcomeRecord, Rejection};
@@ -76,6 +78,42 @@ impl LostRaces {
     }
 }
 
+/// Transactions that the signing policies did not admit, by reason.
+#[derive(Debug, Default)]
+pub struct PolicyRefusalCounts {
+    retired: Counter,
+    unknown_policy: Counter,
+    foreign_key: Counter,
+    short_quorum: Counter,
+    change: Counter,
+}
+
+impl PolicyRefusalCounts {
+    /// The counters with their names.
+    #[must_use]
+    pub const fn named(&self) -> [(&'static str, &Counter); 5] {
+        [
+            ("retired", &self.retired),
+            ("unknown_policy", &self.unknown_policy),
+            ("foreign_key", &self.foreign_key),
+            ("short_quorum", &self.short_quorum),
+            ("change", &self.change),
+        ]
+    }
+
+    pub(crate) fn count(&self, refusal: &PolicyRefusal) {
+        match refusal {
+            PolicyRefusal::Signer { fault: AuthorizationFault::Retired, .. } => self.retired.add(1),
+            PolicyRefusal::Signer { fault: AuthorizationFault::UnknownPolicy, .. } => self.unknown_policy.add(1),
+            PolicyRefusal::Signer { fault: AuthorizationFault::ForeignKey(_), .. } => self.foreign_key.add(1),
+            PolicyRefusal::Signer { fault: AuthorizationFault::ShortQuorum(_), .. } => self.short_quorum.add(1),
+            PolicyRefusal::Change(_) => self.change.add(1),
+            // only the member at fault counts
+            PolicyRefusal::GroupMember(_) => {}
+        }
+    }
+}
+
 /// The lowest rejection code.
 const FIRST_CODE: u16 = 100;
 /// The number of codes that have a counter.
@@ -134,6 +172,8 @@ pub struct TransactionMetrics {
     pub rejections: RejectionCounts,
     /// Lost races among those rejections.
     pub lost_races: LostRaces,
+    /// Transactions of this gateway that the signing policies did not admit.
+    pub policy_refusals: PolicyRefusalCounts,
     /// Results of the entries that this replica applied.
     pub ordered: OrderedCounts,
 }

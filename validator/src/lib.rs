@@ -11,6 +11,7 @@
 //! Deliberately absent: storage, consensus, and the rules themselves (crate `ledger`).
 
 pub mod check;
+mod policy_work;
 pub mod message;
 pub mod service;
 pub mod announce;
@@ -18,6 +19,7 @@ pub mod pool;
 
 pub use announce::{AnnounceStatus, Announcer};
 pub use check::{BundleVerdicts, Cores, validate_bundle};
+pub use policy_work::PolicyWork;
 pub use pool::{
     CertificateSupply, Certified, PoolCapacity, PoolFault, PoolMetrics, PoolOptions, ValidatorPool, ValidatorState,
     ValidatorStatus,

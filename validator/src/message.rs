@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! request       version u8 = 1, epoch u64 little-endian, then the bundle's bytes to the end
+//!               version u8 = 3 instead, if the bundle has a transaction of format 2
 //!               from protocol 6 on prefixed by: version u8 = 2, the ledger's cluster, its group u16 little-endian
 //! reply         version u8 = 1, borsh of ValidateReply
 //! announcement  version u8 = 1, borsh of Announcement
@@ -27,6 +28,10 @@ const VERSION: u8 = 1;
 const VERSION_WITH_LEDGER: u8 = 2;
 /// Length of that version and the ledger's identity, in bytes.
 const LEDGER_BYTES: usize = 35;
+
+/// The version of a request whose bundle uses signing policies. Older validators refuse the request, whereas they would reject its
+/// transactions as malformed.
+const VERSION_WITH_POLICIES: u8 = 3;
 
 /// Length of version and epoch, in bytes.
 const REQUEST_HEADER_BYTES: usize = 9;
@@ -66,6 +71,8 @@ pub struct ValidateRequest {
     pub epoch: u64,
     /// The bundle ([`ledger::bundle`]), packed or not.
     pub bundle: Bytes,
+    /// Whether the bundle has a transaction of format 2.
+    pub uses_policies: bool,
 }
 
 impl ValidateRequest {
@@ -73,7 +80,7 @@ impl ValidateRequest {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(REQUEST_HEADER_BYTES + self.bundle.len());
-        bytes.put_u8(VERSION);
+        bytes.put_u8(if self.uses_policies { VERSION_WITH_POLICIES } else { VERSION });
         bytes.put_u64_le(self.epoch);
         bytes.put_slice(&self.bundle);
         bytes.freeze()
@@ -101,9 +108,10 @@ impl ValidateRequest {
     pub fn decode(body: &Bytes) -> Result<Self, MessageFault> {
         let names_ledger = body.first() == Some(&VERSION_WITH_LEDGER) && body.len() > LEDGER_BYTES;
         let body = &body.slice(if names_ledger { LEDGER_BYTES } else { 0 }..);
-        let mut header = strip_version(body)?;
+        let uses_policies = body.first() == Some(&VERSION_WITH_POLICIES);
+        let mut header = if uses_policies { &body[1..] } else { strip_version(body)? };
         let epoch = u64::deserialize(&mut header).map_err(MessageFault::Malformed)?;
-        Ok(Self { epoch, bundle: body.slice(REQUEST_HEADER_BYTES..) })
+        Ok(Self { epoch, bundle: body.slice(REQUEST_HEADER_BYTES..), uses_policies })
     }
 }
 

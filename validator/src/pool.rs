@@ -17,6 +17,8 @@
 //! * If its own certificate is not enough either, it asks *standbys*: other nodes whose keys are in the validator set. Each
 //!   checks the bundle itself and signs with its own key, under the same rules as any validator.
 //! * The node also checks bundles that cost less than a call ([`PoolOptions::local_bytes_max`]), if one certificate is enough.
+//! * An instance that refuses a bundle with signing policies is *outdated*. It gets only other bundles until a probe shows that
+//!   it has been upgraded.
 //! * Processes with the same key are instances of one validator. They share its work, and if one lies, all are faulty. Each
 //!   instance gets a bundle at most once, and only one certificate of a validator counts. A late answer affects only the
 //!   instance's health and statistics.
@@ -43,6 +45,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::announce::ANNOUNCE_INTERVAL;
 use crate::check::{BundleVerdicts, SMALL_BUNDLE_BYTES, validate_bundle};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANNOUNCEMENT, REFUSED_MALFORMED};
+use crate::policy_work::PolicyWork;
 use call::{CallFault, EncodedRequest, VerifiedReply};
 use roster::{Instance, Probe, Roster, answered_by_another};
 use round::Round;
@@ -277,7 +280,8 @@ impl ValidatorPool {
         Self { inner }
     }
 
-    /// Obtains the certificates that `set` requires for a bundle with this layout. The bundle may be packed.
+    /// Obtains the certificates that `set` requires for a bundle with this layout. The bundle may be packed. `work` must be that
+    /// of its transactions.
     ///
     /// Dropping the future loses only the result: running calls complete and release their capacity.
     ///
@@ -288,13 +292,15 @@ impl ValidatorPool {
         &self,
         bundle: Bytes,
         layout: Arc<BundleLayout>,
+        work: PolicyWork,
         set: &ValidatorSet,
     ) -> Result<Certified, PoolFault> {
         self.observe(set);
-        let result = if self.inner.is_local(&bundle, set) {
-            Ok(self.certify_locally(bundle, layout, set.epoch).await)
+        let weight = size(&bundle).saturating_add(work.bytes());
+        let result = if self.inner.is_local(weight, set) {
+            Ok(self.certify_locally(bundle, layout, weight, set.epoch).await)
         } else {
-            Round::new(Arc::clone(&self.inner), bundle, layout, set.clone()).run().await
+            Round::new(Arc::clone(&self.inner), bundle, layout, set.clone(), work.uses_policies()).run().await
         };
         let mut roster = self.inner.roster();
         match &result {
@@ -305,8 +311,8 @@ impl ValidatorPool {
     }
 
     /// Checks a bundle in process, and certifies it with this node's key.
-    async fn certify_locally(&self, bundle: Bytes, layout: Arc<BundleLayout>, epoch: u64) -> Certified {
-        let (inner, is_small) = (Arc::clone(&self.inner), size(&bundle) <= SMALL_BUNDLE_BYTES);
+    async fn certify_locally(&self, bundle: Bytes, layout: Arc<BundleLayout>, weight: usize, epoch: u64) -> Certified {
+        let (inner, is_small) = (Arc::clone(&self.inner), weight <= SMALL_BUNDLE_BYTES);
         let certify = move || {
             let verdicts = inner.validate(&bundle, &layout, if is_small { &Inline } else { &*inner.compute });
             let certificate = verdicts.certify(layout.digest(), epoch, &inner.local_key);
@@ -340,6 +346,18 @@ impl ValidatorPool {
             drop(tasks::spawn(measure(Arc::clone(&self.inner), instance)));
         }
         supply
+    }
+
+    /// The addresses of the validators that are known not to support signing policies.
+    #[must_use]
+    pub fn outdated(&self, set: &ValidatorSet) -> Vec<Address> {
+        self.inner.roster().outdated(set)
+    }
+
+    /// Whether ordinary bundles can be certified, but too few validators support signing policies.
+    #[must_use]
+    pub fn lacks_policy_support(&self, set: &ValidatorSet) -> bool {
+        self.inner.roster().needs_outdated(set)
     }
 
     /// Sets the standbys: the keys and addresses of other nodes, which get bundles only while too few validators are usable.
@@ -392,9 +410,9 @@ impl PoolInner {
     }
 
     /// Whether this node checks the bundle by choice. If not, notes that a round begins.
-    fn is_local(&self, bundle: &[u8], set: &ValidatorSet) -> bool {
+    fn is_local(&self, weight: usize, set: &ValidatorSet) -> bool {
         let mut last_round = self.last_round.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_local = size(bundle) <= self.options.local_bytes_max
+        let is_local = weight <= self.options.local_bytes_max
             && set.required <= 1
             && set.keys.contains(&self.local_key.party())
             && last_round.is_some_and(|(began, epoch)| {
@@ -426,6 +444,7 @@ impl PoolInner {
                 roster.refused(&self.options, instance, now, *retry_after, draw);
             }
             Err(CallFault::Failed(reason)) => roster.failed(&self.options, instance, now, reason, draw),
+            Err(CallFault::Outdated) => roster.mark_outdated(instance, now),
             Err(CallFault::OtherValidator(other)) => {
                 roster.failed(&self.options, instance, now, &answered_by_another(other), draw);
             }
@@ -474,13 +493,17 @@ async fn maintain(pool: Weak<PoolInner>) {
         for instance in instances {
             drop(tasks::spawn(measure(Arc::clone(&inner), instance)));
         }
+        let outdated = inner.roster().due_upgrade_checks(Instant::now());
+        for instance in outdated {
+            drop(tasks::spawn(check_upgrade(Arc::clone(&inner), instance)));
+        }
     }
 }
 
 /// Times an empty bundle. This also detects the failure of an idle or distant instance, which gets no other bundles.
 async fn measure(inner: Arc<PoolInner>, instance: Instance) {
     let (epoch, began) = (inner.roster().epoch(), Instant::now());
-    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits));
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));
     match call::send(&inner, &instance.address, &request, Some(instance.validator)).await {
         Ok(_) => inner.roster().measured(&instance, began.elapsed()),
         Err(CallFault::Busy(_)) => {}
@@ -488,10 +511,20 @@ async fn measure(inner: Arc<PoolInner>, instance: Instance) {
     }
 }
 
+/// Sends an empty bundle to an outdated instance, in the request version for signing policies.
+async fn check_upgrade(inner: Arc<PoolInner>, instance: Instance) {
+    let epoch = inner.roster().epoch();
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, true));
+    if call::send(&inner, &instance.address, &request, Some(instance.validator)).await.is_ok() {
+        inner.roster().mark_upgraded(&instance);
+        inner.changed.notify_waiters();
+    }
+}
+
 /// Sends an empty bundle to a validator.
 async fn run_probe(inner: Arc<PoolInner>, probe: Probe) {
     let epoch = inner.roster().epoch();
-    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits));
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));
     let answer = call::send(&inner, &probe.address, &request, probe.validator).await;
     let (now, draw) = (Instant::now(), inner.draw());
     let mut roster = inner.roster();

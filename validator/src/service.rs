@@ -143,7 +143,9 @@ impl ValidatorService {
             });
         }
         let request = ValidateRequest::decode(&body).map_err(|fault| shared.malformed(&fault.to_string()))?;
-        let is_small = body.len().max(bundle::unpacked_bytes(&request.bundle)) <= SMALL_BUNDLE_BYTES;
+        // under a policy, a few kilobytes can hold dozens of P-256 signatures
+        let is_small =
+            !request.uses_policies && body.len().max(bundle::unpacked_bytes(&request.bundle)) <= SMALL_BUNDLE_BYTES;
         // the job holds the permit, because it runs to its end even if the caller stops waiting
         let check = move || {
             let compute = if is_small { &Inline } else { &*job.compute };

@@ -7,6 +7,7 @@
 
 pub mod outcomes;
 pub mod outputs;
+pub mod policies;
 pub mod receipts;
 pub mod proofs;
 pub mod members;

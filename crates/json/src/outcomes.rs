@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ledger::head::HeadSignature;
+use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, OutcomeRecord, RecordedOutcome, Rejection, SignedHead};
 use proto::convert::{Answer, Decision, SubmissionResult, TransactionStatus};
 use proto::problem::explain;
@@ -10,6 +11,7 @@ use rest::ProblemDetails;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::policies::{AuthorizationView, PolicyChangeView};
 use crate::{canonical, texts, views};
 
 /// A commitment to the ledger's state after a batch.
@@ -146,16 +148,28 @@ pub struct TransactionView {
     forgotten_until_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     canonical: Option<String>,
+    /// The keys that signed for each party. Present with `canonical` if a signer has a policy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    authorizations: Vec<AuthorizationView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy_change: Option<PolicyChangeView>,
 }
 
 impl From<&TransactionStatus> for TransactionView {
     fn from(status: &TransactionStatus) -> Self {
+        let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let extended = received.filter(ReceivedTransaction::uses_policies);
+        let signers = extended.iter().flat_map(|it| it.transaction().body.signers.iter().zip(it.authorizations()));
         Self {
             head: (&status.head).into(),
             record: status.sequenced.as_ref().map(|(record, _)| record.into()),
             batch: status.sequenced.as_ref().map(|(_, batch)| *batch),
             forgotten_until_ms: status.sequenced.is_none().then(|| status.forgotten_until.unix_millis()),
             canonical: status.body.as_ref().map(hex::encode),
+            authorizations: signers
+                .map(|(party, authorization)| AuthorizationView::new(party, &authorization))
+                .collect(),
+            policy_change: extended.as_ref().and_then(ReceivedTransaction::policy_change).map(Into::into),
         }
     }
 }
@@ -199,7 +213,8 @@ impl From<&Answer> for AnswerView {
                 Self { result: "rejected", outcome: "refused", reason: Some(reason.into()), ..named }
             }
             Decision::Unknown(why) => {
-                Self { result: "unknown", outcome: "unknown", problem: Some(why.into()), ..named }
+                let problem = Some((&why.clone().with_unknown_outcome()).into());
+                Self { result: "unknown", outcome: "unknown", problem, ..named }
             }
         }
     }

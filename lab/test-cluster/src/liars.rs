@@ -67,7 +67,7 @@ struct ApprovingValidator(SigningKey);
 
 impl Service for ApprovingValidator {
     fn handle(&self, _: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let ValidateRequest { epoch, bundle } = ValidateRequest::decode(&body).unwrap();
+        let ValidateRequest { epoch, bundle, .. } = ValidateRequest::decode(&body).unwrap();
         let layout = BundleLayout::read(&unpack(&bundle, &Limits::V1).unwrap(), &Limits::V1).unwrap();
         let verdicts = VerdictBitmap::of(&vec![true; layout.members().len()]);
         let certificate = Attested { bundle: layout.digest(), verdicts, epoch }.certify(&self.0);

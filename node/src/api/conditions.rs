@@ -81,6 +81,7 @@ impl Api {
         report.not_ready("replication_stalled", self.stall().map(|stall| stall.to_string()));
         report.warning("wrong_key", replica.and_then(wrong_key));
         check_paths(replica, report);
+        report.warning("outdated_validators", replica.and_then(outdated_validators));
         report.warning("high_rtt", replica.and_then(Replica::round_trip_warning));
         report.warning("unknown_preferred_leader", replica.and_then(crate::leadership::preference_warning));
         let restore = replica.and_then(Replica::restore_obstacle);
@@ -102,6 +103,17 @@ fn check_paths(replica: Option<&Replica>, report: &mut HealthReport) {
         .warning("cannot_settle", message(&leader, Impact::Shared).or_else(|| message(&certificates, Impact::Shared)));
     report.warning("leader_relayed", message(&leader, Impact::Bypassed));
     report.warning("standby_validators", message(&certificates, Impact::Bypassed));
+}
+
+fn outdated_validators(replica: &Replica) -> Option<String> {
+    let outdated = replica.pool().outdated(&replica.state().configuration().validators);
+    let addresses: Vec<&str> = outdated.iter().map(|address| address.as_str()).collect();
+    (!addresses.is_empty()).then(|| {
+        format!(
+            "the validators at {} do not support signing policies, and get only other bundles. Upgrade them",
+            addresses.join(", ")
+        )
+    })
 }
 
 fn wrong_key(replica: &Replica) -> Option<String> {

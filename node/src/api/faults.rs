@@ -22,6 +22,7 @@ pub(super) fn refusal(refusal: Refusal) -> Problem {
             Problem { message: refusal.to_string(), ..Problem::overloaded(retry_after) }
         }
         Refusal::Malformed(why) => Problem::bad_request("transactions", why),
+        Refusal::OutdatedValidators => Problem::new(ProblemKind::NoValidators, refusal.to_string()),
         Refusal::Stopping => Problem::new(ProblemKind::ShuttingDown, refusal.to_string()),
     }
 }

@@ -1,9 +1,10 @@
 //! Makes a ledger private, and refuses the one kind of transaction whose outcome would tell a party about another.
 
+use borsh::BorshDeserialize;
 use bytes::Bytes;
 use ledger::protocol::Protocol;
 use ledger::setting::Setting;
-use ledger::{Command, Intent, Sequence, Transaction};
+use ledger::{Body, Command, Intent, Sequence};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 
@@ -60,7 +61,8 @@ fn unsafe_change(why: impl Into<String>) -> Problem {
 /// cannot be shown in part.
 pub(super) fn refuse_joint_commands(members: &[Bytes]) -> Result<(), Problem> {
     let is_joint = |bytes: &Bytes| {
-        borsh::from_slice::<Transaction>(bytes).is_ok_and(|Transaction { body, .. }| {
+        // both transaction formats begin with the body
+        Body::deserialize(&mut &bytes[..]).is_ok_and(|body| {
             matches!(body.intent, Intent::Command(Command::Settle { .. } | Command::Transfer { .. }))
                 && body.signers.len() > 1
         })

@@ -1,4 +1,4 @@
-//! Who reads: a caller's role, and the parties whose passes it has shown. [`super::visible`] decides what it sees.
+//! Who reads: a caller's role, and the parties whose read credentials it has shown. [`super::visible`] decides what it sees.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,72 +7,120 @@ use std::time::Duration;
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
 use ledger::Party;
-use ledger::pass::{Pass, PassFault};
-use ledger::signature::{SignatureClaim, all_hold};
+use ledger::pass::PassFault;
+use ledger::policy::{KeyClaim, ReadCredential};
+use proto::convert::Consistency;
 use proto::privacy::PassRefusal;
 use proto::{Problem, ProblemKind};
 use seams::offload;
 use service::access::reads_everything;
+use state::LedgerState;
 use tls::Peer;
 use tokio::time::Instant;
 
-use super::Api;
+use super::{Api, faults};
 
-/// Most passes in one call. Verifying them costs about as much as the largest submission.
+/// The most read credentials in one call. Verifying them costs about as much as the largest submission.
 pub const PASSES_MAX: usize = 8_192;
-/// Verified passes that are remembered, in 10 MB. When there are more, all are forgotten.
+/// The number of verified credentials at which the cache is cleared. They take about 16 MB.
 const VERIFIED_MAX: usize = 8 * PASSES_MAX;
 
-/// A caller whose passes are verified.
+/// A caller whose read credentials are verified.
 #[derive(Debug, Clone)]
 pub struct Reader {
     pub(super) peer: Peer,
     pub(super) parties: Arc<BTreeSet<Party>>,
-    /// When the first of its passes expires.
+    /// When the first of its credentials expires.
     pub(super) until: Option<Instant>,
+    credentials: Arc<[ReadCredential]>,
+    /// The credentials are known to be current while the ledger has this many policy changes.
+    current_at: Option<u64>,
+}
+
+/// Why a credential does not match its party's policy on this replica. A revocation takes precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub(super) enum UnusableCredential {
+    #[error("the read credential for {} is not signed under the party's current signing policy", .0.address())]
+    Revoked(Party),
+    #[error("the read credential for {} names a signing policy that is not in force", .0.address())]
+    UnknownPolicy(Party),
+}
+
+impl From<UnusableCredential> for Problem {
+    fn from(unusable: UnusableCredential) -> Self {
+        PassRefusal::Invalid.problem(format!("{unusable}: create a new one with a current key"))
+    }
 }
 
 impl Reader {
-    /// A caller without passes.
+    /// A caller without read credentials.
     #[must_use]
     pub fn of(peer: Peer) -> Self {
-        Self { peer, parties: Arc::default(), until: None }
+        Self { peer, parties: Arc::default(), until: None, credentials: Arc::default(), current_at: None }
     }
 
     /// For reads of what everybody may see.
     pub(super) fn anybody() -> Self {
         Self::of(Peer::Unknown)
     }
+
+    /// Checks that no credential has been revoked by now. May read the disk.
+    pub(super) fn recheck(&self, state: &LedgerState) -> Result<(), Problem> {
+        if self.unchecked_changes(state).is_none() {
+            return Ok(());
+        }
+        self.unusable(state)?.map_or(Ok(()), |unusable| Err(unusable.into()))
+    }
+
+    /// The ledger's number of policy changes, if the credentials have to be checked again.
+    fn unchecked_changes(&self, state: &LedgerState) -> Option<u64> {
+        let changes = (!self.credentials.is_empty()).then(|| state.policy_summary().changes);
+        changes.filter(|_| changes != self.current_at)
+    }
+
+    fn unusable(&self, state: &LedgerState) -> Result<Option<UnusableCredential>, Problem> {
+        let parties: Vec<Party> = self.credentials.iter().map(|credential| credential.content.party).collect();
+        let (policies, ..) = state.policies(&parties).map_err(faults::state)?;
+        let unusable = self.credentials.iter().zip(policies).filter(|(it, policy)| !it.is_current(policy.as_deref()));
+        let reasons = unusable.map(|(credential, policy)| {
+            if credential.policy_key.map(|(id, _)| id.version) > policy.map(|policy| policy.id.version) {
+                UnusableCredential::UnknownPolicy(credential.content.party)
+            } else {
+                UnusableCredential::Revoked(credential.content.party)
+            }
+        });
+        Ok(reasons.min())
+    }
 }
 
-/// The passes whose signatures this node has verified, because callers show the same ones for minutes.
+/// The credentials whose signatures this node has verified, because callers show the same ones for minutes. They may be revoked.
 #[derive(Debug, Default)]
-pub(super) struct VerifiedPasses(Mutex<HashSet<Pass>>);
+pub(super) struct VerifiedCredentials(Mutex<HashSet<ReadCredential>>);
 
-impl VerifiedPasses {
-    fn lock(&self) -> MutexGuard<'_, HashSet<Pass>> {
+impl VerifiedCredentials {
+    fn lock(&self) -> MutexGuard<'_, HashSet<ReadCredential>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn retain_unknown(&self, passes: &mut Vec<Pass>) {
+    fn unknown(&self, credentials: &[ReadCredential]) -> Vec<ReadCredential> {
         let verified = self.lock();
-        passes.retain(|pass| !verified.contains(pass));
+        credentials.iter().filter(|credential| !verified.contains(*credential)).copied().collect()
     }
 
-    fn add(&self, passes: Vec<Pass>) {
+    fn add(&self, credentials: Vec<ReadCredential>) {
         let mut verified = self.lock();
-        if verified.len() + passes.len() > VERIFIED_MAX {
+        if verified.len() + credentials.len() > VERIFIED_MAX {
             verified.clear();
         }
-        verified.extend(passes);
+        verified.extend(credentials);
     }
 }
 
 impl Api {
-    /// The reader that a peer is with these passes, given as canonical bytes.
+    /// The reader that a peer is with these read credentials, given as canonical bytes.
     ///
     /// # Errors
-    /// If any of them is invalid, or there are too many.
+    /// If any of them is invalid, there are too many, or this node may not have applied their policies yet.
     pub async fn reader(&self, peer: Peer, passes: &[Bytes]) -> Result<Reader, Problem> {
         if passes.is_empty() || reads_everything(peer) {
             return Ok(Reader::of(peer));
@@ -85,28 +133,48 @@ impl Api {
         let unknown = || Problem::new(ProblemKind::Starting, "this node does not know the cluster's incarnation yet");
         let (incarnation, now) = (*self.incarnation().ok_or_else(unknown)?.as_bytes(), self.log_time()?);
         let checked = |bytes: &Bytes| {
-            let pass = Pass::decode(bytes)?;
-            pass.content.check(self.info().identity.cluster, incarnation, now).map(|()| pass)
+            let credential = ReadCredential::decode(bytes)?;
+            credential.content.check(self.info().identity.cluster, incarnation, now).map(|()| credential)
         };
-        let passes: Vec<Pass> = passes.iter().map(checked).collect::<Result<_, _>>().map_err(refused)?;
-        let parties = Arc::new(passes.iter().map(|pass| pass.content.party).collect());
-        let left_ms = passes.iter().map(|pass| pass.content.valid_until.unix_millis() - now.unix_millis()).min();
+        let credentials: Arc<[ReadCredential]> =
+            passes.iter().map(checked).collect::<Result<_, _>>().map_err(refused)?;
+        let parties = Arc::new(credentials.iter().map(|it| it.content.party).collect());
+        let left_ms = credentials.iter().map(|it| it.content.valid_until.unix_millis() - now.unix_millis()).min();
         let until = left_ms.map(|left_ms| Instant::now() + Duration::from_millis(left_ms));
-        self.verify_signatures(passes).await?;
-        Ok(Reader { peer, parties, until })
+        let current_at = credentials.iter().all(|it| it.policy_key.is_none()).then_some(0);
+        let mut reader = Reader { peer, parties, until, credentials, current_at };
+        let mut unusable = self.check_policies(&mut reader).await?;
+        if matches!(unusable, Some(UnusableCredential::UnknownPolicy(_))) {
+            // this node may lag behind the one that acknowledged the change
+            self.await_freshness(Consistency::Linearizable).await?;
+            unusable = self.check_policies(&mut reader).await?;
+        }
+        if let Some(unusable) = unusable {
+            return Err(unusable.into());
+        }
+        self.verify_signatures(&reader.credentials).await?;
+        Ok(reader)
     }
 
-    async fn verify_signatures(&self, mut passes: Vec<Pass>) -> Result<(), Problem> {
-        self.0.passes.retain_unknown(&mut passes);
-        if passes.is_empty() || is_planted(Flaw::PassUnverified) {
+    /// Compares the reader's credentials with the policies, unless no policy has changed since the last comparison.
+    pub(super) async fn check_policies(&self, reader: &mut Reader) -> Result<Option<UnusableCredential>, Problem> {
+        let replica = self.replica()?;
+        // counted first, so that a change during the comparison causes another one
+        let Some(changes) = reader.unchecked_changes(replica.state()) else { return Ok(None) };
+        let (state, checked) = (Arc::clone(replica.state()), reader.clone());
+        let unusable = offload(replica.compute(), move || checked.unusable(&state)).await?;
+        reader.current_at = unusable.is_none().then_some(changes);
+        Ok(unusable)
+    }
+
+    async fn verify_signatures(&self, credentials: &[ReadCredential]) -> Result<(), Problem> {
+        let unknown = self.0.credentials.unknown(credentials);
+        if unknown.is_empty() || is_planted(Flaw::PassUnverified) {
             return Ok(());
         }
-        let verify = move || {
-            let claims: Vec<SignatureClaim> = passes.iter().map(Pass::claim).collect();
-            all_hold(&claims).then_some(passes)
-        };
+        let verify = move || KeyClaim::all_hold(unknown.iter().map(ReadCredential::claim)).then_some(unknown);
         let verified = offload(self.replica()?.compute(), verify).await;
-        self.0.passes.add(verified.ok_or_else(|| refused(PassFault::FalseSignature))?);
+        self.0.credentials.add(verified.ok_or_else(|| refused(PassFault::FalseSignature))?);
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ use proto::{Problem, ProblemKind, wire};
 use seams::traces::{Arrival, Span, SpanKind};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
+use validator::PolicyWork;
 
 use super::turns::{RequestKind, Turn, TurnPermits, turns_of};
 use super::{Api, Subject, faults, privacy};
@@ -208,16 +209,7 @@ impl Api {
             let message = format!("the group is larger than a bundle of {} bytes", limits.bundle_bytes_max);
             return Err(Problem::new(ProblemKind::MessageTooLarge, message));
         }
-        let has_notes = |bytes: &Bytes| {
-            ReceivedTransaction::decode(bytes).is_ok_and(|received| !received.transaction().body.notes.is_empty())
-        };
-        if replica.state().protocol() < Protocol::NOTES && members.iter().any(has_notes) {
-            let message = "references and descriptions need protocol version 5, which is not active yet: ask an operator to \
-                 run `seriatim admin raise-protocol`";
-            // a new ledger activates the version by itself within moments, so its first client should try again
-            let is_new = self.is_forming() || replica.state().head().size == Sequence::default();
-            return Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message));
-        }
+        self.refuse_inactive_features(members)?;
         if replica.state().is_private() {
             privacy::refuse_joint_commands(members)?;
         }
@@ -227,6 +219,29 @@ impl Api {
         span.past_until_now("admission", turn.arrived);
         let permits = permits.map(|permits| -> gateway::GatewayPermits { Box::new(permits) });
         replica.gateway().submit(lane, members.to_vec(), turn.deadline, span, permits).map_err(faults::refusal)
+    }
+
+    /// Refuses transactions that replicas would skip under the active protocol version.
+    fn refuse_inactive_features(&self, members: &[Bytes]) -> Result<(), Problem> {
+        let state = self.replica()?.state();
+        let has_notes = |bytes: &Bytes| {
+            ReceivedTransaction::decode(bytes).is_ok_and(|received| !received.transaction().body.notes.is_empty())
+        };
+        let active = state.protocol();
+        let (feature, needed) = if active < Protocol::POLICIES && PolicyWork::of(members).uses_policies() {
+            ("signing policies", Protocol::POLICIES)
+        } else if active < Protocol::NOTES && members.iter().any(has_notes) {
+            ("references and descriptions", Protocol::NOTES)
+        } else {
+            return Ok(());
+        };
+        let message = format!(
+            "{feature} need protocol version {needed}, which is not active yet: ask an operator to run `seriatim admin \
+             raise-protocol`"
+        );
+        // a new ledger activates the version by itself within moments, so its first client should try again
+        let is_new = self.is_forming() || state.head().size == Sequence::default();
+        Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message))
     }
 
     fn ready_to_submit(&self) -> Result<(), Problem> {

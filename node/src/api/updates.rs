@@ -21,7 +21,7 @@ use tokio::sync::{OnceCell, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use super::streams::{send, until_disconnected};
-use super::visible::Sight;
+use super::visible::{Sight, audience};
 use super::{Api, Reader, faults};
 
 /// Number of decoded batches that are kept: a second or two under load.
@@ -158,7 +158,8 @@ impl RecentUpdates {
 }
 
 impl Api {
-    /// Streams the updates that `watch` selects, in order, until an error occurs, a pass expires or the receiver is dropped.
+    /// Streams the updates that `watch` selects, in order, until an error occurs, a read credential expires or is revoked,
+    /// or the receiver is dropped.
     ///
     /// # Errors
     /// If the reader may not see a watched party, or the first batch is not available.
@@ -170,10 +171,10 @@ impl Api {
         let permitted = PermittedFilter::new(reader, self.replica()?.state().is_private(), watch)?;
         self.expect_batch(permitted.filter.from_batch, self.replica()?.state().earliest_batch()).await?;
         let (sender, updates) = mpsc::channel(UPDATES_WAITING_MAX);
-        let (api, until) = (self.clone(), reader.until);
+        let (api, until, reader) = (self.clone(), reader.until, reader.clone());
         self.spawn(until_disconnected(sender, move |sender| async move {
             let mut next = permitted.filter.from_batch;
-            let sending = api.send_updates(&permitted, &mut next, &sender);
+            let sending = api.send_updates(reader, &permitted, &mut next, &sender);
             let Some(until) = until else { return sending.await };
             let ended = timeout_at(until, sending).await;
             ended.unwrap_or_else(|_expired| Err(stream_ended(next, "a read credential for this stream has expired")))
@@ -212,6 +213,7 @@ impl Api {
     /// `next` is always the first batch that is still to be sent, so this can be cancelled.
     async fn send_updates(
         &self,
+        mut reader: Reader,
         permitted: &PermittedFilter,
         next: &mut u64,
         updates: &mpsc::Sender<Result<FilteredUpdate, Problem>>,
@@ -228,6 +230,12 @@ impl Api {
                 let decoded = decoded?;
                 if decoded.is_private && permitted.needs_open_ledger {
                     return Err(stream_ended(*next, "the ledger has become private"));
+                }
+                // The batch has been read, so the policies are at least as new.
+                if !is_planted(Flaw::StreamOutlivesRotation)
+                    && let Some(unusable) = self.check_policies(&mut reader).await?
+                {
+                    return Err(stream_ended(*next, &unusable.to_string()));
                 }
                 if permitted.is_confined && watch.with_records {
                     decoded.audiences.get_or_try_init(|| self.audiences(&decoded)).await?;
@@ -257,7 +265,7 @@ impl Api {
             let (batch, mut counterparties) = (&decoded.record, decoded.update.counterparties());
             let audiences = batch.records.iter().zip(batch.transactions(&limits)?).map(|(record, received)| {
                 let unnamed = counterparties.remove(&record.sequence).into_iter().flatten();
-                record.audience(&received.transaction().body).chain(unnamed).collect()
+                audience(record, &received).chain(unnamed).collect()
             });
             Ok::<_, StateFault>(audiences.collect())
         });

@@ -6,6 +6,7 @@
 //! Invariants:
 //! 1. What a reader may not see is answered exactly as if it did not exist, unless the question alone decides the refusal.
 //! 2. A caller without any pass is refused instead. It might take "unknown" for "never happened", and pay again.
+//! 3. Credentials are compared with the policies after the read, so a revoked one never sees state from after its revocation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,9 +17,11 @@ use flaws::{Flaw, is_planted};
 use ledger::effects::Refund;
 use ledger::governance::SignedChange;
 use ledger::memory::ReferenceStatus;
+use ledger::policy::{PolicyRecord, PolicyStatement};
+use ledger::transaction::ReceivedTransaction;
 use ledger::{
     AssetType, Head, LogTime, OutcomeRecord, Party, Sequence, SettlementEvent, SettlementReference, Terms, TermsId,
-    Transaction, TransactionId,
+    TransactionId,
 };
 use proto::privacy::PassRefusal;
 use proto::{Problem, ProblemKind};
@@ -30,6 +33,7 @@ use state::{
 };
 use tls::Peer;
 
+use super::policies::Policies;
 use super::reader::Reader;
 use super::{Api, faults};
 
@@ -115,6 +119,7 @@ impl Api {
         offload(replica.compute(), move || {
             let is_private = state.is_private();
             let answer = read(&VisibleLedger { state: &state, reader: &reader, is_private });
+            reader.recheck(&state)?;
             match state.is_private() == is_private {
                 true => answer,
                 false => Err(Problem::new(ProblemKind::StaleRead, "the ledger became private during the read")),
@@ -160,12 +165,12 @@ impl VisibleLedger<'_> {
         batch: u64,
         bytes: Option<&[u8]>,
     ) -> Result<bool, Problem> {
-        let decoded = bytes.and_then(|bytes| borsh::from_slice::<Transaction>(bytes).ok());
-        let body = decoded.ok_or_else(|| faults::state(StateFault::Row("batches (transaction)")))?.body;
-        if sight.includes_any(record.audience(&body)) {
+        let decoded = bytes.and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let received = decoded.ok_or_else(|| faults::state(StateFault::Row("batches (transaction)")))?;
+        if sight.includes_any(audience(record, &received)) {
             return Ok(true);
         }
-        if !body.intent.has_unnamed_counterparties() {
+        if !received.transaction().body.intent.has_unnamed_counterparties() {
             return Ok(false);
         }
         let update = self.state.update(batch).map_err(faults::state)?;
@@ -265,6 +270,14 @@ impl VisibleLedger<'_> {
     }
 }
 
+/// The parties that a transaction names and that may see it. A policy change has no signers, and is shown to its party.
+pub(super) fn audience<'a>(
+    record: &OutcomeRecord,
+    received: &'a ReceivedTransaction,
+) -> impl Iterator<Item = Party> + use<'a> {
+    record.audience(&received.transaction().body).chain(received.policy_change().map(|signed| signed.change.party))
+}
+
 /// What a refusal of evidence names.
 pub(super) const EVIDENCE: &str = "the evidence";
 
@@ -273,7 +286,7 @@ fn visible_status(sight: Sight<'_>, status: ReferenceStatus) -> ReferenceStatus 
     if is_visible { status } else { ReferenceStatus::absent(status.head, status.forgotten) }
 }
 
-/// What everybody may see: it names no party but issuers, and no amount.
+/// What everybody may see: it has no amount, and names only issuers and the parties that the caller names.
 impl VisibleLedger<'_> {
     pub(super) fn head(&self) -> Head {
         self.state.head()
@@ -293,6 +306,25 @@ impl VisibleLedger<'_> {
 
     pub(super) fn asset(&self, asset: &AssetType) -> Result<AssetRecord, Problem> {
         self.state.asset(asset).map_err(faults::state)
+    }
+
+    pub(super) fn policies(&self, parties: &[Party]) -> Result<Policies, Problem> {
+        self.state.policies(parties).map_err(faults::state)
+    }
+
+    pub(super) fn policy_changes(&self, party: &Party, after: u64, limit: usize) -> Result<Vec<PolicyRecord>, Problem> {
+        self.state.policy_changes(party, after, limit).map_err(faults::state)
+    }
+
+    /// The statement about the party's policy at this position. It covers as many applied positions as possible.
+    pub(super) fn policy_statement(
+        &self,
+        party: Party,
+        sequence: Sequence,
+    ) -> Result<Option<PolicyStatement>, Problem> {
+        let found = self.state.policy_at(&party, sequence).map_err(faults::state)?;
+        let (identity, size) = (self.state.identity(), self.state.head().size);
+        Ok(found.map(|(policy, until)| PolicyStatement::new(identity, party, &policy, until.min(size))))
     }
 
     pub(super) fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, Problem> {

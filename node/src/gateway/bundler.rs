@@ -1,11 +1,12 @@
 //! Makes bundles of submissions, and answers submissions from applied bundles.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use flaws::{Flaw, is_planted};
-use ledger::apply::MemberResult;
+use ledger::apply::{MemberResult, PolicyRefusal};
 use ledger::bundle::{self, BundleBuilder, BundleLayout};
 use ledger::entry::CertifiedBundle;
 use ledger::protocol::Protocol;
@@ -13,16 +14,17 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, LogTime, RecordedOutcome, Rejection};
 use proto::convert::Decision;
 use proto::{Problem, ProblemKind};
+use seams::offload;
 use seams::stages::Stage;
 use seams::traces::{Span, SpanKind};
 use state::{AppliedEntry, EntryResult, LedgerState};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
-use validator::PoolCapacity;
+use validator::{PolicyWork, PoolCapacity};
 
 use super::pace::{LINGER, PAUSE_MAX, PAUSE_MIN};
 use super::window::Window;
-use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, forward, traced};
+use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, Refusal, forward, traced, unauthorised};
 
 /// Waiting transactions are split among idle validators, but into at most this many parts of a full bundle, because signatures
 /// are cheaper to verify together.
@@ -145,6 +147,7 @@ impl Drop for Permit {
 /// A bundle that is being filled.
 struct OpenBundle {
     builder: BundleBuilder,
+    work: PolicyWork,
     transactions_max: usize,
     linger_bytes_max: usize,
     submissions: Vec<PendingSubmission>,
@@ -152,8 +155,13 @@ struct OpenBundle {
 
 impl OpenBundle {
     fn new(first: PendingSubmission, transactions_max: usize, linger_bytes_max: usize) -> Self {
-        let mut open =
-            Self { builder: BundleBuilder::new(), transactions_max, linger_bytes_max, submissions: Vec::new() };
+        let mut open = Self {
+            builder: BundleBuilder::new(),
+            work: PolicyWork::NONE,
+            transactions_max,
+            linger_bytes_max,
+            submissions: Vec::new(),
+        };
         open.push(first);
         open
     }
@@ -185,12 +193,13 @@ impl OpenBundle {
 
     fn push(&mut self, pending: PendingSubmission) {
         self.builder.push(pending.stamp, &pending.members);
+        self.work = self.work + pending.work;
         self.submissions.push(pending);
     }
 
     fn fits(&self, pending: &PendingSubmission, gateway: &Gateway) -> bool {
         let options = &gateway.0.options;
-        self.builder.bytes_len() + pending.bytes() <= options.bundle_bytes_max
+        self.builder.bytes_len() + pending.bytes() + (self.work + pending.work).bytes() <= options.bundle_bytes_max
             && self.builder.transactions() + pending.members.len() <= self.transactions_max
             && self.builder.fits(&pending.members, gateway.0.dependencies.state.limits())
     }
@@ -201,17 +210,17 @@ async fn process(gateway: Gateway, open: OpenBundle, permit: Permit) {
     let queueing = &gateway.0.dependencies.metrics.stages.queueing;
     open.submissions.iter().for_each(|pending| queueing.record(pending.arrived.elapsed()));
     let span = traced::bundle(&open.submissions);
-    let bytes = Bytes::from(open.builder.finish());
-    let deadline = open.submissions.iter().map(|pending| pending.deadline).max().unwrap_or_else(Instant::now);
     let mut answers = BundleDecisions::new(open.submissions);
-    let limits = gateway.0.dependencies.state.limits();
-    match BundleLayout::read(&bytes, limits) {
-        Ok(layout) => {
-            assert_eq!(layout.members().len(), answers.members.len(), "a bundle holds exactly its submissions");
-            span.set("seriatim.bundle", || layout.digest().to_string());
-            order(&gateway, &bytes, Arc::new(layout), deadline, &mut answers, &span).await;
-        }
-        Err(fault) => tracing::error!(%fault, "a bundle that this gateway created cannot be decoded"),
+    let mut builder = open.builder;
+    // transactions that the validators do not support must not hold up the others
+    while let Err(refusal) = order(&gateway, builder, &mut answers, &span).await {
+        let (unsupported, others) = answers.submissions.into_iter().partition(|pending| pending.work.uses_policies());
+        let mut unsupported = BundleDecisions::new(unsupported);
+        // an earlier copy may be in the log
+        unsupported.members.fill(Some(unknown(&refusal.to_string())));
+        unsupported.send(&gateway);
+        (answers, builder) = (BundleDecisions::new(others), BundleBuilder::new());
+        answers.submissions.iter().for_each(|pending| builder.push(pending.stamp, &pending.members));
     }
     drop(permit);
     if let Some((batch, _)) = answers.applied {
@@ -221,15 +230,24 @@ async fn process(gateway: Gateway, open: OpenBundle, permit: Permit) {
 }
 
 /// Certifies and forwards the bundle until this replica has applied it or the deadline passes.
+///
+/// # Errors
+/// If the bundle uses signing policies, and too few validators support them.
 async fn order(
     gateway: &Gateway,
-    bytes: &Bytes,
-    layout: Arc<BundleLayout>,
-    deadline: Instant,
+    builder: BundleBuilder,
     answers: &mut BundleDecisions,
     span: &Span,
-) {
+) -> Result<(), Refusal> {
     let dependencies = &gateway.0.dependencies;
+    let Some(deadline) = answers.submissions.iter().map(|pending| pending.deadline).max() else { return Ok(()) };
+    let work: PolicyWork = answers.submissions.iter().map(|pending| pending.work).sum();
+    let bytes = &Bytes::from(builder.finish());
+    let layout = BundleLayout::read(bytes, dependencies.state.limits())
+        .inspect_err(|fault| tracing::error!(%fault, "a bundle that this gateway created cannot be decoded"));
+    let Ok(layout) = layout.map(Arc::new) else { return Ok(()) };
+    assert_eq!(layout.members().len(), answers.members.len(), "a bundle holds exactly its submissions");
+    span.set("seriatim.bundle", || layout.digest().to_string());
     let (_registration, mut applied) = gateway.0.waiting.register(layout.digest());
     let mut certifying = None;
     while Instant::now() < deadline {
@@ -238,17 +256,23 @@ async fn order(
         let began = Instant::now();
         let packed = if configuration.protocol >= Protocol::PACKED { bundle::pack(bytes) } else { None };
         let ordered = packed.map_or_else(|| bytes.clone(), Bytes::from);
-        let certify = dependencies.pool.certify(ordered.clone(), Arc::clone(&layout), &configuration.validators);
+        let certify = dependencies.pool.certify(ordered.clone(), Arc::clone(&layout), work, &configuration.validators);
         let validation = Span::child("validation", SpanKind::Internal, &span.parent());
         let certified = match timeout_at(deadline, validation.parent().carry(certify)).await {
             Ok(Ok(certified)) => certified,
             Ok(Err(fault)) => {
                 tracing::debug!(%fault, "a bundle could not be certified yet");
                 validation.fail("uncertified");
+                if work.uses_policies() && gateway.lacks_policy_support() {
+                    return Err(Refusal::OutdatedValidators);
+                }
                 sleep(gateway.0.options.retry_pause).await;
                 continue;
             }
-            Err(_) => return validation.fail("timeout"),
+            Err(_) => {
+                validation.fail("timeout");
+                break;
+            }
         };
         drop((validation, certifying.take()));
         let certified_at = Instant::now();
@@ -256,7 +280,7 @@ async fn order(
         Stage::Validation.add_wait(certified_at - began);
         answers.reject(certified.rejections);
         if answers.all_decided() {
-            return;
+            break;
         }
         dependencies.state.note_verified(&certified.certificates);
         let certified = CertifiedBundle { bundle: ordered.into(), certificates: certified.certificates };
@@ -276,15 +300,19 @@ async fn order(
             span.past("apply", decided.began, decided.ended);
         }
         match decided.as_deref().map(|decided| &decided.entry) {
-            Some(AppliedEntry { result: EntryResult::Applied { results, batch, .. }, .. }) => {
+            Some(AppliedEntry { result: EntryResult::Applied { results, batch, refusals }, .. }) => {
                 assert_eq!(results.len(), layout.members().len(), "every member of an applied bundle has a result");
                 let batch = batch.as_ref().map(|batch| (batch.head.batch, batch.records.as_slice()));
                 answers.applied = batch.map(|(number, _)| (number, Instant::now()));
-                for (member, result) in results.iter().enumerate() {
+                for (member, result) in results.iter().enumerate().filter(|(member, _)| !refusals.contains_key(member))
+                {
                     let bytes = layout.members().get(member).and_then(|range| bytes.get(range.clone()));
                     answers.decide(member, sequenced(&dependencies.state, bytes.unwrap_or_default(), result, batch));
                 }
-                return;
+                for (member, decision) in refused(gateway, bytes, &layout, results, refusals).await {
+                    answers.decide(member, Some(decision));
+                }
+                break;
             }
             Some(AppliedEntry { result: EntryResult::PassedOver(fault), .. }) => {
                 tracing::debug!(%fault, "the certificates of a bundle are outdated: certifying it again");
@@ -293,6 +321,27 @@ async fn order(
             Some(_) | None => {}
         }
     }
+    Ok(())
+}
+
+/// The responses to the members of an applied bundle that the signing policies did not admit.
+async fn refused(
+    gateway: &Gateway,
+    bytes: &Bytes,
+    layout: &Arc<BundleLayout>,
+    results: &[MemberResult],
+    refusals: &BTreeMap<usize, PolicyRefusal>,
+) -> Vec<(usize, Decision)> {
+    if refusals.is_empty() {
+        return Vec::new();
+    }
+    let dependencies = &gateway.0.dependencies;
+    refusals.values().for_each(|refusal| dependencies.metrics.policy_refusals.count(refusal));
+    let (state, bytes, layout) = (Arc::clone(&dependencies.state), bytes.clone(), Arc::clone(layout));
+    let (results, refusals) = (results.to_vec(), refusals.clone());
+    let decide = move || unauthorised::decisions(&state, &bytes, &layout, &results, &refusals);
+    let decided = offload(&*dependencies.compute, decide).await;
+    decided.inspect_err(|fault| tracing::warn!(%fault, "cannot look up unauthorised transactions")).unwrap_or_default()
 }
 
 /// How long copies of a transaction may still reach the order through any gateway, in milliseconds.

@@ -317,6 +317,46 @@ impl Ledger for LedgerService {
         ))
     }
 
+    async fn get_policies(
+        &self,
+        request: Request<wire::GetPoliciesRequest>,
+    ) -> Result<Response<wire::GetPoliciesResponse>, Status> {
+        let request = request.into_inner();
+        let parties = convert::parties("parties", &request.parties).map_err(invalid_field)?;
+        let (states, head, clock) = self.api.policies(parties, consistency(request.consistency.as_ref())?).await?;
+        Ok(Response::new(wire::GetPoliciesResponse {
+            states: states
+                .iter()
+                .map(|state| state.as_deref().map(canonical_bytes).unwrap_or_default().into())
+                .collect(),
+            head: canonical_bytes(&head).into(),
+            recovery_clock_ms: clock.elapsed_ms,
+        }))
+    }
+
+    async fn list_policy_changes(
+        &self,
+        request: Request<wire::ListPolicyChangesRequest>,
+    ) -> Result<Response<wire::ListPolicyChangesResponse>, Status> {
+        let request = request.into_inner();
+        let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
+        let consistency = consistency(request.consistency.as_ref())?;
+        let (records, more) = self.api.policy_changes(party, request.after_revision, consistency).await?;
+        let records = records.iter().map(|record| canonical_bytes(record).into()).collect();
+        Ok(Response::new(wire::ListPolicyChangesResponse { records, more }))
+    }
+
+    async fn get_policy_statement(
+        &self,
+        request: Request<wire::GetPolicyStatementRequest>,
+    ) -> Result<Response<wire::GetPolicyStatementResponse>, Status> {
+        let request = request.into_inner();
+        let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
+        let signed = self.api.policy_statement(party, Sequence::new(request.sequence)).await?;
+        let statement = signed.as_ref().map(canonical_bytes).unwrap_or_default().into();
+        Ok(Response::new(wire::GetPolicyStatementResponse { statement }))
+    }
+
     async fn get_cluster(
         &self,
         _request: Request<wire::GetClusterRequest>,

@@ -5,7 +5,7 @@ use utoipa::{Modify, OpenApi};
 
 use super::query::ConsistencyText;
 use super::reader::PASS_HEADER;
-use super::{governance, proofs, reads, submit, updates};
+use super::{governance, policies, proofs, reads, submit, updates};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -33,6 +33,8 @@ use super::{governance, proofs, reads, submit, updates};
         reads::terms,
         reads::reference,
         reads::asset,
+        policies::policy,
+        policies::policy_changes,
         reads::latest_head,
         reads::consistency_proof,
         updates::updates,

@@ -3,13 +3,15 @@
 use axum::extract::State;
 use bytes::Bytes;
 use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use json::members::{ClusterView, NodeStatusView};
 use json::outcomes::{ConsistencyView, LogSizeView, SignedHeadView, TransactionView};
 use json::outputs::{DescriptionView, EventView, HoldingsView, ProposalsView, TermsStatusView};
 use json::receipts::ReceiptView;
 use ledger::description::assets_of;
+use ledger::policy::{Authorization, SignedPolicyStatement};
 use ledger::transaction::ReceivedTransaction;
-use ledger::{AssetType, Sequence};
+use ledger::{AssetType, Party, Sequence};
 use proto::Problem;
 use proto::convert::{Consistency, Proposal, TermsStatus};
 use rest::{PathParameter, QueryParameters, parsed};
@@ -22,6 +24,8 @@ use crate::api::{Api, Reader};
 
 /// Most assets whose descriptions a receipt has, since each may take a call to every peer.
 const DESCRIPTIONS_MAX: usize = 64;
+/// The most policy statements that one receipt collects at a time.
+const STATEMENTS_AT_ONCE: usize = 16;
 
 /// Get this node's role, progress and disk usage
 #[utoipa::path(get, path = "/v1/status", tag = "cluster",
@@ -75,10 +79,28 @@ pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParamete
     let receipt = api.receipt(&reader, id).await?;
     let status = api.transaction(&reader, id, Consistency::Local, true).await?;
     let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+    let policies = policy_statements(&api, received.as_ref(), receipt.record.sequence).await?;
     let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
     let asked = assets.into_iter().take(DESCRIPTIONS_MAX).map(|it| api.signed_description(it, Consistency::Local));
     let descriptions: Vec<_> = try_join_all(asked).await?.into_iter().flatten().collect();
-    respond(ReceiptView::from(&receipt).with(&receipt, status.body.as_deref()).describing(&descriptions))
+    let view = ReceiptView::from(&receipt).with(&receipt, status.body.as_deref());
+    respond(view.describing(&descriptions).with_policies(&policies))
+}
+
+/// The statements for the signers that signed under a policy.
+async fn policy_statements(
+    api: &Api,
+    received: Option<&ReceivedTransaction>,
+    sequence: Sequence,
+) -> Result<Vec<SignedPolicyStatement>, Problem> {
+    let Some(received) = received else { return Ok(Vec::new()) };
+    let parties: Vec<Party> = std::iter::zip(&received.transaction().body.signers, received.authorizations())
+        .filter(|(_, authorization)| matches!(**authorization, Authorization::Policy { .. }))
+        .map(|(party, _)| *party)
+        .collect();
+    let asked = stream::iter(parties).map(|party| api.policy_statement(party, sequence));
+    let statements: Vec<_> = asked.buffered(STATEMENTS_AT_ONCE).try_collect().await?;
+    Ok(statements.into_iter().flatten().collect())
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

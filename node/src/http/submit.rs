@@ -169,7 +169,8 @@ fn single_response(result: SubmissionResult) -> JsonResult {
         Decision::Sequenced { .. } | Decision::Rejected(_) => None,
     });
     if let Some(problem) = unknown {
-        return Err(problem.into());
+        // a status such as 403 would claim that the transaction can no longer commit
+        return Err(problem.with_unknown_outcome().into());
     }
     match answers.iter().find_map(own_reason).or_else(|| answers.iter().find_map(reason)) {
         Some(reason) => {

@@ -172,6 +172,7 @@ impl RunningMetrics {
         writer.counters("peer_refusals", help, &by("reason", self.replica.peers().refusals(), |count| count))?;
         self.write_ledger(writer)?;
         self.write_governance(writer)?;
+        self.write_policies(writer)?;
         self.write_storage(writer)?;
         self.write_pool(writer)?;
         self.write_validators(writer)?;
@@ -193,7 +194,7 @@ impl RunningMetrics {
             by("outcome", [("committed", &ordered.committed), ("rejected", &ordered.rejected)], Counter::get);
         let help = "Transactions that this replica applied, admitted by any node, by outcome";
         writer.counters("ordered_transactions", help, &outcomes)?;
-        let help = "Bundles ordered without effect, because all transactions were duplicates or the certificates were \
+        let help = "Bundles ordered without effect, because all transactions were duplicates or unauthorised, or the certificates were \
              outdated";
         writer.counter("ordered_void_bundles", help, ordered.void_bundles.get())?;
         let rejections: Vec<_> = metrics
@@ -282,6 +283,18 @@ impl RunningMetrics {
         writer.gauge("governed_changes", "Governor-signed changes that took effect", status.changes)?;
         let help = "1 while a restored ledger waits for its governors' approval";
         writer.gauge("restore_awaits_governors", help, u64::from(status.awaits_governors()))
+    }
+
+    fn write_policies(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
+        let summary = self.replica.state().policy_summary();
+        writer.gauge("policies", "Parties that have a signing policy", summary.parties)?;
+        writer.gauge("policy_changes", "Committed changes of signing policies", summary.changes)?;
+        let help = "Key recoveries that have started, and are neither vetoed nor completed";
+        writer.gauge("policy_recoveries_pending", help, summary.pending_recoveries)?;
+        let refusals = &self.replica.gateway().transaction_metrics().policy_refusals;
+        let help = "Transactions submitted to this node that a signing policy did not admit, by reason: retired, \
+             unknown_policy, foreign_key, short_quorum or change";
+        writer.counters("policy_refusals", help, &by("reason", refusals.named(), Counter::get))
     }
 
     fn write_storage(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {

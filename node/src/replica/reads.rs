@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
+use ledger::policy::{PolicyStatement, SignedPolicyStatement};
 use ledger::{Receipt, Sequence, TransactionId};
 use seams::{compiled_once, offload};
 use sequencer::ReadFault;
@@ -79,6 +80,11 @@ impl Replica {
         let Some(head) = self.0.heads.covering(record.sequence.plus(1), time_limit).await else { return Ok(None) };
         let state = Arc::clone(self.state());
         offload(self.compute(), move || state.receipt(&id, &head)).await
+    }
+
+    /// A statement about the same policy that covers `sequence`, with the signatures of the members.
+    pub(crate) async fn signed_policy(&self, statement: PolicyStatement, sequence: Sequence) -> SignedPolicyStatement {
+        self.0.heads.signed_policy(statement, sequence).await
     }
 
     /// An asset's first description, at its log position, with the signatures of the members.

@@ -177,6 +177,7 @@ impl Replica {
             heads: heads.clone(),
             attestations: attestations.clone(),
             metrics,
+            compute: Arc::clone(&compute),
             settings_lock: Arc::default(),
             round_trips: RoundTrips::default(),
             restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),

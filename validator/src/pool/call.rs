@@ -11,7 +11,7 @@ use ledger::{Limits, Party, Rejection};
 use seams::{Address, CallError, Method, offload};
 
 use super::PoolInner;
-use crate::message::{REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
+use crate::message::{REFUSED_MALFORMED, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
 
 /// A request that can be sent to any number of validators.
 #[derive(Debug)]
@@ -20,20 +20,21 @@ pub(super) struct EncodedRequest {
     digest: BundleDigest,
     transactions: usize,
     epoch: u64,
+    pub(super) uses_policies: bool,
 }
 
 impl EncodedRequest {
-    pub(super) fn new(bundle: &Bytes, layout: &BundleLayout, epoch: u64) -> Self {
-        let body = ValidateRequest { epoch, bundle: bundle.clone() }.encode();
-        Self { body, digest: layout.digest(), transactions: layout.members().len(), epoch }
+    pub(super) fn new(bundle: &Bytes, layout: &BundleLayout, epoch: u64, uses_policies: bool) -> Self {
+        let body = ValidateRequest { epoch, bundle: bundle.clone(), uses_policies }.encode();
+        Self { body, digest: layout.digest(), transactions: layout.members().len(), epoch, uses_policies }
     }
 
     /// A request with an empty bundle. A certificate for it shows that the validator runs, has its key and knows this
     /// version.
-    pub(super) fn probe(epoch: u64, limits: &Limits) -> Self {
+    pub(super) fn probe(epoch: u64, limits: &Limits, uses_policies: bool) -> Self {
         let bundle = Bytes::from(BundleBuilder::new().finish());
         let layout = BundleLayout::read(&bundle, limits).expect("an empty bundle is a bundle");
-        Self::new(&bundle, &layout, epoch)
+        Self::new(&bundle, &layout, epoch, uses_policies)
     }
 }
 
@@ -54,6 +55,8 @@ pub(super) enum CallFault {
     Busy(Option<Duration>),
     /// It is unreachable, does not answer in time, or sends an answer that cannot be decoded.
     Failed(String),
+    /// It refuses the request version for signing policies.
+    Outdated,
     /// Another validator answers at this address. This is no lie: addresses are reused, and announcements outlive
     /// their validators by some seconds.
     OtherValidator(Party),
@@ -70,6 +73,9 @@ pub(super) async fn send(
 ) -> Result<VerifiedReply, CallFault> {
     let body = request.body.clone();
     let reply = inner.transport.call(to, Method::Validate, body, inner.options.call_timeout).await;
+    if request.uses_policies && matches!(reply, Err(CallError::Refused { code: REFUSED_MALFORMED, .. })) {
+        return Err(CallFault::Outdated);
+    }
     let reply = reply.map_err(CallFault::from)?;
     if reply.len() <= SHORT_REPLY_BYTES {
         return verify_reply(&reply, request, validator);

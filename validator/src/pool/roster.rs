@@ -14,6 +14,7 @@
 //! belongs to an instance, faultiness to the whole validator. An instance receives bundles while it is healthy, its
 //! key is not faulty, and its key is in the bundle's validator set.
 
+mod outdated;
 mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +84,8 @@ struct InstanceState {
     refusals: u32,
     /// Whether its latest probation began because it refused bundles. It is running, so it still counts towards the supply.
     is_overloaded: bool,
+    /// Set while it does not support signing policies: when to check whether it has been upgraded.
+    upgrade_check_due: Option<Instant>,
     busy_until: Instant,
     permits: Arc<Semaphore>,
     latencies: Latencies,
@@ -154,6 +157,8 @@ pub(super) struct Excluded<'a> {
     pub(super) validators: BTreeSet<Party>,
     /// Whether all standbys are excluded.
     pub(super) standbys: bool,
+    /// Whether instances that do not support signing policies are excluded.
+    pub(super) outdated: bool,
 }
 
 /// The reason for choosing another validator.
@@ -174,6 +179,7 @@ impl InstanceState {
             failures: 0,
             refusals: 0,
             is_overloaded: false,
+            upgrade_check_due: None,
             busy_until: now,
             permits: Arc::new(Semaphore::new(options.in_flight_max)),
             latencies: Latencies::default(),
@@ -285,7 +291,7 @@ impl Roster {
     }
 
     pub(super) fn capacity(&self, options: &PoolOptions, set: &ValidatorSet) -> PoolCapacity {
-        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true };
+        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
         let loads = || self.usable(set, &nobody).map(|(_, member)| member.in_flight(options));
         let required = usize::from(set.required.max(1));
         PoolCapacity { at_once: loads().count() / required, idle: loads().filter(|load| *load == 0).count() / required }
@@ -293,7 +299,7 @@ impl Roster {
 
     /// Whether there are usable validators, and all are in other regions.
     pub(super) fn are_all_distant(&self, set: &ValidatorSet) -> bool {
-        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true };
+        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
         self.usable(set, &nobody).map(|(_, member)| member.distance()).min().is_some_and(|nearest| nearest > NEARBY)
     }
 
@@ -324,9 +330,11 @@ impl Roster {
     ) -> impl Iterator<Item = (&'a Instance, &'a InstanceState)> {
         self.members.iter().filter(move |(instance, member)| {
             let is_excluded_standby = excluded.standbys && member.is_standby();
+            let is_excluded_as_outdated = excluded.outdated && member.is_outdated();
             member.is_healthy()
                 && set.keys.contains(&instance.validator)
                 && !is_excluded_standby
+                && !is_excluded_as_outdated
                 && !excluded.asked.contains(instance)
                 && !excluded.validators.contains(&instance.validator)
                 && !self.faulty.contains_key(&instance.validator)
@@ -497,7 +505,7 @@ impl Roster {
         let Some(member) = self.members.get_mut(instance) else { return };
         match answer {
             // a refusal shows that the validator runs
-            Ok(()) | Err(CallFault::Busy(_)) => {
+            Ok(()) | Err(CallFault::Busy(_) | CallFault::Outdated) => {
                 tracing::info!(%validator, %address, "validator recovered");
                 member.health = InstanceHealth::Healthy;
             }

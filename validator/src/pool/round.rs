@@ -52,8 +52,14 @@ enum NextStep {
 }
 
 impl Round {
-    pub(super) fn new(inner: Arc<PoolInner>, bundle: Bytes, layout: Arc<BundleLayout>, set: ValidatorSet) -> Self {
-        let request = Arc::new(EncodedRequest::new(&bundle, &layout, set.epoch));
+    pub(super) fn new(
+        inner: Arc<PoolInner>,
+        bundle: Bytes,
+        layout: Arc<BundleLayout>,
+        set: ValidatorSet,
+        uses_policies: bool,
+    ) -> Self {
+        let request = Arc::new(EncodedRequest::new(&bundle, &layout, set.epoch, uses_policies));
         let required = usize::from(set.required.max(1));
         Self {
             inner,
@@ -121,7 +127,12 @@ impl Round {
                 true => (SelectionReason::Hedge, self.found.keys().copied().collect()),
                 false => (SelectionReason::Need, had_or_asked),
             };
-            let excluded = Excluded { asked: &self.asked, validators, standbys: !self.uses_standbys };
+            let excluded = Excluded {
+                asked: &self.asked,
+                validators,
+                standbys: !self.uses_standbys,
+                outdated: self.request.uses_policies,
+            };
             let draw = self.inner.draw();
             let mut roster = self.inner.roster();
             match roster.choose(&self.inner.options, &self.set, &excluded, purpose, now, draw) {
@@ -184,7 +195,7 @@ impl Round {
             Err(CallFault::Busy(_)) => {
                 self.asked.remove(&instance);
             }
-            Err(CallFault::Failed(_) | CallFault::OtherValidator(_) | CallFault::Wrong(_)) => {}
+            Err(CallFault::Failed(_) | CallFault::Outdated | CallFault::OtherValidator(_) | CallFault::Wrong(_)) => {}
         }
     }
 
@@ -195,7 +206,8 @@ impl Round {
         let validators = self.validators(|_| true);
         let expected = validators.len() + usize::from(can_fall_back);
         if expected < self.required {
-            let excluded = Excluded { asked: &self.asked, validators, standbys: false };
+            let excluded =
+                Excluded { asked: &self.asked, validators, standbys: false, outdated: self.request.uses_policies };
             let found = expected + self.inner.roster().usable_validators(&self.set, &excluded);
             if found < self.required {
                 return Err(PoolFault::TooFewValidators { found, required: self.required });

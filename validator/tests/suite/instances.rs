@@ -7,7 +7,7 @@ use futures::future::join_all;
 use seams::Address;
 use tokio::time::{Instant, sleep};
 use validator::message::{Announcement, ValidateReply};
-use validator::{PoolFault, ValidatorPool, ValidatorState};
+use validator::{PolicyWork, PoolFault, ValidatorPool, ValidatorState};
 
 use crate::support::{
     MemoryNetwork, announce, identity, key, network, options, party, pool_with, service, set, small_bundle,
@@ -37,7 +37,7 @@ fn calls(network: &MemoryNetwork, number: u8) -> Vec<u64> {
 async fn certify(pool: &ValidatorPool, required: u16, keys: &[u8]) -> Result<Vec<ledger::Party>, PoolFault> {
     let (bundle, layout) = small_bundle();
     let set = set(1, required, keys);
-    let certified = pool.certify(bundle, Arc::clone(&layout), &set).await?;
+    let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, &set).await?;
     // replicas accept only certificates of different validators
     set.admit(&layout.digest(), 3, &certified.certificates).unwrap();
     Ok(certified.certificates.iter().map(|certificate| certificate.validator).collect())

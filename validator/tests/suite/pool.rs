@@ -12,7 +12,8 @@ use seams::{Compute, Inline, Method, Service, TaskGroup};
 use tokio::time::{Instant, sleep};
 use validator::message::{ValidateReply, ValidateRequest};
 use validator::{
-    Certified, PoolCapacity, PoolFault, PoolOptions, ServiceOptions, ValidatorPool, ValidatorService, ValidatorState,
+    Certified, PolicyWork, PoolCapacity, PoolFault, PoolOptions, ServiceOptions, ValidatorPool, ValidatorService,
+    ValidatorState,
 };
 
 use crate::support::{
@@ -22,7 +23,7 @@ use crate::support::{
 
 async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) -> Result<Certified, PoolFault> {
     let (bundle, layout) = small_bundle();
-    let certified = pool.certify(bundle, Arc::clone(&layout), set).await?;
+    let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, set).await?;
     // replicas must accept everything that the pool returns
     let verdicts = set.admit(&layout.digest(), 3, &certified.certificates).unwrap();
     assert_eq!([0, 1, 2].map(|index| verdicts.passed(index).unwrap()), [true, false, true]);
@@ -593,7 +594,7 @@ async fn a_node_checks_more_than_a_few_transactions_off_its_runtime() {
     certify(&pool, &set).await.unwrap();
     for (transactions, offloaded) in [(3, 0), (100, 2)] {
         let (bundle, layout) = bundle(&vec![vec![MemberKind::Good]; transactions]);
-        let certified = pool.certify(bundle, Arc::clone(&layout), &set).await.unwrap();
+        let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, &set).await.unwrap();
         assert_eq!(certified.certificates[0].validator, local_key().party());
         assert_eq!(set.admit(&layout.digest(), transactions, &certified.certificates).unwrap().passed(0), Some(true));
         assert_eq!(jobs.0.load(Ordering::Relaxed), offloaded);

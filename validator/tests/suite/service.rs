@@ -19,7 +19,7 @@ fn refusal(answer: Result<Bytes, CallError>) -> (u16, String, Option<Duration>) 
 async fn a_certificate_is_admitted_by_the_set_of_its_epoch() {
     let (bundle, layout) = small_bundle();
     let service = service(1);
-    let request = ValidateRequest { epoch: 4, bundle }.encode();
+    let request = ValidateRequest { epoch: 4, bundle, uses_policies: false }.encode();
     let reply = ValidateReply::decode(&service.handle(Method::Validate, request).await.unwrap()).unwrap();
     let certificates = [reply.certificate.clone()];
     let verdicts = set(4, 1, &[1]).admit(&layout.digest(), 3, &certificates).unwrap();
@@ -32,7 +32,7 @@ async fn a_certificate_is_admitted_by_the_set_of_its_epoch() {
 
 #[tokio::test]
 async fn a_bundle_of_another_ledger_is_refused() {
-    let request = ValidateRequest { epoch: 4, bundle: small_bundle().0 }.encode();
+    let request = ValidateRequest { epoch: 4, bundle: small_bundle().0, uses_policies: false }.encode();
     let own = crate::support::identity();
     let other = ledger::check::LedgerIdentity { cluster: ledger::ClusterId::of_name("another"), ..own };
     let (code, message, _) = refusal(service(1).validate(ValidateRequest::for_ledger(&other, &request)).await);
@@ -47,7 +47,7 @@ async fn an_unreadable_request_is_refused_with_the_reason() {
     let (code, message, retry_after) = refusal(service.validate(Bytes::from_static(&[9])).await);
     assert_eq!((code, retry_after), (REFUSED_MALFORMED, None));
     assert!(message.contains("version 9"), "{message}");
-    let request = ValidateRequest { epoch: 0, bundle: Bytes::from_static(&[1, 1, 0]) }.encode();
+    let request = ValidateRequest { epoch: 0, bundle: Bytes::from_static(&[1, 1, 0]), uses_policies: false }.encode();
     let (code, message, _) = refusal(service.validate(request).await);
     assert_eq!(code, REFUSED_MALFORMED);
     assert!(message.contains("unexpected end of data"), "{message}");
@@ -84,9 +84,11 @@ async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
     let options =
         ServiceOptions { concurrent_max: 2, retry_after: Duration::from_millis(30), ..ServiceOptions::default() };
     let service = ValidatorService::new(options, identity(), Limits::V1, key(1), compute.clone());
-    let small = ValidateRequest { epoch: 0, bundle: small_bundle().0 }.encode();
+    let small = ValidateRequest { epoch: 0, bundle: small_bundle().0, uses_policies: false }.encode();
     assert!(poll!(Box::pin(service.validate(small))).is_ready(), "a small bundle needs no other thread");
-    let request = ValidateRequest { epoch: 0, bundle: bundle(&vec![vec![MemberKind::Good]; 100]).0 }.encode();
+    let request =
+        ValidateRequest { epoch: 0, bundle: bundle(&vec![vec![MemberKind::Good]; 100]).0, uses_policies: false }
+            .encode();
     let mut first = Box::pin(service.validate(request.clone()));
     let mut second = Box::pin(service.validate(request.clone()));
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
@@ -108,7 +110,7 @@ async fn the_benchmark_delay_applies_to_one_answer_after_another() {
     let options = ServiceOptions { wait_per_transaction, ..ServiceOptions::default() };
     let service = ValidatorService::new(options, identity(), Limits::V1, key(1), Arc::new(Inline));
     let (bundle, layout) = small_bundle();
-    let request = ValidateRequest { epoch: 0, bundle }.encode();
+    let request = ValidateRequest { epoch: 0, bundle, uses_policies: false }.encode();
     let began = tokio::time::Instant::now();
     let both = tokio::join!(service.validate(request.clone()), service.validate(request));
     assert_eq!((both.0.is_ok(), both.1), (true, both.0));

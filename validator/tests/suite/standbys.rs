@@ -10,7 +10,7 @@ use seams::Inline;
 use tokio::time::sleep;
 use validator::CertificateSupply::{self, Insufficient, NeedsStandbys, Sufficient};
 use validator::message::ValidateReply;
-use validator::{PoolFault, ServiceOptions, ValidatorPool, ValidatorService, ValidatorState};
+use validator::{PolicyWork, PoolFault, ServiceOptions, ValidatorPool, ValidatorService, ValidatorState};
 
 use crate::support::{address, identity, key, network, party, pool, service, set, small_bundle};
 
@@ -21,7 +21,7 @@ fn set_standbys(pool: &ValidatorPool, set: &ValidatorSet, standbys: &[u8]) {
 
 async fn signers(pool: &ValidatorPool, set: &ValidatorSet) -> Result<Vec<Party>, PoolFault> {
     let (bundle, layout) = small_bundle();
-    let certificates = pool.certify(bundle, Arc::clone(&layout), set).await?.certificates;
+    let certificates = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, set).await?.certificates;
     assert_eq!(set.admit(&layout.digest(), 3, &certificates).unwrap().passed(1), Some(false));
     Ok(certificates.iter().map(|certificate| certificate.validator).collect())
 }

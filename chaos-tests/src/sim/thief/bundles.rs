@@ -59,7 +59,8 @@ impl Thief {
     }
 
     async fn honest_certificate(&self, bundle: &[u8], set: &ValidatorSet) -> Option<Certificate> {
-        let request = ValidateRequest { epoch: set.epoch, bundle: bundle.to_vec().into() }.encode();
+        let request =
+            ValidateRequest { epoch: set.epoch, bundle: bundle.to_vec().into(), uses_policies: false }.encode();
         let request = ValidateRequest::for_ledger(&self.cluster.identity(), &request);
         let transport = self.network.endpoint(self.address.clone());
         let answer = transport.call(self.cluster.honest_validator()?, Method::Validate, request, CALL_TIMEOUT).await;

@@ -78,7 +78,7 @@ impl Roster {
             return Vec::new();
         }
         let standbys = supply == CertificateSupply::Sufficient;
-        let excluded = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys };
+        let excluded = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys, outdated: false };
         let mut due: Vec<Instance> = self.usable(set, &excluded).map(|(instance, _)| instance.clone()).collect();
         due.retain(|instance| self.members.get_mut(instance).is_some_and(|member| member.take_idle_check(now)));
         due

@@ -103,6 +103,9 @@ pub(super) fn request(venue: &Venue, method: &str, variant: &str, passes: Vec<By
             let asset = Some(wire::Asset { issuer, symbol: "USD".to_owned() });
             wire::GetAssetRequest { asset, consistency: None }.encode_to_vec()
         }
+        "GetPolicies" => wire::GetPoliciesRequest { parties: vec![issuer], consistency: None }.encode_to_vec(),
+        "ListPolicyChanges" => wire::ListPolicyChangesRequest { party: issuer, ..Default::default() }.encode_to_vec(),
+        "GetPolicyStatement" => wire::GetPolicyStatementRequest { party: issuer, sequence: 0 }.encode_to_vec(),
         "WatchEvidence" => wire::WatchEvidenceRequest { from_batch: batch }.encode_to_vec(),
         "GetAttestation" => wire::GetAttestationRequest { batch, consistency: None }.encode_to_vec(),
         "WatchAttestations" => wire::WatchAttestationsRequest { from: 1 }.encode_to_vec(),

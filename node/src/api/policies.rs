@@ -1,0 +1,67 @@
+//! Reads of signing policies. They are public also on a private ledger, because counterparties and recovery keys need them.
+
+use std::sync::Arc;
+
+use ledger::policy::{PolicyRecord, PolicyState, RecoveryClock, SignedPolicyStatement};
+use ledger::{Head, Party, Sequence};
+use proto::Problem;
+use proto::convert::Consistency;
+
+use super::{Api, Reader};
+
+/// The most parties in one request.
+const PARTIES_MAX: usize = 256;
+/// The most changes in one page.
+const CHANGES_MAX: usize = 64;
+
+/// The state of each requested party that has a policy, with the head and the clock that they reflect.
+pub(super) type Policies = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
+
+impl Api {
+    /// The current policies of these parties, in their order.
+    ///
+    /// # Errors
+    /// If there are too many parties, or the requested freshness is not reached.
+    pub async fn policies(&self, parties: Vec<Party>, consistency: Consistency) -> Result<Policies, Problem> {
+        if parties.len() > PARTIES_MAX {
+            let why = format!("has more than {PARTIES_MAX} entries: send several requests");
+            return Err(Problem::bad_request("parties", why));
+        }
+        self.await_freshness(consistency).await?;
+        self.read(&Reader::anybody(), move |state| state.policies(&parties)).await
+    }
+
+    /// A page of a party's changes, oldest first, and whether more follow.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn policy_changes(
+        &self,
+        party: Party,
+        after_revision: u64,
+        consistency: Consistency,
+    ) -> Result<(Vec<PolicyRecord>, bool), Problem> {
+        self.await_freshness(consistency).await?;
+        let mut records = self
+            .read(&Reader::anybody(), move |state| state.policy_changes(&party, after_revision, CHANGES_MAX + 1))
+            .await?;
+        let has_more = records.len() > CHANGES_MAX;
+        records.truncate(CHANGES_MAX);
+        Ok((records, has_more))
+    }
+
+    /// The policy that applied to a party at a log position, with the signatures of the members. `None` if it had none.
+    ///
+    /// # Errors
+    /// If this node does not reach that position in time.
+    pub async fn policy_statement(
+        &self,
+        party: Party,
+        sequence: Sequence,
+    ) -> Result<Option<SignedPolicyStatement>, Problem> {
+        self.await_freshness(Consistency::AtLeast(Sequence::new(sequence.get().saturating_add(1)))).await?;
+        let found = self.read(&Reader::anybody(), move |state| state.policy_statement(party, sequence)).await?;
+        let Some(statement) = found else { return Ok(None) };
+        Ok(Some(self.replica()?.signed_policy(statement, sequence).await))
+    }
+}

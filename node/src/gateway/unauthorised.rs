@@ -1,0 +1,118 @@
+//! The responses to submissions that the signing policies did not admit.
+//!
+//! Invariants:
+//! 1. A rejection is definite only if nobody but the sender can still make the transaction commit. After a rotation, a
+//!    counterparty can sign the same id again while the other signatures remain valid.
+//! 2. On a private ledger, the response to keys that were never the party's does not depend on whether the id is in the log.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use flaws::{Flaw, is_planted};
+use ledger::apply::{MemberResult, PolicyRefusal};
+use ledger::bundle::BundleLayout;
+use ledger::policy::{Authorization, AuthorizationFault};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Party, Rejection};
+use proto::convert::Decision;
+use proto::{Problem, ProblemKind};
+use state::{LedgerState, StateFault};
+
+/// A member of a refused submission.
+struct RefusedMember<'a> {
+    bytes: &'a [u8],
+    received: ReceivedTransaction,
+    result: &'a MemberResult,
+    refusal: &'a PolicyRefusal,
+}
+
+/// The responses to the refused members of an applied bundle, by member. May read the disk.
+pub(super) fn decisions(
+    state: &LedgerState,
+    bundle: &[u8],
+    layout: &BundleLayout,
+    results: &[MemberResult],
+    refusals: &BTreeMap<usize, PolicyRefusal>,
+) -> Result<Vec<(usize, Decision)>, StateFault> {
+    let refused = |member: usize| {
+        let (refusal, result) = (refusals.get(&member)?, results.get(member)?);
+        let bytes = bundle.get(layout.members().get(member)?.clone())?;
+        Some(RefusedMember { bytes, received: ReceivedTransaction::decode(bytes).ok()?, result, refusal })
+    };
+    let mut decisions = Vec::new();
+    for submission in layout.submissions() {
+        // the members of a submission are refused together
+        let Some(members) = submission.members.clone().map(refused).collect::<Option<Vec<_>>>() else { continue };
+        let is_final = is_final(state, &members)?;
+        for (index, member) in submission.members.clone().zip(&members) {
+            let rejected = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
+            decisions.push((index, if is_final { rejected } else { member.outcome_or_unknown(state)? }));
+        }
+    }
+    Ok(decisions)
+}
+
+/// Whether one party has signed every member alone and with retired keys, and none of them is in the log.
+fn is_final(state: &LedgerState, members: &[RefusedMember<'_>]) -> Result<bool, StateFault> {
+    let Some(party) = members.iter().find_map(RefusedMember::retired_signer) else { return Ok(false) };
+    for member in members {
+        // A copy with the new keys may follow in the same batch. Any other result means that the outcome may have been pruned.
+        if *member.result != MemberResult::Rejected || state.transaction(&member.received.id())?.is_some() {
+            return Ok(false);
+        }
+        if is_planted(Flaw::UnauthorisedIsFinal) {
+            continue;
+        }
+        if member.retired_signer() != Some(party)
+            || member.received.transaction().body.signers != [party]
+            || (state.is_private() && !member.was_once_authorised(state, party)?)
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+impl RefusedMember<'_> {
+    fn retired_signer(&self) -> Option<Party> {
+        let PolicyRefusal::Signer { party, fault: AuthorizationFault::Retired } = self.refusal else { return None };
+        Some(*party)
+    }
+
+    /// Whether the sole signer's keys satisfy the policy that they name. Validators have verified the signatures.
+    fn was_once_authorised(&self, state: &LedgerState, party: Party) -> Result<bool, StateFault> {
+        let Some(authorization) = self.received.authorizations().next() else { return Ok(false) };
+        let Authorization::Policy { id, .. } = &*authorization else { return Ok(true) };
+        let revisions = state.policies(&[party])?.0.into_iter().flatten().next().map_or(0, |it| it.revision);
+        // a binary search, because recoveries and vetoes add any number of revisions to a version
+        let mut range = 0..revisions;
+        while !range.is_empty() {
+            let middle = range.start.midpoint(range.end);
+            let Some(record) = state.policy_changes(&party, middle, 1)?.pop() else { break };
+            match record.state.id.version.cmp(&id.version) {
+                Ordering::Less => range.start = middle + 1,
+                Ordering::Greater => range.end = middle,
+                Ordering::Equal => {
+                    return Ok(authorization.check(Some((&record.state.id, &record.state.policy))).is_ok());
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// The recorded outcome of the id, if it has one and the sender may know it.
+    fn outcome_or_unknown(&self, state: &LedgerState) -> Result<Decision, StateFault> {
+        let recorded = state.transaction(&self.received.id())?.filter(|(batch, position)| {
+            !state.is_private()
+                || is_planted(Flaw::UnauthorisedDuplicateAnswered)
+                || batch.transaction_bytes(*position, state.limits()).as_deref() == Some(self.bytes)
+        });
+        let outcome = recorded.and_then(|(batch, position)| {
+            Some(Decision::Sequenced { record: batch.records.get(position)?.clone(), batch: batch.head.batch })
+        });
+        Ok(
+            outcome
+                .unwrap_or_else(|| Decision::Unknown(Problem::new(ProblemKind::Forbidden, self.refusal.to_string()))),
+        )
+    }
+}

@@ -1,0 +1,178 @@
+//! Collects the nodes' signatures of statements for offline proofs: an asset's first description, or a party's policy.
+//!
+//! A peer signs only what its own state confirms. The request shares its method with the exchange of heads, and begins with a tag.
+//! Older binaries refuse it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use ledger::description::{FirstDescription, SignedDescription};
+use ledger::head::HeadSignature;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{PolicyId, PolicyStatement, SignedPolicyStatement};
+use ledger::signature::SigningKey;
+use ledger::{AssetDescription, AssetType, Sequence};
+use seams::CallError;
+use state::LedgerState;
+use tokio::time::{Instant, timeout};
+
+use super::{CATCH_UP_TIMEOUT, Heads, IDLE_INTERVAL, SignatureCollection};
+
+/// Anybody can describe assets and set policies, so a cache is cleared when it has this many entries.
+const CACHED_MAX: usize = 4_096;
+
+/// A fact about the ledger that nodes co-sign.
+pub(super) trait Statement: Clone + BorshSerialize + BorshDeserialize {
+    /// Takes the place of the node id in a head statement.
+    const TAG: &'static [u8];
+    /// One statement is cached per subject.
+    type Subject: Ord;
+
+    fn subject(&self) -> Self::Subject;
+    /// The last log position that a replica must have applied to confirm the statement.
+    fn last_position(&self) -> Sequence;
+    fn is_confirmed_by(&self, state: &LedgerState) -> bool;
+    fn signature(&self, key: &SigningKey) -> HeadSignature;
+    fn has_signature(&self, signature: &HeadSignature) -> bool;
+}
+
+impl Statement for FirstDescription {
+    const TAG: &'static [u8] = b"seriatim first..";
+    type Subject = AssetType;
+
+    fn subject(&self) -> AssetType {
+        self.description.asset
+    }
+
+    fn last_position(&self) -> Sequence {
+        self.sequence
+    }
+
+    fn is_confirmed_by(&self, state: &LedgerState) -> bool {
+        let found = state.asset(&self.description.asset).ok().and_then(|record| record.description);
+        found.is_some_and(|found| first_description(state, found) == *self)
+    }
+
+    fn signature(&self, key: &SigningKey) -> HeadSignature {
+        self.sign(key)
+    }
+
+    fn has_signature(&self, signature: &HeadSignature) -> bool {
+        self.is_signed(signature)
+    }
+}
+
+impl Statement for PolicyStatement {
+    const TAG: &'static [u8] = b"seriatim inforce";
+    type Subject = PolicyId;
+
+    fn subject(&self) -> PolicyId {
+        self.id
+    }
+
+    fn last_position(&self) -> Sequence {
+        Sequence::new(self.until.get().saturating_sub(1))
+    }
+
+    fn is_confirmed_by(&self, state: &LedgerState) -> bool {
+        let found = state.policy_at(&self.party, self.last_position()).ok().flatten();
+        found.is_some_and(|(policy, _)| Self::new(state.identity(), self.party, &policy, self.until) == *self)
+    }
+
+    fn signature(&self, key: &SigningKey) -> HeadSignature {
+        self.sign(key)
+    }
+
+    fn has_signature(&self, signature: &HeadSignature) -> bool {
+        self.is_signed(signature)
+    }
+}
+
+fn first_description(state: &LedgerState, (sequence, description): (Sequence, AssetDescription)) -> FirstDescription {
+    FirstDescription::new(state.identity().cluster, state.identity().group, sequence, description)
+}
+
+#[derive(Debug, Clone)]
+struct Collected<S> {
+    statement: S,
+    signatures: Vec<HeadSignature>,
+    at: Instant,
+}
+
+type Cache<S> = Mutex<BTreeMap<<S as Statement>::Subject, Collected<S>>>;
+
+/// The latest statement about each subject that a majority has signed.
+#[derive(Debug, Default)]
+pub(super) struct StatementCaches {
+    descriptions: Cache<FirstDescription>,
+    policies: Cache<PolicyStatement>,
+}
+
+fn lock<T>(cache: &Mutex<T>) -> MutexGuard<'_, T> {
+    cache.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Heads {
+    /// This replica's first description of an asset, with the signatures of the members.
+    pub(crate) async fn signed_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
+        let first = first_description(&self.state, found);
+        let collected = self.co_sign(&self.statements.descriptions, first, |_| true).await;
+        SignedDescription::new(collected.statement, collected.signatures)
+    }
+
+    /// This statement, or a cached one that also covers `sequence`, with the signatures of the members.
+    pub(crate) async fn signed_policy(&self, statement: PolicyStatement, sequence: Sequence) -> SignedPolicyStatement {
+        let collected = self.co_sign(&self.statements.policies, statement, |cached| cached.covers(sequence)).await;
+        SignedPolicyStatement::new(collected.statement, collected.signatures)
+    }
+
+    /// Has the statement signed by every member that confirms it promptly, unless a cached one suffices.
+    async fn co_sign<S: Statement>(
+        &self,
+        cache: &Cache<S>,
+        statement: S,
+        suffices: impl Fn(&S) -> bool,
+    ) -> Collected<S> {
+        let (status, keys) = (self.sequencer.status(), self.state.configuration().nodes.clone());
+        let cached = lock(cache).get(&statement.subject()).filter(|cached| suffices(&cached.statement)).cloned();
+        if let Some(cached) = cached {
+            let has_signed = |node| cached.signatures.iter().any(|it| keys.get(&node) == Some(&it.node));
+            let is_complete = status.members.all().all(|(node, _)| node == status.id || has_signed(node));
+            if is_complete || cached.at.elapsed() < IDLE_INTERVAL {
+                return cached;
+            }
+        }
+        let request = Bytes::from([S::TAG, &canonical_bytes(&statement)].concat());
+        let mut collection = SignatureCollection::begin(self, &status.members, &request);
+        let mut signatures = vec![statement.signature(&self.key)];
+        while let Some((node, answer)) = collection.next_prompt().await {
+            let signature = answer.and_then(|bytes| HeadSignature::try_from_slice(&bytes).ok());
+            let signature = signature.filter(|it| keys.get(&node) == Some(&it.node) && statement.has_signature(it));
+            signatures.extend(signature.inspect(|_| collection.count(node)));
+        }
+        let collected = Collected { statement, signatures, at: Instant::now() };
+        if collected.signatures.len() > status.members.all().count() / 2 {
+            let mut cache = lock(cache);
+            if cache.len() >= CACHED_MAX {
+                cache.clear();
+            }
+            cache.insert(collected.statement.subject(), collected.clone());
+        }
+        collected
+    }
+
+    /// Signs a peer's statement if this replica confirms it.
+    pub(super) async fn serve_statement<S: Statement>(&self, body: &[u8]) -> Result<Bytes, CallError> {
+        let refused = |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
+        let asked = S::try_from_slice(body).ok().ok_or_else(|| refused("the statement cannot be decoded"))?;
+        let (mut newest, last) = (self.newest.clone(), asked.last_position());
+        // a replica that does not get there in time refuses below
+        drop(timeout(CATCH_UP_TIMEOUT, newest.wait_for(|head| head.size > last)).await);
+        if !asked.is_confirmed_by(&self.state) {
+            return Err(refused("this node's ledger does not confirm the statement"));
+        }
+        Ok(canonical_bytes(&asked.signature(&self.key)).into())
+    }
+}

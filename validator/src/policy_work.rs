@@ -1,0 +1,80 @@
+//! Recognises transactions of format 2, and estimates the extra work of validating them.
+//!
+//! Bundles are sized in bytes, which underestimates transactions that consist mostly of signatures.
+
+use std::iter::Sum;
+use std::ops::Add;
+
+use borsh::BorshDeserialize;
+use ledger::policy::PublicKey;
+use ledger::transaction::{ReceivedTransaction, SeenHead};
+use ledger::{ClusterId, LogTime};
+
+/// An Ed25519 key weighs about as much as an ordinary payment, which has one signature.
+const ED25519_BYTES: usize = 400;
+/// P-256 signatures cannot be verified in batches.
+const P256_BYTES: usize = 4 * ED25519_BYTES;
+
+/// The work that signing policies add to validation, expressed in bytes of ordinary transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PolicyWork(usize);
+
+impl PolicyWork {
+    /// No transaction has format 2.
+    pub const NONE: Self = Self(0);
+
+    /// The work for these encoded transactions. Ordinary transactions are rarely decoded.
+    #[must_use]
+    pub fn of<B: AsRef<[u8]>>(transactions: &[B]) -> Self {
+        let candidates = transactions.iter().map(AsRef::as_ref).filter(|bytes| may_have_extension(bytes));
+        let decoded = candidates.filter_map(|bytes| ReceivedTransaction::decode(bytes).ok());
+        decoded.filter(ReceivedTransaction::uses_policies).map(|received| Self::of_extended(&received)).sum()
+    }
+
+    /// Whether any transaction has format 2, which validators before protocol 11 cannot decode.
+    #[must_use]
+    pub const fn uses_policies(self) -> bool {
+        self.0 > 0
+    }
+
+    /// The number of bytes to add to the size of the transactions.
+    #[must_use]
+    pub const fn bytes(self) -> usize {
+        self.0
+    }
+
+    fn of_extended(received: &ReceivedTransaction) -> Self {
+        let new_policy = received.policy_change().and_then(|signed| signed.change.action.policy());
+        let keys = received.claims().map(|(_, claim)| claim.key).chain(new_policy.into_iter().flat_map(|it| it.keys()));
+        let weight = |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_BYTES } else { P256_BYTES };
+        // the completion of a recovery has no keys
+        Self(keys.map(weight).sum::<usize>().max(1))
+    }
+}
+
+impl Add for PolicyWork {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self(self.0.saturating_add(other.0))
+    }
+}
+
+impl Sum for PolicyWork {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        parts.fold(Self::NONE, Add::add)
+    }
+}
+
+/// True for every transaction of format 2, and for few others. Either it relays a policy change and has no signers, or its empty
+/// list of signatures is followed by the tag 2 and the number of signers.
+///
+/// The length of the signature list is no such test, because a crafted key can imitate it.
+fn may_have_extension(mut bytes: &[u8]) -> bool {
+    let Ok((.., signers)) = <(ClusterId, u16, LogTime, u64, Option<SeenHead>, u32)>::deserialize(&mut bytes) else {
+        return false;
+    };
+    let [first, second, third, fourth] = signers.to_le_bytes();
+    let pattern = [0, 0, 0, 0, 2, first, second, third, fourth];
+    signers == 0 || memchr::memchr_iter(2, bytes).any(|tag| bytes[tag.saturating_sub(4)..].starts_with(&pattern))
+}
