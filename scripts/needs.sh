@@ -18,6 +18,7 @@ installed() {
 has_data() { [ -n "${SERIATIM_TEST_DATA:-}" ] && [ -e "$SERIATIM_TEST_DATA/$1" ]; }
 has_venv() { installed curl && python3 -c 'import ensurepip, venv'; }
 has_other_solver() { installed cvc5 || installed cvc4 || installed yices-smt2; }
+has_softhsm() { installed softhsm2-util && [ -e /usr/lib/softhsm/libsofthsm2.so ]; }
 may_isolate() { installed ip nsenter && unshare --net --pid --fork --mount mount -t tmpfs tmpfs /tmp; }
 
 find_what_is_missing() {
@@ -29,6 +30,7 @@ find_what_is_missing() {
     needs "Node.js or curl" 'typescript_client' installed node npm npx curl
     needs "script of util-linux" 'asks_at_a_terminal' script --quiet --return --command true /dev/null
     needs nginx 'pass_through_nginx' installed nginx
+    needs SoftHSM2 'softhsm' has_softhsm
     needs Prometheus 'a_prometheus_evaluates' installed prometheus
     needs "rclone 1.65 or newer" 'from_an_s3_server' rclone serve s3 --auth-key a,b --help
     needs "cvc5, cvc4 or yices-smt2" 'other_solvers_answer' has_other_solver

@@ -32,9 +32,9 @@ impl Key {
     /// be readable by the group (0440). Access of the group to a file of the process's own user is removed.
     ///
     /// # Errors
-    /// If the file cannot be read, others have access to it, or it does not hold a key.
+    /// If the file cannot be read, others have access to it, or it does not hold a founding key.
     pub fn load(path: &Path) -> Result<Self, KeyFault> {
-        Ok(Self::from_seed(read_seed(path)?))
+        read_seed(path).map(Self::from_seed).map_err(|fault| crate::party_file::explain_refusal(path, fault))
     }
 
     /// Writes the key to a new file that only its owner can read. Never replaces a file.

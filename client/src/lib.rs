@@ -40,6 +40,7 @@ mod retry;
 mod endpoint_table;
 mod client;
 mod submitter;
+pub mod party_file;
 pub mod holdings;
 mod wallet;
 pub mod idempotency;

@@ -1,0 +1,68 @@
+//! Errors of party files and key sources.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use ledger::{ClusterId, Party};
+use proto::Problem;
+use tls::KeyFault;
+
+/// Why a party file or one of its keys cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PartyFileFault {
+    /// A key file is unusable.
+    #[error(transparent)]
+    Key(#[from] KeyFault),
+    /// The party file cannot be read or written.
+    #[error("party file {path}: {source}")]
+    File {
+        /// The party file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The party file's content or permissions are wrong.
+    #[error("party file {path}: {reason}")]
+    Invalid {
+        /// The party file.
+        path: PathBuf,
+        /// The cause and the remedy.
+        reason: String,
+    },
+    /// A key's location is missing or malformed.
+    #[error("{0}")]
+    Source(String),
+    /// A key in an HSM cannot be opened.
+    #[error("{}", .0.message)]
+    Hsm(Problem),
+    /// The file was written for another ledger.
+    #[error(
+        "the party file is for ledger {expected}, but the nodes serve ledger {found}: correct the endpoints, or use that ledger's party file"
+    )]
+    OtherLedger {
+        /// The ledger in the file.
+        expected: ClusterId,
+        /// The ledger that the client uses.
+        found: ClusterId,
+    },
+    /// The ledger lacks the newest change that the file records.
+    #[error(
+        "the signing policy of {} was rolled back: the ledger lacks a change that the party file records, so a revoked key may \
+         work again. Ask the operator to run `seriatim admin reapply` with the party file",
+        .party.address()
+    )]
+    RolledBack {
+        /// The party.
+        party: Party,
+    },
+    /// The ledger cannot be read.
+    #[error(transparent)]
+    Ledger(Problem),
+}
+
+impl PartyFileFault {
+    pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::File { path: path.to_owned(), source }
+    }
+}

@@ -1,0 +1,149 @@
+//! The TOML form of a party file. Errors quote no values, because the file holds a secret.
+
+use std::path::Path;
+
+use ledger::identifier::canonical_bytes;
+use ledger::policy::SignedPolicyChange;
+use toml_edit::{Array, DocumentMut, Item, TomlError, Value};
+
+use super::source::absolute;
+use super::{KeySource, PartyFile, peek};
+
+const FORMAT: i64 = 1;
+const FIELDS: [&str; 6] = ["format", "party", "ledger", "keys", "marker_secret", "changes"];
+const INTRODUCTION: &str = "# A Seriatim party file. Keep it private, and back it up with the keys that it lists.";
+
+/// Recognises a party file by its content, even if it has errors.
+pub(super) fn is_party_file(path: &Path) -> bool {
+    let names_party = |line: &str| line.split_once('=').is_some_and(|(name, _)| name.trim() == "party");
+    peek(path).is_some_and(|text| text.lines().any(names_party))
+}
+
+pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
+    let file = document(text)?;
+    match file.get("format").and_then(Item::as_integer) {
+        Some(FORMAT) => {}
+        Some(other) => return Err(format!("format {other} is unknown to this release: upgrade Seriatim")),
+        None => return Err(format!("the format version is missing: add the line `format = {FORMAT}`")),
+    }
+    if let Some((name, _)) = file.iter().find(|(name, _)| !FIELDS.contains(name)) {
+        return Err(format!("the field {name:?} is unknown: use {}", FIELDS.join(", ")));
+    }
+    let party = field(&file, "party", "the party's address", |text| text.parse().ok())?;
+    let party = party.ok_or("the party is missing: add the line `party = \"party1…\"`")?;
+    let change = |text: &str| {
+        let signed = hex::decode(text.trim()).ok().and_then(|bytes| borsh::from_slice(&bytes).ok());
+        let own = signed.filter(|signed: &SignedPolicyChange| signed.change.party == party);
+        own.ok_or_else(|| "not a policy change of this party: restore the file from a backup".to_owned())
+    };
+    Ok(PartyFile {
+        party,
+        ledger: field(&file, "ledger", "the ledger's id of 64 hexadecimal digits", |text| text.parse().ok())?,
+        keys: list(&file, "keys", |text| key(text, directory))?,
+        marker_secret: field(&file, "marker_secret", "64 hexadecimal digits", |text| {
+            hex::decode(text).ok()?.try_into().ok()
+        })?,
+        changes: list(&file, "changes", change)?,
+    })
+}
+
+/// Updates the text of a file, which is empty for a new one. Unchanged fields keep their spelling and comments.
+pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<String, String> {
+    let blank = format!("{INTRODUCTION}\nformat = {FORMAT}\nparty = \"{}\"\n", new.party.address());
+    let text = if text.trim().is_empty() { blank.as_str() } else { text };
+    let old =
+        parse(text, directory).map_err(|reason| format!("move the existing file away, or correct it: {reason}"))?;
+    if old.party != new.party {
+        return Err(format!("the file belongs to another party, {}: choose a different name", old.party.address()));
+    }
+    let mut file = document(&text.replace("\r\n", "\n"))?;
+    if new.ledger != old.ledger {
+        set(&mut file, "ledger", new.ledger.map(|ledger| ledger.to_string().into()));
+    }
+    if new.keys != old.keys {
+        let keys = new.keys.iter().map(|key| key_text(key, directory)).collect::<Result<_, _>>()?;
+        set_list(&mut file, "keys", keys);
+    }
+    if new.marker_secret != old.marker_secret {
+        set(&mut file, "marker_secret", new.marker_secret.map(|secret| hex::encode(secret).into()));
+    }
+    if new.changes != old.changes {
+        set_list(
+            &mut file,
+            "changes",
+            new.changes.iter().map(|change| hex::encode(canonical_bytes(change))).collect(),
+        );
+    }
+    let rendered = file.to_string();
+    parse(&rendered, directory)?;
+    Ok(if text.contains("\r\n") { rendered.replace('\n', "\r\n") } else { rendered })
+}
+
+fn document(text: &str) -> Result<DocumentMut, String> {
+    text.parse().map_err(|error: TomlError| {
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        format!("line {} is not valid TOML: {}", before.filter(|byte| *byte == b'\n').count() + 1, error.message())
+    })
+}
+
+fn field<T>(
+    file: &DocumentMut,
+    name: &str,
+    expected: &str,
+    read: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, String> {
+    let invalid = || format!("`{name}` is invalid: write {expected} in quotes, and check for typing errors");
+    file.get(name).map(|item| item.as_str().map(str::trim).and_then(read).ok_or_else(invalid)).transpose()
+}
+
+fn list<T>(file: &DocumentMut, name: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    let Some(item) = file.get(name) else { return Ok(Vec::new()) };
+    let invalid = || format!("`{name}` is not a list of strings: write {name} = [\"…\"]");
+    let entry = |(index, value): (usize, &Value)| {
+        read(value.as_str().ok_or_else(invalid)?).map_err(|reason| format!("entry {} of `{name}`: {reason}", index + 1))
+    };
+    item.as_array().ok_or_else(invalid)?.iter().enumerate().map(entry).collect()
+}
+
+fn key(text: &str, directory: &Path) -> Result<KeySource, String> {
+    match text.parse::<KeySource>().map_err(|fault| fault.to_string())? {
+        KeySource::File(path) => Ok(KeySource::File(directory.join(path))),
+        KeySource::Pkcs11(uri) => {
+            uri.parse::<pkcs11::Uri>().map_err(|fault| fault.to_string())?;
+            Ok(KeySource::Pkcs11(uri))
+        }
+    }
+}
+
+/// A key in or below the party file's directory gets a relative path, so that the directory can be moved.
+fn key_text(key: &KeySource, directory: &Path) -> Result<String, String> {
+    let path = match key {
+        KeySource::Pkcs11(uri) => return Ok(uri.clone()),
+        KeySource::File(path) => absolute(path),
+    };
+    let directory = Path::new(".").join(directory).canonicalize().map_err(|error| error.to_string())?;
+    let text = path.strip_prefix(directory).unwrap_or(&path).to_str();
+    text.map(str::to_owned).ok_or_else(|| format!("the path {} is not UTF-8: rename the key file", path.display()))
+}
+
+fn set(file: &mut DocumentMut, name: &str, value: Option<Value>) {
+    match (file.get_mut(name).and_then(Item::as_value_mut), value) {
+        (Some(old), Some(mut new)) => {
+            *new.decor_mut() = old.decor().clone();
+            *old = new;
+        }
+        (None, Some(new)) => drop(file.insert(name, Item::Value(new))),
+        (_, None) => drop(file.remove(name)),
+    }
+}
+
+/// Writes one entry per line. Comments between the entries are dropped, because they could end up beside another key.
+fn set_list(file: &mut DocumentMut, name: &str, entries: Vec<String>) {
+    let mut list = Array::new();
+    for entry in entries {
+        list.push_formatted(Value::from(entry).decorated("\n    ", ""));
+    }
+    list.set_trailing_comma(true);
+    list.set_trailing("\n");
+    set(file, name, Some(list.into()));
+}

@@ -1,0 +1,102 @@
+//! Errors, each with its remedy.
+
+use cryptoki::error::{Error, RvError};
+
+/// Why a key in a token cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Fault {
+    /// The URI is malformed or incomplete.
+    #[error("invalid PKCS#11 URI: {0}")]
+    Uri(String),
+    /// The vendor's library cannot be loaded or initialised.
+    #[error(
+        "the PKCS#11 module cannot be loaded ({0}): check module-path, the libraries that the module needs, and its configuration"
+    )]
+    Module(String),
+    /// No token matches. Lists the labels of the tokens that are present.
+    #[error("no token matches the URI (tokens present: {0:?}): connect the token, or correct the URI")]
+    NoToken(Vec<String>),
+    /// Several tokens match.
+    #[error("{0} tokens match the URI: select one with token= or serial=")]
+    AmbiguousToken(usize),
+    /// No private key matches.
+    #[error(
+        "no private key in the token matches the URI: correct object= or id=, or create the key with `seriatim key URI --algorithm ed25519`"
+    )]
+    NoKey,
+    /// Several private keys match.
+    #[error("{0} private keys match the URI: select one with object= or id=")]
+    AmbiguousKey(usize),
+    /// The key exists, but is unsuitable.
+    #[error("{0}")]
+    Unusable(&'static str),
+    /// The PIN is not available.
+    #[error("the PIN cannot be read: {0}")]
+    NoPin(String),
+    /// The token has rejected the PIN.
+    #[error("the token rejected the PIN: correct it before you try again, because repeated failures lock the token")]
+    WrongPin,
+    /// The token has rejected this PIN before.
+    #[error("the token rejected the PIN earlier, so it was not sent again: correct the PIN")]
+    WrongPinEarlier,
+    /// The token is locked, or one more failure would lock it.
+    #[error(
+        "the token's PIN is locked, expired or on its last attempt: log in or reset the PIN with the vendor's tool"
+    )]
+    PinLocked,
+    /// The token's signature does not verify.
+    #[error(
+        "the token's signature does not match the public key: check whether the key pair was replaced, or shares its label and id with another"
+    )]
+    InvalidSignature,
+    /// The token does not permit or support the operation.
+    #[error(
+        "the token refused the operation ({0}): check that the token supports the algorithm and permits this use of the key"
+    )]
+    Refused(String),
+    /// A call failed for another reason, such as a lost connection.
+    #[error("the token failed ({0}): check the connection to the HSM and the module's log")]
+    Device(String),
+}
+
+impl Fault {
+    /// Whether a later attempt may succeed without a change of configuration.
+    #[must_use]
+    pub const fn is_transient(&self) -> bool {
+        matches!(self, Self::Module(_) | Self::NoToken(_) | Self::Device(_))
+    }
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Self {
+        use RvError::{
+            AttributeValueInvalid, CurveNotSupported, DomainParamsInvalid, FunctionRejected, KeyFunctionNotPermitted,
+            MechanismInvalid, PinExpired, PinIncorrect, PinInvalid, PinLenRange, PinLocked, TemplateInconsistent,
+            TokenWriteProtected,
+        };
+        let Error::Pkcs11(code, _) = &error else { return Self::Device(describe(&error)) };
+        #[expect(clippy::wildcard_enum_match_arm, reason = "PKCS#11 has about a hundred error codes")]
+        match code {
+            PinIncorrect | PinInvalid | PinLenRange => Self::WrongPin,
+            PinLocked | PinExpired => Self::PinLocked,
+            AttributeValueInvalid
+            | CurveNotSupported
+            | DomainParamsInvalid
+            | FunctionRejected
+            | KeyFunctionNotPermitted
+            | MechanismInvalid
+            | TemplateInconsistent
+            | TokenWriteProtected => Self::Refused(describe(&error)),
+            _ => Self::Device(describe(&error)),
+        }
+    }
+}
+
+/// Names the call and its error code. The library's own text is a paragraph of the specification.
+pub(crate) fn describe(error: &Error) -> String {
+    if let Error::Pkcs11(code, function) = error {
+        return format!("C_{function:?} returned {code:?}");
+    }
+    std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
+}

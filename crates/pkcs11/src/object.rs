@@ -1,0 +1,122 @@
+//! Key pairs in a token: finding, generating and signing.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use cryptoki::mechanism::Mechanism;
+use cryptoki::mechanism::eddsa::{EddsaParams, EddsaSignatureScheme};
+use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle};
+use cryptoki::session::Session;
+use ledger::Signature;
+use ledger::policy::PublicKey;
+
+use crate::{Fault, Uri};
+
+/// The DER encoding of the object identifier 1.3.101.112 (RFC 8410).
+const ED25519_OID: &[u8] = &[0x06, 0x03, 0x2b, 0x65, 0x70];
+/// The DER encoding of the object identifier 1.2.840.10045.3.1.7 (RFC 5480).
+const P256_OID: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
+const OTHER_ALGORITHM: Fault =
+    Fault::Unusable("the key is neither an Ed25519 nor a P-256 key: select or create one that is");
+
+/// A signature algorithm that the ledger accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Algorithm {
+    /// Ed25519, for founding keys and policy keys.
+    Ed25519,
+    /// ECDSA on P-256 with SHA-256, for policy keys only.
+    P256,
+}
+
+impl Algorithm {
+    /// The algorithm of a key.
+    #[must_use]
+    pub const fn of(key: &PublicKey) -> Self {
+        if matches!(key, PublicKey::P256(_)) { Self::P256 } else { Self::Ed25519 }
+    }
+}
+
+pub(crate) fn find_private(session: &Session, uri: &Uri) -> Result<ObjectHandle, Fault> {
+    let class = Some(Attribute::Class(ObjectClass::PRIVATE_KEY));
+    let template = [class, uri.attribute("object").map(Attribute::Label), uri.attribute("id").map(Attribute::Id)];
+    match session.find_objects(&template.into_iter().flatten().collect::<Vec<_>>())?.as_slice() {
+        [] => Err(Fault::NoKey),
+        [only] => Ok(*only),
+        several => Err(Fault::AmbiguousKey(several.len())),
+    }
+}
+
+/// Reads the public half of a key pair. Tools link the two halves by id, by label or by both.
+pub(crate) fn public_key(session: &Session, private: ObjectHandle) -> Result<PublicKey, Fault> {
+    let kind = session.get_attributes(private, &[AttributeType::KeyType, AttributeType::EcParams])?;
+    let algorithm = match kind.as_slice() {
+        [Attribute::KeyType(kind), ..] if *kind == KeyType::EC_EDWARDS => Algorithm::Ed25519,
+        [_, Attribute::EcParams(curve)] if curve == P256_OID => Algorithm::P256,
+        _ => return Err(OTHER_ALGORITHM),
+    };
+    let mut names = session.get_attributes(private, &[AttributeType::Id, AttributeType::Label])?;
+    names.retain(|name| !matches!(name, Attribute::Id(value) | Attribute::Label(value) if value.is_empty()));
+    for link in [names.as_slice()].into_iter().chain(names.chunks(1)) {
+        let template = [&[Attribute::Class(ObjectClass::PUBLIC_KEY)], link].concat();
+        if let [public] = session.find_objects(&template)?.as_slice()
+            && let [Attribute::EcPoint(point)] = session.get_attributes(*public, &[AttributeType::EcPoint])?.as_slice()
+        {
+            return decode_point(algorithm, point).ok_or(OTHER_ALGORITHM);
+        }
+    }
+    Err(Fault::Unusable(
+        "the token has no unique public key for this private key: store one with the same id and label",
+    ))
+}
+
+/// Modules return a point either raw or in a DER octet string. Only the length distinguishes the two reliably.
+fn decode_point(algorithm: Algorithm, encoded: &[u8]) -> Option<PublicKey> {
+    let point = match encoded {
+        [0x04, length @ (32 | 33 | 65), point @ ..] if point.len() == usize::from(*length) => point,
+        raw => raw,
+    };
+    match algorithm {
+        Algorithm::Ed25519 => point.try_into().ok().map(PublicKey::Ed25519).filter(PublicKey::is_valid),
+        Algorithm::P256 => PublicKey::from_p256_point(point),
+    }
+}
+
+/// Generates a key pair whose private half can only sign, and cannot leave the token.
+pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Result<ObjectHandle, Fault> {
+    use Attribute::{
+        Decrypt, Derive, EcParams, Extractable, Id, Label, Private, Sensitive, Sign, Token, Unwrap, Verify,
+    };
+    let label = uri.attribute("object").filter(|label| !label.is_empty());
+    let label = label.ok_or_else(|| Fault::Uri("name the new key with object=LABEL".to_owned()))?;
+    let id = uri.attribute("id").map_or_else(|| session.generate_random_vec(16), Ok)?;
+    let names = [Label(label), Id(id)];
+    // A second key with the same label or id would make the first key's URI ambiguous.
+    for name in &names {
+        if !session.find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY), name.clone()])?.is_empty() {
+            return Err(Fault::Unusable("another key already has this label or id: choose a different one"));
+        }
+    }
+    let (mechanism, curve) = match algorithm {
+        Algorithm::Ed25519 => (Mechanism::EccEdwardsKeyPairGen, ED25519_OID),
+        Algorithm::P256 => (Mechanism::EccKeyPairGen, P256_OID),
+    };
+    let public = [&names[..], &[Token(true), Private(false), Verify(true), EcParams(curve.to_vec())]].concat();
+    let usage = [Sign(true), Decrypt(false), Derive(false), Unwrap(false)];
+    let private = [&names[..], &usage, &[Token(true), Private(true), Sensitive(true), Extractable(false)]].concat();
+    Ok(session.generate_key_pair(&mechanism, &public, &private)?.1)
+}
+
+pub(crate) fn sign(
+    session: &Session,
+    private: ObjectHandle,
+    key: &PublicKey,
+    message: &[u8; 48],
+) -> Result<Signature, Fault> {
+    let bytes = match Algorithm::of(key) {
+        Algorithm::Ed25519 => {
+            session.sign(&Mechanism::Eddsa(EddsaParams::new(EddsaSignatureScheme::Pure)), private, message)?
+        }
+        // Not every token can hash.
+        Algorithm::P256 => session.sign(&Mechanism::Ecdsa, private, digest(&SHA256, message).as_ref())?,
+    };
+    let signature = bytes.try_into().ok().map(|bytes| key.normalize(Signature::from_bytes(bytes)));
+    signature.filter(|signature| key.verifies(message, signature)).ok_or(Fault::InvalidSignature)
+}

@@ -1,0 +1,180 @@
+//! PKCS#11 URIs (RFC 7512). Errors quote nothing from the URI, because it may contain a misplaced PIN.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use percent_encoding::percent_decode_str;
+
+use crate::Fault;
+
+const SCHEME: &str = "pkcs11:";
+const PATH_ATTRIBUTES: &[&str] = &[
+    "token",
+    "serial",
+    "manufacturer",
+    "model",
+    "object",
+    "id",
+    "type",
+    "slot-id",
+    "slot-description",
+    "slot-manufacturer",
+    "library-description",
+    "library-manufacturer",
+    "library-version",
+];
+const QUERY_ATTRIBUTES: &[&str] = &["module-path", "pin-source"];
+
+/// The location of a key: `pkcs11:token=LABEL;object=LABEL?module-path=/PATH&pin-source=file:/PATH`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Uri {
+    path: BTreeMap<&'static str, Vec<u8>>,
+    pub(crate) module: PathBuf,
+    pub(crate) pin: Option<PinSource>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PinSource {
+    File(PathBuf),
+    Environment(String),
+}
+
+impl Uri {
+    /// Whether the text starts with `pkcs11:`.
+    #[must_use]
+    pub fn has_scheme(text: &str) -> bool {
+        text.trim_start().get(..SCHEME.len()).is_some_and(|start| start.eq_ignore_ascii_case(SCHEME))
+    }
+
+    pub(crate) fn attribute(&self, name: &str) -> Option<Vec<u8>> {
+        self.path.get(name).cloned()
+    }
+
+    /// Whether the attribute is absent or has this value.
+    pub(crate) fn permits(&self, name: &str, value: &str) -> bool {
+        self.path.get(name).is_none_or(|wanted| wanted == value.as_bytes())
+    }
+}
+
+impl FromStr for Uri {
+    type Err = Fault;
+
+    fn from_str(text: &str) -> Result<Self, Fault> {
+        let rest = text.trim().get(SCHEME.len()..).filter(|_| Self::has_scheme(text));
+        let rest = rest.ok_or_else(|| invalid("start it with `pkcs11:`"))?;
+        if rest.to_ascii_lowercase().contains("pin-value") {
+            return Err(invalid("pin-value would expose the PIN: use pin-source=file:/PATH or pin-source=env:NAME"));
+        }
+        let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (mut path, query) = (attributes(path, ';', PATH_ATTRIBUTES)?, attributes(query, '&', QUERY_ATTRIBUTES)?);
+        if path.get("type").is_some_and(|kind| kind != b"private" && kind != b"public") {
+            return Err(invalid("it does not name a key pair: use type=private, or omit the type"));
+        }
+        if let Some(major) = path.get_mut("library-version").filter(|version| !version.contains(&b'.')) {
+            major.extend(b".0");
+        }
+        let text_of = |name: &str| query.get(name).map(|value| String::from_utf8_lossy(value).into_owned());
+        let module = text_of("module-path").map(PathBuf::from).filter(|module| module.is_absolute());
+        let module = module.ok_or_else(|| {
+            invalid("add ?module-path= with the absolute path of the vendor's library, and quote the URI in a shell")
+        })?;
+        Ok(Self { path, module, pin: text_of("pin-source").as_deref().map(PinSource::parse).transpose()? })
+    }
+}
+
+impl PinSource {
+    fn parse(text: &str) -> Result<Self, Fault> {
+        let path = text.strip_prefix("file://").or_else(|| text.strip_prefix("file:")).unwrap_or(text);
+        let is_name = |name: &str| name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
+        match text.strip_prefix("env:") {
+            Some(name) if is_name(name) => Ok(Self::Environment(name.to_owned())),
+            None if path.starts_with('/') => Ok(Self::File(path.into())),
+            Some(_) | None => Err(invalid("write pin-source as file:/ABSOLUTE/PATH or env:NAME")),
+        }
+    }
+
+    pub(crate) fn read(&self) -> Result<String, Fault> {
+        let mut pin = match self {
+            Self::File(path) => tls::read_secret(path).map_err(|fault| Fault::NoPin(fault.to_string()))?,
+            Self::Environment(name) => std::env::var(name)
+                .map_err(|_may_quote_the_pin| Fault::NoPin(format!("set the environment variable {name}")))?,
+        };
+        pin.truncate(pin.trim_end_matches(['\r', '\n']).len());
+        if pin.is_empty() || pin.contains('\n') {
+            return Err(Fault::NoPin("its source is empty or has several lines: store only the PIN there".to_owned()));
+        }
+        Ok(pin)
+    }
+}
+
+fn attributes(text: &str, separator: char, known: &[&'static str]) -> Result<BTreeMap<&'static str, Vec<u8>>, Fault> {
+    let mut found = BTreeMap::new();
+    for (index, part) in text.split(separator).filter(|part| !part.is_empty()).enumerate() {
+        let named = |name: &str| known.iter().find(|known| known.eq_ignore_ascii_case(name.trim()));
+        let Some((&name, value)) = part.split_once('=').and_then(|(name, value)| Some((named(name)?, value))) else {
+            let side = if separator == ';' { "before" } else { "after" };
+            return Err(invalid(format!(
+                "attribute {} {side} the `?` is unknown: use {}",
+                index + 1,
+                known.join(", ")
+            )));
+        };
+        let is_escape =
+            |rest: &str| rest.get(..2).is_some_and(|pair| pair.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        if !value.split('%').skip(1).all(is_escape) {
+            return Err(invalid(format!("{name} has an incomplete escape: write a percent sign as %25")));
+        }
+        if value.contains([';', '?']) {
+            return Err(invalid("separate the attributes after the `?` with `&`"));
+        }
+        if found.insert(name, percent_decode_str(value).collect()).is_some() {
+            return Err(invalid(format!("{name} appears twice: remove one")));
+        }
+    }
+    Ok(found)
+}
+
+fn invalid(reason: impl Into<String>) -> Fault {
+    Fault::Uri(reason.into())
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn attributes_are_decoded() {
+        for source in ["/run/pin", "file:/run/pin", "file:///run/pin"] {
+            let text =
+                format!(" PKCS11:token=My%20bank;id=%00%fF;library-version=2?module-path=/m.so&pin-source={source}\n");
+            let uri: Uri = text.parse().unwrap();
+            assert!(uri.permits("token", "My bank") && !uri.permits("token", "My"));
+            assert!(uri.permits("library-version", "2.0") && uri.permits("serial", "any"));
+            assert_eq!((uri.attribute("id"), uri.pin), (Some(vec![0, 255]), Some(PinSource::File("/run/pin".into()))));
+        }
+    }
+
+    #[test]
+    fn a_doubtful_uri_is_refused_without_quoting_it() {
+        for (text, advice) in [
+            ("object=k?module-path=/m&pin-value=7391", "pin-source=file"),
+            ("object=k;pin-value=7391?module-path=/m", "pin-source=file"),
+            ("object=k?module-path=/m&pin-source=7391", "env:NAME"),
+            ("object=k?module-path=/m&pin-source=env:7391", "env:NAME"),
+            ("object=k?module-path=/m&pin=7391", "attribute 2 after"),
+            ("object=k?module-path=/m;pin=7391", "with `&`"),
+            ("7391?module-path=/m", "attribute 1 before"),
+            ("object=a;object=b?module-path=/m", "twice"),
+            ("id=%1?module-path=/m", "escape"),
+            ("type=cert?module-path=/m", "key pair"),
+            ("object=k?module-path=m.so", "absolute"),
+            ("", "module-path"),
+        ] {
+            let message = format!("pkcs11:{text}").parse::<Uri>().unwrap_err().to_string();
+            assert!(message.contains(advice) && !message.contains("7391"), "{text}: {message}");
+        }
+    }
+}
