@@ -23,6 +23,7 @@ pub use fault::PartyFileFault;
 pub(crate) use policy_key::explain_refusal;
 pub use policy_key::{is_policy_key, read_key, write_policy_key};
 pub use source::KeySource;
+pub use text::is_party_file;
 
 const EXTENSION: &str = "party";
 
@@ -69,7 +70,7 @@ impl PartyFile {
         if path.to_str().is_some_and(pkcs11::Uri::has_scheme) {
             return Err(PartyFileFault::Source(policy_key::URI_ADVICE.to_owned()));
         }
-        if text::is_party_file(path) {
+        if is_party_file(path) {
             return Ok(Some(path.to_owned()));
         }
         let beside = Self::beside(path);
@@ -223,5 +224,7 @@ fn directory_of(path: &Path) -> PathBuf {
 
 /// Reads a regular file to determine its kind. A pipe is left unread, because it yields its content only once.
 fn peek(path: &Path) -> Option<String> {
-    path.is_file().then(|| files::read_text(path).ok()).flatten()
+    const BYTES_MAX: u64 = 16 << 20;
+    fs::metadata(path).ok().filter(|found| found.is_file() && found.len() <= BYTES_MAX)?;
+    files::read_text(path).ok()
 }

@@ -14,7 +14,8 @@ const FIELDS: [&str; 6] = ["format", "party", "ledger", "keys", "marker_secret",
 const INTRODUCTION: &str = "# A Seriatim party file. Keep it private, and back it up with the keys that it lists.";
 
 /// Recognises a party file by its content, even if it has errors.
-pub(super) fn is_party_file(path: &Path) -> bool {
+#[must_use]
+pub fn is_party_file(path: &Path) -> bool {
     let names_party = |line: &str| line.split_once('=').is_some_and(|(name, _)| name.trim() == "party");
     peek(path).is_some_and(|text| text.lines().any(names_party))
 }

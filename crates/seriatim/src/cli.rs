@@ -85,7 +85,7 @@ enum CliCommand {
     Health(health::HealthArguments),
     /// Collect status, metrics, settings and logs in one archive for troubleshooting
     SupportBundle(support::SupportArguments),
-    /// Print the public key of a key file, and create the file if it does not exist
+    /// Create a key in a file or an HSM, and print its public key
     Key(key::KeyArguments),
     /// Create or update the trust file, which lists the public keys that `verify` accepts
     Trust(trust::TrustCommandArguments),
@@ -163,7 +163,7 @@ impl Cli {
             CliCommand::Restore(arguments) => restore::run(arguments).await,
             CliCommand::Health(arguments) => health::run(arguments).await,
             CliCommand::SupportBundle(arguments) => support::run(arguments).await,
-            CliCommand::Key(arguments) => key::run(&arguments),
+            CliCommand::Key(arguments) => key::run(&arguments).await,
             CliCommand::Cert(command) => cert::run(command),
             CliCommand::Trust(arguments) => Box::pin(trust::run(arguments)).await,
             CliCommand::Verify(command) => verify::run(command).await,

@@ -381,5 +381,8 @@ fn the_encodings_never_change() {
     let payment = signed(&body(1, &["alice", &counterparty()]), Some(id), "a b");
     let credential =
         ReadCredential::message(&UnsignedPass::new(identity().cluster, [1; 16], party("alice"), NEVER), &id);
-    assert_eq!(blake3::hash(&canonical_bytes(&(changes, payment, credential))).to_string(), "@GOLD@");
+    assert_eq!(
+        blake3::hash(&canonical_bytes(&(changes, payment, credential))).to_string(),
+        "c761c84ddd5ad067c9ebae4473555ae25f906e34a045c970cfb49da4775596a3"
+    );
 }

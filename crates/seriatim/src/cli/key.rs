@@ -1,35 +1,154 @@
-//! `seriatim key`: creates and shows the key of a process before its first start.
+//! `seriatim key`: creates a key in a file or an HSM, and prints its public key.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Args;
+use anyhow::{Context as _, bail, ensure};
+use clap::{Args, ValueEnum};
+use client::Key;
+use client::party_file::{KeySource, PartyFile, is_party_file, is_policy_key, write_policy_key};
+use ledger::Party;
+use ledger::policy::PublicKey;
+use serde_json::{Value, json};
 use service::KeyFile;
 
-/// Print the public key of a key file, and create the file if it does not exist.
+/// Signed to test a key pair. Its first 16 bytes differ from those of every message that the ledger accepts.
+const TEST_MESSAGE: [u8; 48] = *b"seriatim keytest: this text authorises no action";
+const NO_P256_FOUNDER: &str = "a founding key must be an Ed25519 key: create the party with `seriatim wallet keygen`, and \
+    move it to the P-256 key with `seriatim wallet rotate --new-key URI`";
+
+/// Create a key in a file or an HSM, and print its public key.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Use this command to create a governor's key, or to register a validator or prover before its first
-start. An existing file is never overwritten.
+Without options, a missing file is created as the key of a governor, validator or prover.
+An existing key is never overwritten.
 
-Example:
+Examples:
   seriatim admin add-validator $(seriatim key validator.key)
-  seriatim validator --key-file validator.key --nodes a:7400,b:7400,c:7400")]
+  seriatim key --policy officer.key
+  seriatim key --show alice.party
+  seriatim key --algorithm p256 'pkcs11:token=bank;object=spend?module-path=/opt/hsm.so&pin-source=env:HSM_PIN'")]
 pub(crate) struct KeyArguments {
-    /// File with the private key
+    /// Key file, party file or PKCS#11 URI
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Create a key for a party's signing policy, unless the key exists
+    #[arg(long)]
+    policy: bool,
+    /// Generate the key inside the HSM with this algorithm, unless the key exists
+    #[arg(long, value_enum)]
+    algorithm: Option<Algorithm>,
+    /// Print the public key in the form that policies use, and create nothing
+    #[arg(long, conflicts_with_all = ["policy", "algorithm", "party_file"])]
+    show: bool,
+    /// Also write a party file for a new party, whose founding key is this Ed25519 key
+    #[arg(long, value_name = "FILE", conflicts_with = "policy")]
+    party_file: Option<PathBuf>,
     /// Set to `key` to create a new key even though a validator's or prover's key at this path was lost
     #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
     accept_lost: Option<String>,
+    /// Print output as JSON
+    #[arg(long)]
+    json: bool,
 }
 
-pub(crate) fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Algorithm {
+    Ed25519,
+    #[value(alias = "p-256")]
+    P256,
+}
+
+pub(crate) async fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
+    let path = &arguments.file;
+    let is_party = is_party_file(path) || path.extension().is_some_and(|name| name == "party") && !path.exists();
+    let (text, json) = if is_party { listed_keys(arguments)? } else { single_key(arguments).await? };
+    println!("{}", if arguments.json { json.to_string() } else { text });
+    Ok(ExitCode::SUCCESS)
+}
+
+fn listed_keys(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
+    ensure!(
+        !arguments.policy && arguments.algorithm.is_none() && arguments.party_file.is_none(),
+        "{} is a party file: name a key file or a PKCS#11 URI",
+        arguments.file.display()
+    );
+    let file = PartyFile::load(&arguments.file)?;
+    let keys: Vec<String> = file.open_keys()?.iter().map(|key| key.public_key().to_string()).collect();
+    let entry = |(source, key): (&KeySource, &String)| json!({ "source": source.to_string(), "public_key": key });
+    let entries: Vec<Value> = file.keys.iter().zip(&keys).map(entry).collect();
+    Ok((keys.join("\n"), json!({ "party": file.party.to_string(), "keys": entries })))
+}
+
+async fn single_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
+    let path = &arguments.file;
+    let source = path.to_str().map_or_else(|| Ok(KeySource::File(path.clone())), str::parse)?;
+    let (key, mut party) = if let KeySource::Pkcs11(uri) = &source {
+        (token_key(arguments, &uri.parse()?)?, None)
+    } else {
+        let key = file_key(arguments, &source)?;
+        (key, founded_by(key).filter(|_| !is_policy_key(path)))
+    };
+    let text = party.filter(|_| !arguments.policy && !arguments.show).map_or(key.to_string(), |id| id.to_string());
+    if let Some(target) = &arguments.party_file {
+        ensure!(!is_policy_key(path), "a policy key cannot found a party: use `seriatim wallet policy attach`");
+        party = Some(found_party(&source, target).await?);
+    }
+    let party = party.map(|party| party.to_string());
+    Ok((text, json!({ "source": source.to_string(), "public_key": key.to_string(), "party": party })))
+}
+
+fn token_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<PublicKey> {
+    let generate = |algorithm| pkcs11::TokenKey::open_or_generate(uri, algorithm);
+    let key = match arguments.algorithm {
+        Some(Algorithm::P256) if arguments.party_file.is_some() => bail!(NO_P256_FOUNDER),
+        Some(Algorithm::P256) => generate(pkcs11::Algorithm::P256),
+        Some(Algorithm::Ed25519) => generate(pkcs11::Algorithm::Ed25519),
+        None => match pkcs11::TokenKey::open(uri) {
+            Err(pkcs11::Fault::NoKey) if arguments.policy => generate(pkcs11::Algorithm::Ed25519),
+            opened => opened,
+        },
+    };
+    Ok(key?.public_key())
+}
+
+fn file_key(arguments: &KeyArguments, source: &KeySource) -> anyhow::Result<PublicKey> {
+    let path = &arguments.file;
+    ensure!(
+        arguments.algorithm != Some(Algorithm::P256),
+        "key files hold only Ed25519 keys: omit --algorithm, or name an HSM with a PKCS#11 URI"
+    );
+    if arguments.policy && !path.exists() {
+        let directory = path.parent().unwrap_or(path);
+        std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+        write_policy_key(path, &Key::generate(&seams::OsEntropy))?;
+    }
+    if arguments.policy || arguments.show || is_policy_key(path) {
+        return Ok(source.open()?.public_key());
+    }
     let file = KeyFile {
-        path: &arguments.file,
+        path,
         accept_lost: arguments.accept_lost.as_deref(),
         consequence: "The file will contain a new key, which you must register with the ledger",
     };
-    println!("{}", file.open(|| file.is_recorded())?.party());
-    Ok(ExitCode::SUCCESS)
+    Ok(file.open(|| file.is_recorded())?.party().into())
+}
+
+async fn found_party(source: &KeySource, target: &Path) -> anyhow::Result<Party> {
+    let key = source.open()?;
+    let party = founded_by(key.public_key()).context(NO_P256_FOUNDER)?;
+    // A founding key never proves possession to the ledger, so funds sent to a key that cannot sign would be lost.
+    key.sign_message(TEST_MESSAGE).await?;
+    if !PartyFile::load(target).is_ok_and(|existing| existing.party == party) {
+        ensure!(!target.exists(), "{} exists and will not be overwritten: choose another file", target.display());
+        let mut file = PartyFile::new(party);
+        file.keys.push(source.clone());
+        file.save(target)?;
+    }
+    eprintln!("{} is the party file of {}", target.display(), party.address());
+    Ok(party)
+}
+
+const fn founded_by(key: PublicKey) -> Option<Party> {
+    if let PublicKey::Ed25519(bytes) = key { Some(Party::from_bytes(bytes)) } else { None }
 }
