@@ -5,6 +5,7 @@
 //! does not commit restores the states from before its first member.
 
 mod facts;
+mod policies;
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -19,21 +20,32 @@ use crate::pattern::{
     Pattern, Rank, Role, State, Term, TransactionPattern, Writer,
 };
 
+pub use policies::PolicySubject;
+
 /// One proof obligation of a chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
     /// The full pattern, with one element for every output, amount or member.
     pub pattern: Pattern,
-    /// The chunk's entries that it covers: one transaction, or the members of a group.
+    /// The chunk's entries that it covers: one transaction, or the members of a group. For a window of policy
+    /// accesses, this is the first transaction.
     pub entries: Range<usize>,
-    /// The actual amount of each term of a balance. Empty for other patterns.
+    /// The actual amount of each term of a balance, or the counters and times of a transition. Empty for other patterns.
     pub amounts: Vec<i128>,
+    /// Set for policy patterns.
+    pub subject: Option<PolicySubject>,
 }
 
-/// Calls `visit` with each instance in log order. If the replay has accepted the chunk, stateless validation is not
-/// repeated.
+impl Instance {
+    const fn new(pattern: Pattern, entries: Range<usize>) -> Self {
+        Self { pattern, entries, amounts: Vec::new(), subject: None }
+    }
+}
+
+/// Calls `visit` with each instance: those for outputs in log order, then those for policies. If the replay has accepted
+/// the chunk, stateless validation is not repeated.
 ///
-/// Fails after the last instance if the tracked states are not those that the chunk claims to end with.
+/// Fails if the tracked states are not those that the chunk claims to end with.
 pub(crate) fn for_each_instance(
     chunk: &Chunk,
     index: &ChunkIndex,
@@ -58,7 +70,7 @@ pub(crate) fn for_each_instance(
             let message = "the claimed final state of an output does not follow from the outcomes";
             Err(Counterexample::new(Invariant::PostState, message).about(output.id).into())
         }
-        None => Ok(()),
+        None => policies::for_each_instance(chunk, pass.visit),
     }
 }
 
@@ -99,7 +111,7 @@ impl AbstractionPass<'_> {
         let before: Vec<(usize, Fate)> = named.map(|output| (output, self.states[output])).collect();
         let members = member_patterns(entries, completeness);
         let pattern = Pattern::Group(GroupPattern { completeness, members: members.clone() });
-        (self.visit)(Instance { pattern, entries: unit.clone(), amounts: Vec::new() });
+        (self.visit)(Instance::new(pattern, unit.clone()));
         for (position, MemberPattern { result, .. }) in unit.zip(members) {
             let claim = if execution == Execution::Unobservable { Claim::Skipped } else { result };
             self.transaction(position, claim, execution);
@@ -122,7 +134,7 @@ impl AbstractionPass<'_> {
             claim: if facts::details_match(chunk, entry, names) { claim } else { Claim::Contradictory },
             outputs: self.advance(position, claim, execution),
         });
-        (self.visit)(Instance { pattern, entries: position..position + 1, amounts: Vec::new() });
+        (self.visit)(Instance::new(pattern, position..position + 1));
         for terms in terms.chunk_by(|one, next| one.asset == next.asset) {
             (self.visit)(balance(position, terms, claim));
         }
@@ -203,7 +215,7 @@ fn balance(position: usize, terms: &[AssetTerm], claim: Claim) -> Instance {
     }
     let (terms, amounts) = terms.iter().map(|it| (it.term, it.quantity.minor_units())).unzip();
     let pattern = BalancePattern { conserved: inflow == outflow, applied: claim == Claim::Passes, terms };
-    Instance { pattern: Pattern::Balance(pattern), entries: position..position + 1, amounts }
+    Instance { amounts, ..Instance::new(Pattern::Balance(pattern), position..position + 1) }
 }
 
 /// Replaces the id or log position in a state by its relation to the prior state and to the transaction.

@@ -49,7 +49,7 @@ impl Decomposition {
 
     fn collect(&mut self, chunk: &Chunk, replay_accepts: bool, audit_every: u64) -> Result<(), Finding> {
         let index = ChunkIndex::of(chunk)?;
-        self.components = index.components().len();
+        self.components = index.components(chunk).len();
         let is_audited = |entry: &Entry| entry.sequence.get().saturating_add(1).is_multiple_of(audit_every);
         let mut positions: HashMap<Pattern, usize, RandomState> = HashMap::default();
         for_each_instance(chunk, &index, replay_accepts, &mut |instance| {

@@ -1,8 +1,10 @@
 //! Encodes a pattern as a formula: its hypotheses, and the ways in which its claims can differ from the ledger's rules. If
 //! no violation is satisfiable together with the hypotheses, the claims are right for every instance of the pattern.
 //!
-//! Amounts are unbounded integers, and everything else is propositional. All formulas reuse the same symbol names, so
-//! the solver's memory does not grow with the ledger.
+//! Amounts, counts and times are unbounded integers, and everything else is propositional. All formulas reuse the same
+//! symbol names, so the solver's memory does not grow with the ledger.
+
+mod policies;
 
 use checker::Invariant;
 use z3::ast::{Bool, Int};
@@ -30,8 +32,10 @@ const ASSUMED_REJECTIONS: [u16; 4] = [210, 211, 213, 214];
 pub struct Label {
     /// The violated property.
     pub invariant: Invariant,
-    /// The index of the transaction's output or of the group's member, if the claim is about one.
+    /// The index of the transaction's output, the group's member or the window's access, if the claim is about one.
     pub part: Option<usize>,
+    /// The description of a broken policy rule.
+    pub cause: Option<&'static str>,
 }
 
 /// Hypotheses, and the violations that would refute the claims.
@@ -43,7 +47,7 @@ pub struct Formula {
     pub violations: Vec<(Label, Bool)>,
 }
 
-/// Encodes a pattern. A balance is encoded with the given amounts, or for all amounts if there are none.
+/// Encodes a pattern. A balance or transition is encoded with the given amounts, or for all amounts if there are none.
 #[must_use]
 pub fn encode(pattern: &Pattern, amounts: &[i128]) -> Formula {
     let mut formula = Formula::default();
@@ -51,6 +55,9 @@ pub fn encode(pattern: &Pattern, amounts: &[i128]) -> Formula {
         Pattern::Transaction(pattern) => formula.transaction(pattern),
         Pattern::Balance(pattern) => formula.balance(pattern, amounts),
         Pattern::Group(pattern) => formula.group(pattern),
+        Pattern::PolicyOrder(pattern) => formula.policy_order(pattern),
+        Pattern::Quorum(pattern) => formula.quorum(pattern),
+        Pattern::Transition(pattern) => formula.transition(pattern, amounts),
     }
     formula
 }
@@ -73,13 +80,16 @@ impl Formula {
 
     /// Declares a named fact, and assumes its value.
     fn assume(&mut self, name: &str, value: bool) -> Bool {
-        let fact = Bool::new_const(name);
+        self.assume_relation(Bool::new_const(name), value)
+    }
+
+    fn assume_relation(&mut self, fact: Bool, value: bool) -> Bool {
         self.assertions.push(if value { fact.clone() } else { fact.not() });
         fact
     }
 
     fn require(&mut self, invariant: Invariant, part: Option<usize>, condition: &Bool) {
-        self.violations.push((Label { invariant, part }, condition.not()));
+        self.violations.push((Label { invariant, part, cause: None }, condition.not()));
     }
 
     fn transaction(&mut self, pattern: &TransactionPattern) {

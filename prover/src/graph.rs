@@ -1,11 +1,12 @@
 //! The dependency graph of a chunk or batch: conflicts between transactions, the possible parallelism, and the
-//! connected components. Takes time linear in the number of named outputs.
+//! connected components. Takes time linear in the number of named outputs and signers.
 
 use checker::{Chunk, Entry};
 use ledger::dependency::{Conflict, ConflictKind, Dependencies};
 use ledger::effects::Effects;
+use ledger::identifier::tagged_hash;
 use ledger::rejection::Rejection;
-use ledger::{Intent, OutputId, RecordedOutcome, Sequence, TransactionId};
+use ledger::{Intent, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 
 use crate::index::ChunkIndex;
 
@@ -50,8 +51,9 @@ impl Graph {
     /// The evidence does not list every output that its transactions name.
     pub fn of(chunk: &Chunk) -> Result<Self, checker::Finding> {
         let index = ChunkIndex::of(chunk)?;
-        let components = index.components();
-        let effects: Vec<Effects> = chunk.entries.iter().map(|entry| effects(chunk, entry)).collect();
+        let components = index.components(chunk);
+        let effects: Vec<Effects> =
+            chunk.entries.iter().map(|entry| with_policies(effects(chunk, entry), entry)).collect();
         let named: Vec<(TransactionId, &Effects)> = chunk.entries.iter().map(Entry::id).zip(&effects).collect();
         let dependencies = Dependencies::of(&named);
         let mut nodes: Vec<GraphNode> = chunk.entries.iter().map(node).collect();
@@ -99,6 +101,15 @@ fn node(entry: &Entry) -> GraphNode {
         }
     };
     GraphNode { transaction: entry.id(), sequence: entry.sequence, rejected, lost_to, level: 0, component: 0 }
+}
+
+/// Adds a read of each signer's policy, even an absent one, and the write of a change. The analysis only compares names, and
+/// treats proposed terms as read and settled terms as written, so each policy gets a name among the terms.
+fn with_policies(mut effects: Effects, entry: &Entry) -> Effects {
+    let name = |party: &Party| TermsId::from_bytes(tagged_hash(b"seriatim pgraph.", &[party.as_bytes()]));
+    effects.proposed.extend(entry.received.transaction().body.signers.iter().map(name));
+    effects.settled.extend(entry.received.policy_change().map(|signed| name(&signed.change.party)));
+    effects
 }
 
 /// The outputs that a transaction names. For a command, these are the chosen outputs of the claim and those that it

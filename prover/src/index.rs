@@ -49,8 +49,8 @@ impl ChunkIndex {
     }
 
     /// Groups the units into components. Two units are linked if both name an output that one of them creates or
-    /// consumes. Reading an output alone creates no link.
-    pub(crate) fn components(&self) -> Vec<Vec<usize>> {
+    /// consumes. Reading an output alone creates no link. The same holds for a policy that one of them changes.
+    pub(crate) fn components(&self, chunk: &Chunk) -> Vec<Vec<usize>> {
         let mut sets = DisjointSets::new(self.units.len());
         let mut changer: Vec<Option<usize>> = vec![None; self.output_count];
         for (unit, range) in self.units.iter().enumerate() {
@@ -69,7 +69,24 @@ impl ChunkIndex {
                 }
             }
         }
+        self.link_policies(chunk, &mut sets);
         sets.into_components()
+    }
+
+    fn link_policies(&self, chunk: &Chunk, sets: &mut DisjointSets) {
+        let units = self.units.iter().enumerate();
+        let entries =
+            units.flat_map(|(unit, range)| chunk.entries[range.clone()].iter().map(move |entry| (unit, entry)));
+        let mut changers = BTreeMap::new();
+        for (unit, entry) in entries.clone() {
+            if let Some(signed) = entry.received.policy_change() {
+                sets.join(*changers.entry(signed.change.party).or_insert(unit), unit);
+            }
+        }
+        for (unit, entry) in entries {
+            let signers = &entry.received.transaction().body.signers;
+            signers.iter().filter_map(|party| changers.get(party)).for_each(|changer| sets.join(*changer, unit));
+        }
     }
 }
 

@@ -2,8 +2,8 @@
 //! counterexample. Obligations with the same pattern share one proof.
 //!
 //! ```text
-//! Chunk ─► instances (per transaction, asset and group) ─► canonical patterns ─► cached? ─► reused
-//!    │                                                                             └─► formula ─► Z3 ─► lemma
+//! Chunk ─► instances (transaction, asset, group, policy) ─► canonical patterns ─► cached? ─► reused
+//!    │                                                                              └─► formula ─► Z3 ─► lemma
 //!    └──► Replay (the checker)                both agree ─► PROVED ─► Attestation
 //! ```
 //! Input: evidence (`checker::Chunk`). Output: reports with verdicts and explained counterexamples, signed

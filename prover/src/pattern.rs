@@ -2,16 +2,19 @@
 //!
 //! A transaction yields one [`TransactionPattern`], and one [`BalancePattern`] for each asset that it moves. An atomic
 //! group adds a [`GroupPattern`]. [`Pattern::canonical`] then removes the number and order of equivalent parts, so that
-//! a payment to 2 receivers and a payment to 2,000 share their proofs.
+//! a payment to 2 receivers and a payment to 2,000 share their proofs. Signers and policy changes add the patterns in [`policies`].
+
+pub mod policies;
 
 use borsh::BorshSerialize;
 use ledger::Hash;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 
+use self::policies::{PolicyOrderPattern, QuorumPattern, TransitionPattern};
 use crate::version::solver_version;
 
 /// Version of the patterns and of their encoding as formulas.
-pub const ENCODER_VERSION: u16 = 4;
+pub const ENCODER_VERSION: u16 = 5;
 
 /// The structure of one proof obligation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
@@ -22,6 +25,12 @@ pub enum Pattern {
     Balance(BalancePattern),
     /// The outcomes of an atomic group follow from the results of its members.
     Group(GroupPattern),
+    /// Each access to a party's policy observes the latest earlier write.
+    PolicyOrder(PolicyOrderPattern),
+    /// The keys that signed for a party satisfy its policy.
+    Quorum(QuorumPattern),
+    /// A policy change applies to the party's state, and has the claimed effect.
+    Transition(TransitionPattern),
 }
 
 impl Pattern {
@@ -31,6 +40,7 @@ impl Pattern {
     ///   repetition nor order matters in such a conjunction.
     /// * Equal terms of a balance occur only as their sum, which has the same sign as each of them.
     /// * Adjacent equal members of a group lie on the same side of its only failing member.
+    /// * Policy patterns are canonical when they are made.
     #[must_use]
     pub fn canonical(&self) -> Self {
         match self {
@@ -43,6 +53,7 @@ impl Pattern {
                 members.dedup();
                 Self::Group(GroupPattern { members, ..*full })
             }
+            Self::PolicyOrder(_) | Self::Quorum(_) | Self::Transition(_) => self.clone(),
         }
     }
 
@@ -59,6 +70,9 @@ impl Pattern {
             Self::Transaction(pattern) => size_of_val(pattern.outputs.as_slice()),
             Self::Balance(pattern) => size_of_val(pattern.terms.as_slice()),
             Self::Group(pattern) => size_of_val(pattern.members.as_slice()),
+            Self::PolicyOrder(pattern) => size_of_val(pattern.accesses.as_slice()),
+            Self::Quorum(pattern) => size_of_val(pattern.keys.as_slice()),
+            Self::Transition(_) => 0,
         }
     }
 }

@@ -239,11 +239,11 @@ impl Prover {
         self.check_hypotheses(chunk, instance)
     }
 
-    /// Has the solver confirm that the actual amounts satisfy a balance's hypotheses, so that its proof is not vacuous. The
-    /// hypotheses of other patterns are independent facts, which cannot contradict each other.
+    /// Has the solver confirm that the actual amounts satisfy the hypotheses of a balance or transition, so that its proof is
+    /// not vacuous. The hypotheses of other patterns are independent facts, which cannot contradict each other.
     fn check_hypotheses(&mut self, chunk: &Chunk, instance: &Instance) -> Result<(), Finding> {
-        let is_balance = matches!(instance.pattern, Pattern::Balance(_));
-        if is_balance && self.solver.can_hold(&encode(&instance.pattern, &instance.amounts)) != Some(true) {
+        let has_amounts = matches!(instance.pattern, Pattern::Balance(_) | Pattern::Transition(_));
+        if has_amounts && self.solver.can_hold(&encode(&instance.pattern, &instance.amounts)) != Some(true) {
             return Err(undecided(chunk, instance, "its amounts were not shown to satisfy their pattern"));
         }
         Ok(())

@@ -3,16 +3,17 @@
 use checker::{Chunk, Counterexample, Fate};
 use ledger::RecordedOutcome;
 
-use crate::abstraction::Instance;
+use crate::abstraction::{Instance, PolicySubject};
 use crate::encode::Label;
 use crate::index::ChunkIndex;
 use crate::pattern::Pattern;
 
 /// Lists the transaction with the wrong claim, followed by the others that use the output concerned.
 pub(super) fn explain(chunk: &Chunk, instance: &Instance, label: Label) -> Counterexample {
-    let (position, part) = match instance.pattern {
-        Pattern::Group(_) => (instance.entries.start + label.part.unwrap_or(0), None),
-        Pattern::Transaction(_) | Pattern::Balance(_) => (instance.entries.start, label.part),
+    let (position, part) = match (&instance.subject, &instance.pattern) {
+        (Some(subject), _) => return explain_policy(chunk, subject, label),
+        (None, Pattern::Group(_)) => (instance.entries.start + label.part.unwrap_or(0), None),
+        (None, _) => (instance.entries.start, label.part),
     };
     let entry = &chunk.entries[position];
     let outcome = match &entry.outcome {
@@ -33,4 +34,15 @@ pub(super) fn explain(chunk: &Chunk, instance: &Instance, label: Label) -> Count
         counterexample = counterexample.naming(by, None);
     }
     counterexample.about(chunk.touched[output].id)
+}
+
+/// Lists the transaction that breaks a policy rule, followed by the party's latest earlier change in the chunk.
+fn explain_policy(chunk: &Chunk, PolicySubject { party, entries }: &PolicySubject, label: Label) -> Counterexample {
+    let position = entries[label.part.unwrap_or(0)];
+    let (entry, cause) = (&chunk.entries[position], label.cause.unwrap_or_default());
+    let message = format!("transaction {} does not satisfy the signing policy of {party}: {cause}", entry.sequence);
+    let mut earlier = chunk.entries[..position].iter();
+    let change = earlier.rfind(|other| other.received.policy_change().is_some_and(|it| it.change.party == *party));
+    let involved = [entry].into_iter().chain(change);
+    involved.fold(Counterexample::new(label.invariant, message), |found, it| found.naming(it.id(), Some(it.sequence)))
 }

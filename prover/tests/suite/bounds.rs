@@ -68,7 +68,7 @@ fn the_watchdog_only_delays_an_answer() {
             formula.assertions.extend((0..7).map(|hole| sits(pigeon, hole).implies(sits(other, hole).not())));
         }
     }
-    formula.violations.push((Label { invariant: Invariant::Outcome, part: None }, Bool::from_bool(true)));
+    formula.violations.push((Label { invariant: Invariant::Outcome, part: None, cause: None }, Bool::from_bool(true)));
     let (watchdog, resource_limit) = (Duration::from_millis(3), u32::MAX);
     let mut solver =
         ObligationSolver::new(SolverSettings { watchdog, resource_limit, retries: 0, ..SolverSettings::default() });

@@ -135,7 +135,7 @@ fn the_longest_chain_that_fits_in_a_bundle_is_proved() {
     let mut writer = EdgeWriter::default();
     let all = writer.position(0, 1, i128::MAX);
     (0..LIMITS.bundle_transactions_max).fold(Vec::new(), |inputs, _| writer.spend(inputs, vec![all]));
-    assert_eq!(assert_committed_and_proved(&[writer.batch(1)], 0).1.pattern_misses, 4);
+    assert_eq!(assert_committed_and_proved(&[writer.batch(1)], 0).1.pattern_misses, 5);
 }
 
 #[test]

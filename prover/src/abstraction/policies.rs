@@ -1,0 +1,235 @@
+//! Turns a chunk's policy evidence into instances. No rule is executed here.
+//!
+//! A party's windows show that each transaction names the policy that the latest earlier change wrote. Its quorum and
+//! transition instances start from the state that the same change wrote. Policies never depend on UTXO outcomes, so these
+//! instances compose with the others into one serial execution.
+
+use std::collections::BTreeMap;
+
+use checker::{Chunk, Counterexample, Entry, Finding, Invariant};
+use ledger::Party;
+use ledger::policy::{
+    Authorization, KeySignatures, Policy, PolicyAction, PolicyChange, PolicyId, PolicyState, PublicKey, Quorum,
+    RecoveryClock, SignedPolicyChange,
+};
+
+use super::Instance;
+use crate::pattern::Pattern;
+use crate::pattern::policies::{
+    KeyClass, PolicyAccess, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern, WINDOW_ACCESSES_MAX,
+};
+
+/// The party that a policy instance concerns, and the transactions involved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PolicySubject {
+    /// The owner of the policy.
+    pub party: Party,
+    /// The chunk's entry for each access of a window, or the only entry of another instance.
+    pub entries: Vec<usize>,
+}
+
+/// Calls `visit` with each policy instance. Fails if the evidence omits a party, or lists a state that no change wrote.
+pub(super) fn for_each_instance(chunk: &Chunk, visit: &mut dyn FnMut(Instance)) -> Result<(), Finding> {
+    let incomplete = |entry: &Entry| {
+        let counterexample = Counterexample::new(Invariant::Completeness, "the evidence omits a signing policy");
+        Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
+    };
+    let Some(evidence) = &chunk.policies else {
+        return chunk.entries.iter().find(|entry| entry.received.uses_policies()).map(incomplete).map_or(Ok(()), Err);
+    };
+    let mut timelines = Vec::with_capacity(evidence.parties.len());
+    for (&party, touched) in &evidence.parties {
+        let (state, later) = (touched.before.as_deref(), touched.written.iter());
+        timelines.push(PolicyTimeline {
+            party,
+            state,
+            later,
+            initial: state.map(|state| state.id),
+            window: Vec::new(),
+        });
+    }
+    for (position, entry) in chunk.entries.iter().enumerate() {
+        let find = |timelines: &[PolicyTimeline<'_>], party: &Party| {
+            timelines.binary_search_by(|timeline| timeline.party.cmp(party)).map_err(|_gap| incomplete(entry))
+        };
+        for (party, authorization) in
+            entry.received.transaction().body.signers.iter().zip(entry.received.authorizations())
+        {
+            let index = find(&timelines, party)?;
+            timelines[index].authorize(position, &authorization, visit);
+        }
+        if let Some(signed) = entry.received.policy_change() {
+            let index = find(&timelines, &signed.change.party)?;
+            timelines[index].change(chunk, position, signed, visit)?;
+        }
+    }
+    timelines.iter_mut().for_each(|timeline| timeline.close_window(visit));
+    match timelines.iter().find(|timeline| timeline.later.len() > 0) {
+        Some(PolicyTimeline { party, .. }) => {
+            let message = format!("the evidence lists a policy of {party} that no change wrote");
+            Err(Counterexample::new(Invariant::PostState, message).into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// The claimed states of one party's policy.
+struct PolicyTimeline<'a> {
+    party: Party,
+    state: Option<&'a PolicyState>,
+    later: std::slice::Iter<'a, PolicyState>,
+    /// The policy in force before the open window.
+    initial: Option<PolicyId>,
+    /// The accesses of the open window, each with its entry.
+    window: Vec<(usize, PolicyAccess<Option<PolicyId>>)>,
+}
+
+impl PolicyTimeline<'_> {
+    fn authorize(&mut self, position: usize, authorization: &Authorization, visit: &mut dyn FnMut(Instance)) {
+        let observed = match authorization {
+            Authorization::FoundingKey(_) => None,
+            Authorization::Policy { id, signatures } => {
+                visit(self.instance(self.quorum(SigningPurpose::Spend, None, signatures), vec![position]));
+                Some(*id)
+            }
+        };
+        self.access(position, PolicyAccess { observed, written: None }, visit);
+    }
+
+    fn change(
+        &mut self,
+        chunk: &Chunk,
+        position: usize,
+        SignedPolicyChange { change, signatures, .. }: &SignedPolicyChange,
+        visit: &mut dyn FnMut(Instance),
+    ) -> Result<(), Finding> {
+        let (purpose, attempt) = match change.action {
+            PolicyAction::Set(_) => (SigningPurpose::Set, 0),
+            PolicyAction::StartRecovery { attempt, .. } => (SigningPurpose::StartRecovery, attempt),
+            PolicyAction::Veto { attempt } => (SigningPurpose::Veto, attempt),
+            PolicyAction::CompleteRecovery { attempt } => (SigningPurpose::CompleteRecovery, attempt),
+            _ => {
+                return Err(Finding::Inconclusive(
+                    "a policy change is of an unknown kind: upgrade the prover".to_owned(),
+                ));
+            }
+        };
+        visit(self.instance(self.quorum(purpose, change.action.policy(), signatures), vec![position]));
+        let after = self.later.next();
+        let (pattern, amounts) = transition(chunk, position, change, (purpose, attempt), [self.state, after]);
+        visit(Instance { amounts, ..self.instance(Pattern::Transition(pattern), vec![position]) });
+        self.state = after;
+        self.access(
+            position,
+            PolicyAccess { observed: change.previous, written: Some(after.map(|state| state.id)) },
+            visit,
+        );
+        Ok(())
+    }
+
+    fn access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: &mut dyn FnMut(Instance)) {
+        if access.written.is_some() || self.window.last().is_none_or(|(_, last)| *last != access) {
+            self.window.push((position, access));
+        }
+        if self.window.len() == WINDOW_ACCESSES_MAX {
+            self.close_window(visit);
+        }
+    }
+
+    fn close_window(&mut self, visit: &mut dyn FnMut(Instance)) {
+        if self.window.is_empty() {
+            return;
+        }
+        let mut numbers: BTreeMap<PolicyId, u8> = BTreeMap::new();
+        let mut number = |id: Option<PolicyId>| {
+            let next = u8::try_from(numbers.len() + 1).expect("windows are short");
+            id.map_or(0, |id| *numbers.entry(id).or_insert(next))
+        };
+        let initial = number(std::mem::replace(&mut self.initial, self.state.map(|state| state.id)));
+        let numbered = self.window.drain(..).map(|(position, PolicyAccess { observed, written })| {
+            (position, PolicyAccess { observed: number(observed), written: written.map(&mut number) })
+        });
+        let (entries, accesses) = numbered.unzip();
+        visit(self.instance(Pattern::PolicyOrder(PolicyOrderPattern { initial, accesses }), entries));
+    }
+
+    fn quorum(&self, purpose: SigningPurpose, proposed: Option<&Policy>, signatures: &KeySignatures) -> Pattern {
+        let founding = self.state.is_none().then(|| Policy::single(self.party.into()));
+        let current = self.state.map(|state| &state.policy).or(founding.as_ref());
+        let proposed_keys = proposed.map(Policy::keys).unwrap_or_default();
+        let mut keys: BTreeMap<KeyClass, u32> = BTreeMap::new();
+        for key in signatures.keys().filter(|key| !proposed_keys.contains(key)).chain(&proposed_keys) {
+            let class = KeyClass {
+                signed: signatures.contains_key(key),
+                current: roles(current, key),
+                proposed: roles(proposed, key),
+            };
+            *keys.entry(class).or_default() += 1;
+        }
+        let [current, proposed] =
+            [current, proposed].map(|policy| quorums(policy).map(|quorum| Some(quorum?.threshold)));
+        Pattern::Quorum(QuorumPattern { purpose, current, proposed, keys: keys.into_iter().collect() })
+    }
+
+    fn instance(&self, pattern: Pattern, entries: Vec<usize>) -> Instance {
+        let (first, subject) = (entries[0], Some(PolicySubject { party: self.party, entries }));
+        Instance { subject, ..Instance::new(pattern, first..first + 1) }
+    }
+}
+
+fn quorums(policy: Option<&Policy>) -> [Option<&Quorum>; 3] {
+    let Some(policy) = policy else { return [None; 3] };
+    [Some(&policy.spend), Some(&policy.admin), policy.recovery.as_ref().map(|recovery| &recovery.quorum)]
+}
+
+fn roles(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
+    let [spend, admin, recovery] = quorums(policy).map(|quorum| quorum.is_some_and(|quorum| quorum.keys.contains(key)));
+    [spend, admin, recovery, policy.is_some_and(|policy| policy.readers.contains(key))]
+}
+
+/// The pattern of a change, and its counters and times in the order in which the encoder declares them.
+fn transition(
+    chunk: &Chunk,
+    position: usize,
+    change: &PolicyChange,
+    (purpose, attempt): (SigningPurpose, u64),
+    states @ [before, after]: [Option<&PolicyState>; 2],
+) -> (TransitionPattern, Vec<i128>) {
+    let (entry, proposed, attempt) = (&chunk.entries[position], change.action.policy(), i128::from(attempt));
+    let recoveries @ [pending, pending_after] = states.map(|state| state?.pending.as_ref());
+    let [in_force, in_force_after] = states.map(|state| state.map(|state| (state.id, &state.policy, state.since)));
+    let activates = |policy: &Policy| {
+        let id = PolicyId::of(&change.party, before.map(|state| state.id), policy);
+        in_force_after == Some((id, policy, entry.sequence))
+    };
+    let [revision, revision_after] = states.map(|state| state.map_or(0, |state| i128::from(state.revision)));
+    let [attempts, attempts_after] = states.map(|state| state.map_or(0, |state| i128::from(state.attempts)));
+    let [due, due_after] = recoveries.map(|recovery| recovery.map_or(0, |recovery| i128::from(recovery.due_ms)));
+    let delay = before.and_then(|state| state.policy.recovery.as_ref()).map_or(0, |it| i128::from(it.delay_ms));
+    let clock = chunk.policies.as_ref().map_or(0, |evidence| i128::from(evidence.clock_before_ms));
+    let gap = i128::from(chunk.log_time.unix_millis()) - i128::from(chunk.before.log_time.unix_millis());
+    let hour = i128::from(RecoveryClock::GAP_MS_MAX);
+    let pattern = TransitionPattern {
+        purpose,
+        committed: entry.outcome.is_committed(),
+        was_pending: pending.is_some(),
+        is_pending: pending_after.is_some(),
+        keeps_policy: in_force == in_force_after,
+        activates_proposed: proposed.is_some_and(activates),
+        activates_pending: pending.is_some_and(|recovery| activates(&recovery.policy)),
+        awaits_proposed: pending_after
+            .is_some_and(|it| Some(&it.policy) == proposed && it.started_at == chunk.log_time),
+        counts_revision: revision_after == revision + 1,
+        names_last_attempt: attempt == attempts,
+        names_next_attempt: attempt == attempts + 1,
+        records_attempt: attempts_after == attempt,
+        resets_attempts: attempts_after == 0,
+        leaps: gap > hour,
+        is_due: [gap, hour].map(|step| clock + step >= due),
+        waits_delay: [gap, hour].map(|step| due_after == clock + step + delay),
+    };
+    (
+        pattern,
+        vec![revision, revision_after, attempt, attempts, attempts_after, clock, gap, delay, due, due_after],
+    )
+}
