@@ -22,6 +22,7 @@ mod conditions;
 mod faults;
 mod formation;
 mod greeting;
+mod hold;
 mod integrity;
 mod privacy;
 mod pauses;

@@ -20,7 +20,7 @@ mod writer;
 
 pub use fault::BackupFault;
 pub use manifest::{BackupManifest, BackupOrigin};
-pub use restore::{RestoreSummary, Successor, continue_ledger, refuse_unfinished, restore};
+pub use restore::{LostChanges, RestoreSummary, Successor, continue_ledger, refuse_unfinished, restore};
 pub use signatures::verify_signatures;
 pub use verify::{Backup, BackupSource, Contents};
 pub use writer::{BackupWriter, ReceivedSize};

@@ -2,7 +2,8 @@
 //!
 //! In each round, a node sends its newest head and its signature to every peer. A peer answers with its own signed head of the same
 //! batch. From protocol 6 on, a peer that lacks this batch answers with its newest, and both say how many batches their log has
-//! made so far. Rounds go on while the ledger is idle. A node stops if a majority of the voters contradict it.
+//! made so far. From protocol 11 on, they also compare their signing policies.
+//! Rounds go on while the ledger is idle. A node stops if a majority of the voters contradict it.
 //! If only some do, it serves clients as long as a majority confirms it.
 //!
 //! A round publishes its head as soon as [enough members](collection) have signed, and still compares the late answers. A receipt
@@ -28,7 +29,7 @@ use ledger::signature::SigningKey;
 use ledger::{Head, Party, Sequence, SignedHead};
 use seams::{Address, CallError};
 use sequencer::{Applied, Sequencer};
-use state::LedgerState;
+use state::{LedgerState, PolicyCheckpoint};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -70,6 +71,9 @@ pub struct HeadDifference {
 struct ReplicaProgress {
     index: u64,
     batch: u64,
+    /// From protocol 11 on. It is encoded only if present, because older binaries refuse trailing bytes.
+    #[borsh(skip)]
+    policies: Option<PolicyCheckpoint>,
 }
 
 /// The result of a round.
@@ -83,19 +87,24 @@ struct Comparison {
 impl HeadStatement {
     /// Programs before protocol 6 refuse a statement with anything behind it.
     fn encode(&self, progress: Option<ReplicaProgress>) -> Bytes {
-        [canonical_bytes(self), progress.as_ref().map(canonical_bytes).unwrap_or_default()].concat().into()
+        let policies = progress.and_then(|it| it.policies).as_ref().map(canonical_bytes).unwrap_or_default();
+        [canonical_bytes(self), progress.as_ref().map(canonical_bytes).unwrap_or_default(), policies].concat().into()
     }
 
     fn decode(mut bytes: &[u8]) -> Option<(Self, Option<ReplicaProgress>)> {
         let statement = Self::deserialize(&mut bytes).ok()?;
-        let progress = (!bytes.is_empty()).then(|| ReplicaProgress::try_from_slice(bytes));
-        Some((statement, progress.transpose().ok()?))
+        let progress = (!bytes.is_empty()).then(|| ReplicaProgress::deserialize(&mut bytes)).transpose().ok()?;
+        let policies = (!bytes.is_empty()).then(|| PolicyCheckpoint::try_from_slice(bytes)).transpose().ok()?;
+        Some((statement, progress.map(|progress| ReplicaProgress { policies, ..progress })))
     }
 }
 
 impl ReplicaProgress {
-    /// Finds a replica that has missed batches and never catches up, although all its heads are right.
+    /// Finds a replica that has missed batches and never catches up, or has other policies, although all its heads are right.
     fn contradiction(self, other: Self) -> Option<String> {
+        if let Some(difference) = self.policies.zip(other.policies).and_then(|(own, other)| own.contradiction(&other)) {
+            return Some(difference);
+        }
         let lacks_batches = |one: Self, other: Self| one.index >= other.index && one.batch < other.batch;
         (lacks_batches(self, other) || lacks_batches(other, self)).then(|| {
             format!(
@@ -271,7 +280,7 @@ impl Heads {
     fn own_progress(&self) -> (Head, ReplicaProgress) {
         let (position, head) = self.state.position_and_head();
         let index = position.and_then(|position| Applied::decode(&position)).map_or(0, |applied| applied.last.index);
-        (head, ReplicaProgress { index, batch: head.batch })
+        (head, ReplicaProgress { index, batch: head.batch, policies: self.state.policy_checkpoint() })
     }
 
     async fn round(&self, head: Head, progress: ReplicaProgress) -> Comparison {

@@ -16,7 +16,7 @@ use ledger::signature::SigningKey;
 use ledger::{Head, SignedHead};
 use seams::{Address, Compute, TaskGroup, compiled_once, offload};
 use sequencer::{EntryId, MemberFault, NodeId, Sequencer};
-use state::{LedgerState, StateFault};
+use state::{HoldUpdate, LedgerState, StateFault};
 use storage::{LogEngine, LogMetrics, SnapshotSource, Table};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -302,6 +302,15 @@ impl Replica {
     /// term of the returned entry.
     pub(crate) async fn hold_settings(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, EntryId), MemberFault> {
         gateway::hold_settings(&self.0.dependencies).await
+    }
+
+    /// Orders a change of the restore hold.
+    ///
+    /// # Errors
+    /// If the change is unconfirmed by the deadline.
+    #[compiled_once]
+    pub async fn update_hold(&self, update: HoldUpdate, deadline: Instant) -> Result<(), gateway::ConfigureFault> {
+        gateway::update_hold(&self.0.dependencies, update, deadline).await
     }
 
     /// Orders an attestation.

@@ -14,6 +14,7 @@ mod health;
 mod known;
 mod lineage;
 mod log;
+mod lost_changes;
 mod metrics;
 #[cfg(test)]
 mod model;
@@ -32,6 +33,7 @@ mod writer;
 
 pub use fault::RepositoryFault;
 pub use known::RepositoryRecord;
+pub use lost_changes::lost_changes;
 pub use metrics::BackupMetrics;
 pub use readers::SnapshotPin;
 pub use recovery::{RecoveryTarget, recover, restorable};

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use ledger::Head;
-use node::backup::{Backup, BackupFault, BackupManifest, BackupProgress, BackupSource, verify_signatures};
+use node::backup::{Backup, BackupFault, BackupManifest, BackupProgress, BackupSource, LostChanges, verify_signatures};
 use seams::scratch::ScratchDirectory;
 use state::LedgerState;
 use storage::FileEntry;
@@ -185,6 +185,10 @@ impl BackupSource for RecoverySource {
             return Ok(Vec::new());
         }
         Ok(self.runtime.block_on(self.recovery.chunk(file, offset))?)
+    }
+
+    fn lost_changes(&self, restored: &Head) -> Result<LostChanges, BackupFault> {
+        crate::lost_changes(&self.recovery.repository, restored.batch, restored.size, &self.runtime)
     }
 
     fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault> {

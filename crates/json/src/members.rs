@@ -197,6 +197,10 @@ pub struct NodeStatusView {
     incarnation_first_batch: Option<u64>,
     /// Whether each party can read only its own data.
     private: bool,
+    /// Whether a restore holds the cluster closed until `admin resume`.
+    restore_held: bool,
+    /// At most 100 of the parties that are blocked until the policy changes that a restore undid have committed again.
+    blocked_parties: Vec<String>,
     /// Problems that need an operator's attention.
     warnings: Vec<String>,
     leader: Option<u64>,
@@ -285,6 +289,8 @@ impl From<&wire::NodeStatus> for NodeStatusView {
             protocol: status.protocol,
             protocol_newest: status.protocol_newest,
             private: status.is_private,
+            restore_held: status.restore_hold.as_ref().is_some_and(|hold| hold.is_closed),
+            blocked_parties: status.restore_hold.iter().flat_map(|hold| &hold.blocked).map(hex::encode).collect(),
             software_version: status.software_version.clone(),
             incarnation: unless_empty(hex::encode(&status.incarnation)),
             incarnation_first_batch: unless_zero(status.incarnation_first_batch),

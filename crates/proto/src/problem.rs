@@ -129,7 +129,7 @@ problems! {
          learner only when it has caught up. Never reuse a node id. Upgrade every binary before raising the \
          protocol version.";
     /// The cluster has not been initialized.
-    311 NotInitialized (Later, None, FailedPrecondition, 503) => "If the cluster exists, use one of its members, or add this node with `seriatim admin join`. A restored ledger with governors needs `seriatim admin approve-restore`. To form a new cluster, run `seriatim admin initialize` once, on one node.";
+    311 NotInitialized (Later, None, FailedPrecondition, 503) => "If the cluster exists, use one of its members, or add this node with `seriatim admin join`. A restored ledger with governors needs `seriatim admin approve-restore`, and a held restore needs `seriatim admin resume`. To form a new cluster, run `seriatim admin initialize` once, on one node.";
     /// The cluster has already been initialized.
     312 AlreadyInitialized (Never, None, AlreadyExists, 409) => "No action is needed. Add further nodes as learners.";
     /// The node stopped because its state diverged from that of its peers.

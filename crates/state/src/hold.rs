@@ -15,7 +15,7 @@ use flaws::{Flaw, is_planted};
 use ledger::identifier::append_canonical_bytes;
 use ledger::policy::PolicyChange;
 use ledger::protocol::Protocol;
-use ledger::{Hash, Party};
+use ledger::{Hash, Party, Sequence};
 
 use super::{AppliedEntry, CoreRow, EntryResult, LedgerState, StateFault};
 
@@ -31,6 +31,10 @@ const ENTRY_PREFIX: [u8; 10] = [Protocol::POLICIES.number(), 0, 0, 0, 0, 0, 0, 0
 pub struct RestoreHold {
     /// Whether the cluster is closed to all parties.
     pub is_closed: bool,
+    /// The last restored batch.
+    pub batch: u64,
+    /// The size of the log after that batch.
+    pub size: Sequence,
     /// The parties that stay blocked when the cluster opens, each until the changes with these hashes have committed.
     pub blocked: BTreeMap<Party, BTreeSet<Hash>>,
 }
@@ -110,7 +114,10 @@ impl LedgerState {
         if is_planted(Flaw::RestoreNotHeld) {
             return Ok(());
         }
-        Arc::make_mut(self.write().core.hold.get_or_insert_default()).is_closed = true;
+        // a backup of a held cluster still lacks what the earlier restore has lost
+        let (head, earlier) = (self.head(), self.restore_hold().map(Arc::unwrap_or_clone));
+        let hold = earlier.unwrap_or(RestoreHold { batch: head.batch, size: head.size, ..RestoreHold::default() });
+        self.write().core.hold = Some(Arc::new(RestoreHold { is_closed: true, ..hold }));
         for change in lost {
             if !self.has_committed(change)? {
                 self.write().core.block_until(change);

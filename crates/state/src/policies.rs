@@ -93,6 +93,19 @@ fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
 /// Scans `Meta`, given a prefix, a first key and a limit.
 type ScanMeta<'a> = dyn Fn(&[u8], &[u8], usize) -> Result<Vec<(Bytes, Bytes)>, StorageFault> + 'a;
 
+fn visit_rows<E: From<StateFault>>(
+    scan: &ScanMeta<'_>,
+    mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut next_page = Some(Vec::new());
+    while let Some(from) = next_page {
+        let page = scan(PREFIX, &from, ROWS_PER_SCAN).map_err(StateFault::from)?;
+        page.iter().try_for_each(|(key, row)| visit(key, row))?;
+        next_page = page.get(ROWS_PER_SCAN - 1).map(|(last, _)| [last.as_ref(), &[0]].concat());
+    }
+    Ok(())
+}
+
 /// Checks all stored rows against the core's summary, and returns their index.
 pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, StateFault> {
     let mut index = PolicyIndex::default();
@@ -100,29 +113,23 @@ pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, S
         return Ok(index);
     };
     let mut found = PolicySummary { clock: expected.clock, ..PolicySummary::default() };
-    let (mut previous, mut next_page) = (None::<(Party, PolicyState)>, Some(Vec::new()));
-    while let Some(from) = next_page {
-        let page = scan(PREFIX, &from, ROWS_PER_SCAN)?;
-        for (stored_key, row) in &page {
-            let is_expected = match previous.take() {
-                Some((party, state)) if *stored_key == key(&party, CURRENT) => {
-                    index.insert(party, row);
-                    *row == canonical_bytes(&state)
-                }
-                before => {
-                    let record: PolicyRecord = decode(row)?;
-                    let (party, revision) = (record.signed.change.party, record.state.revision);
-                    found.add(&record, row, before.as_ref().is_some_and(|(_, state)| state.pending.is_some()));
-                    previous = Some((party, record.state));
-                    *stored_key == key(&party, revision) && before.is_none_or(|(before, _)| before == party)
-                }
-            };
-            if !is_expected {
-                return Err(StateFault::PoliciesCorrupt("a party's state does not match its changes"));
+    let mut previous: Option<(Party, PolicyState)> = None;
+    visit_rows(scan, |stored_key, row| {
+        let is_expected = match previous.take() {
+            Some((party, state)) if *stored_key == key(&party, CURRENT) => {
+                index.insert(party, row);
+                *row == canonical_bytes(&state)
             }
-        }
-        next_page = page.get(ROWS_PER_SCAN - 1).map(|(last, _)| [last.as_ref(), &[0]].concat());
-    }
+            before => {
+                let record: PolicyRecord = decode(row)?;
+                let (party, revision) = (record.signed.change.party, record.state.revision);
+                found.add(&record, row, before.as_ref().is_some_and(|(_, state)| state.pending.is_some()));
+                previous = Some((party, record.state));
+                *stored_key == key(&party, revision) && before.is_none_or(|(before, _)| before == party)
+            }
+        };
+        is_expected.then_some(()).ok_or(StateFault::PoliciesCorrupt("a party's state does not match its changes"))
+    })?;
     if found != expected || previous.is_some() {
         return Err(StateFault::PoliciesCorrupt("the rows do not match their digest"));
     }
@@ -277,6 +284,19 @@ impl LedgerState {
             let next = view.first_activation_from(party, sequence, current.revision)?;
             let before = (next.state.revision > 1).then(|| view.policy_record(party, next.state.revision - 1));
             Ok(before.transpose()?.map(|before| (before.state, next.sequence.plus(1))))
+        })
+    }
+
+    /// Visits every record in the tables, by party and revision. It omits changes that are not flushed yet.
+    ///
+    /// # Errors
+    /// The store or the visitor fails.
+    pub fn visit_stored_policy_records<E: From<StateFault>>(
+        &self,
+        mut visit: impl FnMut(PolicyRecord) -> Result<(), E>,
+    ) -> Result<(), E> {
+        visit_rows(&|prefix, from, limit| self.kv.scan(Table::Meta, prefix, from, limit), |key, row| {
+            if key.ends_with(&CURRENT.to_be_bytes()) { Ok(()) } else { visit(decode(row)?) }
         })
     }
 

@@ -18,6 +18,7 @@ impl Api {
         HealthMonitor::new(self.process_health().clone(), move |report| {
             api.check_faults(report);
             api.check_proofs(report);
+            api.check_hold(report);
             let state = api.cluster_state();
             if let Some(name) = state.condition_name() {
                 report.not_ready(name, Some(state.to_string()));
@@ -43,9 +44,10 @@ impl Api {
         let (node, mut warnings) = (self.info().node, self.replica().map(|it| self.notices(it)).unwrap_or_default());
         warnings.extend(self.faults().active().map(|condition| format!("node {node}: {}", condition.message)));
         // these concern the whole ledger, so they name no node, and the status shows each only once
-        let mut proofs = HealthReport::default();
-        self.check_proofs(&mut proofs);
-        warnings.extend(proofs.active().map(|condition| format!("{}: {}", condition.name, condition.message)));
+        let mut shared = HealthReport::default();
+        self.check_proofs(&mut shared);
+        self.check_hold(&mut shared);
+        warnings.extend(shared.active().map(|condition| format!("{}: {}", condition.name, condition.message)));
         warnings.extend(self.integrity().and_then(Integrity::repair_activity));
         warnings
     }

@@ -138,6 +138,7 @@ impl Api {
         };
         let credentials: Arc<[ReadCredential]> =
             passes.iter().map(checked).collect::<Result<_, _>>().map_err(refused)?;
+        self.refuse_held_readers(credentials.iter().map(|it| &it.content.party))?;
         let parties = Arc::new(credentials.iter().map(|it| it.content.party).collect());
         let left_ms = credentials.iter().map(|it| it.content.valid_until.unix_millis() - now.unix_millis()).min();
         let until = left_ms.map(|left_ms| Instant::now() + Duration::from_millis(left_ms));

@@ -241,6 +241,7 @@ impl Api {
             health: self.health().to_string(),
             earliest_batch: state.earliest_batch(),
             earliest_evidence_batch: state.earliest_evidence_batch(),
+            restore_hold: state.restore_hold().as_deref().map(super::hold::hold_status),
             prunes_unattested: state.prunes_unattested(),
             keep_history_ms: state.configuration().keep_history_ms,
             keep_references_ms: state.keep_references_ms(),

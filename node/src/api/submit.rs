@@ -213,6 +213,7 @@ impl Api {
         if replica.state().is_private() {
             privacy::refuse_joint_commands(members)?;
         }
+        self.refuse_held_submission(members)?;
         let span = Span::entry("submission", SpanKind::Server, &turn.arrival.parent, turn.arrived);
         turn.arrival.call.into_iter().for_each(|call| span.name_call(call));
         span.set("seriatim.node", || i64::try_from(replica.id()).unwrap_or(i64::MAX));
@@ -244,7 +245,7 @@ impl Api {
         Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message))
     }
 
-    fn ready_to_submit(&self) -> Result<(), Problem> {
+    pub(super) fn ready_to_submit(&self) -> Result<(), Problem> {
         if self.is_stopping() {
             return Err(Problem::new(ProblemKind::ShuttingDown, "this node is stopping"));
         }

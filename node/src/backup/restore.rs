@@ -1,10 +1,12 @@
 //! Makes a data directory from a backup: the first node of a new cluster that continues the ledger.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use ledger::Sequence;
+use ledger::policy::SignedPolicyChange;
 use seams::{Address, Entropy, OsEntropy};
 use sequencer::{Applied, NodeId, SuccessionFault, bootstrap_after};
 use state::{Incarnation, LedgerState};
@@ -29,6 +31,27 @@ pub struct Successor {
     pub address: Address,
     /// The data directory: empty, or not created yet.
     pub data_dir: PathBuf,
+    /// Whether to hold the cluster closed even if the backup shows no signing policy.
+    pub hold: bool,
+}
+
+/// The policy changes that a backup's source holds beyond the restore point.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LostChanges {
+    /// The changes, by their log positions in the old cluster.
+    pub changes: BTreeMap<Sequence, SignedPolicyChange>,
+    /// The first later batch that could not be searched.
+    pub first_unreadable_batch: Option<u64>,
+}
+
+impl LostChanges {
+    /// What the operator must know if the search was incomplete.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        self.first_unreadable_batch.map(|batch| {
+            format!("the repository is unreadable at batch {batch}, so policy changes may be missing: ask the parties for their party files")
+        })
+    }
 }
 
 /// The result of a restore.
@@ -38,6 +61,10 @@ pub struct RestoreSummary {
     pub contents: Contents,
     /// The index of the log entry after which the new order begins.
     pub index: u64,
+    /// Whether the cluster stays closed until an operator resumes it.
+    pub is_held: bool,
+    /// The policy changes that the restore is known to have undone.
+    pub lost: LostChanges,
 }
 
 /// Makes a data directory in which `successor` is the only voter of the backup's ledger. The backup is verified in the process.
@@ -105,15 +132,26 @@ fn restore_in(
     if contents.nodes.contains(&successor.node) {
         return Err(used(successor.node, &contents.nodes));
     }
+    let lost = backup.lost_changes(&contents.head)?;
+    hold_if_needed(&state, &lost, successor.hold)?;
     let log = SegmentLog::open(&successor.data_dir.join(LOG), &identity, LogOptions::default())?;
     let begun = futures::executor::block_on(begin_order(&state, &log, successor.node, successor.address.clone()))?;
     let index = reincarnate(&state, &begun, &OsEntropy, &backup.hashing(progress))?;
     let restored = state.governance([]).restored;
-    Ok(RestoreSummary { contents: Contents { state: restored.map(|restored| restored.state), ..contents }, index })
+    let contents = Contents { state: restored.map(|restored| restored.state), ..contents };
+    Ok(RestoreSummary { contents, index, is_held: state.restore_hold().is_some(), lost })
+}
+
+fn hold_if_needed(state: &LedgerState, lost: &LostChanges, is_requested: bool) -> Result<(), BackupFault> {
+    if is_requested || state.policy_summary().parties > 0 || !lost.changes.is_empty() {
+        let last: BTreeMap<_, _> = lost.changes.values().map(|signed| (signed.change.party, &signed.change)).collect();
+        state.begin_hold(last.into_values())?;
+    }
+    Ok(())
 }
 
 /// Makes a restored state and an empty log those of a new cluster, with a new incarnation and `node` as its only voter. Returns
-/// the index of the log entry after which the new order begins.
+/// the index of the log entry after which the new order begins. A ledger with signing policies is held closed.
 ///
 /// # Errors
 /// If the number was used before, or a disk fails.
@@ -124,6 +162,7 @@ pub async fn continue_ledger(
     address: Address,
     entropy: &dyn Entropy,
 ) -> Result<u64, BackupFault> {
+    hold_if_needed(state, &LostChanges::default(), false)?;
     let begun = begin_order(state, log, node, address).await?;
     reincarnate(state, &begun, entropy, &|_| {})
 }

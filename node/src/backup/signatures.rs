@@ -3,7 +3,8 @@
 use checker::signatures::screen;
 use ledger::batch::BatchRecord;
 use ledger::bundle::unpacked_bytes;
-use state::LedgerState;
+use ledger::policy::KeyClaim;
+use state::{LedgerState, StateFault};
 
 use super::{BackupFault, BackupProgress};
 
@@ -57,6 +58,14 @@ pub(super) fn verify_history(
         }
     }
     Ok(signatures)
+}
+
+/// Verifies the signatures of the stored policy changes, which outlast their batches.
+pub(super) fn verify_policy_records(state: &LedgerState) -> Result<(), StateFault> {
+    state.visit_stored_policy_records(|record| match KeyClaim::all_hold(record.signed.claims()) {
+        true => Ok(()),
+        false => Err(StateFault::PoliciesCorrupt("a change has an invalid signature")),
+    })
 }
 
 fn bytes(record: &BatchRecord) -> usize {

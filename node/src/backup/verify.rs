@@ -8,14 +8,15 @@ use std::sync::Arc;
 
 use blake3::Hasher;
 use ledger::check::LedgerIdentity;
-use ledger::{ClusterId, Head, Limits};
+use ledger::policy::PolicyRecord;
+use ledger::{ClusterId, Head, Limits, Sequence};
 use state::{LedgerState, StateFault};
 use storage::{FileEntry, KvOptions, KvStore, RocksKv, SnapshotSink, StorageFault};
 
 use super::files::{create, io, names, remove};
 use super::manifest::BackupManifest;
-use super::signatures::verify_history;
-use super::{BackupFault, BackupProgress, FILES, MANIFEST};
+use super::signatures::{verify_history, verify_policy_records};
+use super::{BackupFault, BackupProgress, FILES, LostChanges, MANIFEST};
 
 /// Bytes that are read at once.
 const PIECE_BYTES: usize = 1024 * 1024;
@@ -25,12 +26,16 @@ const SCRATCH: &str = "verify.partial";
 const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 
 /// The content of a backup that is no plain directory.
-#[expect(clippy::missing_errors_doc, reason = "both methods fail if the source is unreadable or damaged")]
+#[expect(clippy::missing_errors_doc, reason = "all methods fail if the source is unreadable or damaged")]
 pub trait BackupSource: std::fmt::Debug + Send + Sync {
     /// The next bytes of a snapshot's file, which is read from its start. Empty at its end.
     fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
     /// Applies what happened after the snapshot, and returns the number of signatures that it verified in it.
     fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault>;
+    /// The policy changes after this head.
+    fn lost_changes(&self, _restored: &Head) -> Result<LostChanges, BackupFault> {
+        Ok(LostChanges::default())
+    }
 }
 
 /// The directory `files/` of a plain backup.
@@ -77,6 +82,8 @@ pub struct Contents {
     pub certificates: u16,
     /// The number of configured provers.
     pub provers: usize,
+    /// The number of parties with a signing policy, whose rows match their digest.
+    pub policies: u64,
     /// The signatures of transactions that were verified: all that the backup holds. A restore does not count them.
     pub signatures: u64,
     /// Under governors: the hash of all that decides outcomes, which they sign to approve a restore.
@@ -181,15 +188,42 @@ impl Backup {
         seen: Option<&Head>,
         progress: BackupProgress<'_>,
     ) -> Result<(Contents, bool), BackupFault> {
+        self.in_scratch(scratch, |target| self.verify_in(target, given, seen, progress))
+    }
+
+    /// The snapshot's policy changes from this log position on. Temporarily needs as much disk space as the snapshot.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be opened.
+    pub fn policy_records_from(&self, first: Sequence) -> Result<Vec<PolicyRecord>, BackupFault> {
+        let mut records = Vec::new();
+        self.in_scratch(None, |target| {
+            self.open_snapshot(target, SCRATCH_OWNER, &|_, _| {})?.visit_stored_policy_records(|record| {
+                records.extend((record.sequence >= first).then_some(record));
+                Ok(())
+            })
+        })?;
+        Ok(records)
+    }
+
+    pub(super) fn lost_changes(&self, restored: &Head) -> Result<LostChanges, BackupFault> {
+        self.source.lost_changes(restored)
+    }
+
+    fn in_scratch<T>(
+        &self,
+        scratch: Option<&Path>,
+        work: impl FnOnce(&Path) -> Result<T, BackupFault>,
+    ) -> Result<T, BackupFault> {
         let parent = scratch.unwrap_or(&self.directory);
         create(parent)?;
         let _lock = lock(parent)?;
         let target = parent.join(SCRATCH);
         remove(&target)?;
         create(&target)?;
-        let verified = self.verify_in(&target, given, seen, progress);
+        let result = work(&target);
         remove(&target)?;
-        verified
+        result
     }
 
     fn verify_in(
@@ -200,6 +234,7 @@ impl Backup {
         progress: BackupProgress<'_>,
     ) -> Result<(Contents, bool), BackupFault> {
         let state = self.open_snapshot(target, SCRATCH_OWNER, progress)?;
+        verify_policy_records(&state)?;
         let kept = verify_history(&state, self.manifest.snapshot().total_bytes(), progress)?;
         let signatures = kept + self.source.roll_forward(&state, progress)?;
         if let Some(given) = given {
@@ -350,6 +385,7 @@ pub(super) fn contents(state: &LedgerState) -> Contents {
         validators: configuration.validators.keys.len(),
         certificates: configuration.validators.required,
         provers: configuration.provers.keys.len(),
+        policies: state.policy_summary().parties,
         signatures: 0,
         state: None,
     }

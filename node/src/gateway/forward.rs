@@ -8,13 +8,16 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use ledger::LogTime;
+use ledger::bundle::{self, BundleParts};
 use ledger::change::DecodedChange;
 use ledger::entry::{CertifiedBundle, ConfigurationChange, LogEntry, LogPayload};
 use ledger::governance::SignedChange;
 use ledger::identifier::append_canonical_bytes;
+use ledger::transaction::ReceivedTransaction;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{CallError, Method, Transport};
 use sequencer::{EntryId, Leader, MemberFault, Members, ProposeFault, Sequencer};
+use state::{HoldUpdate, LedgerState};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -34,6 +37,8 @@ pub enum ForwardRequest {
     Configure(ConfigurationChange),
     /// A prover's attestation.
     Attest(Vec<u8>),
+    /// A change of the restore hold.
+    Hold(HoldUpdate),
 }
 
 /// The leader's response.
@@ -67,7 +72,7 @@ impl ForwardRequest {
     pub fn encode(&self) -> Bytes {
         let content_bytes = match self {
             Self::Bundle(certified) => certified.bundle.len(),
-            Self::Configure(_) => 0,
+            Self::Configure(_) | Self::Hold(_) => 0,
             Self::Attest(attestation) => attestation.len(),
         };
         encode(self, content_bytes)
@@ -115,22 +120,26 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     if let (ForwardRequest::Bundle(_), Some(obstacle)) = (&request, dependencies.restore_guard.obstacle()) {
         return ForwardAnswer::Refused(obstacle.to_string());
     }
+    if matches!(&request, ForwardRequest::Bundle(certified) if has_held_signer(&dependencies.state, certified)) {
+        return ForwardAnswer::Refused("the bundle ignores the restore hold: upgrade the node that sent it".to_owned());
+    }
     let stamp = clocks.stamp(&heads.borrow());
     let log_time = match stamp {
         Ok(Some(log_time)) => log_time,
         Ok(None) => return ForwardAnswer::NotLeader(None),
         Err(leap) => return ForwardAnswer::Refused(leap.to_string()),
     };
-    let payload = match request {
-        ForwardRequest::Bundle(bundle) => LogPayload::Bundle(bundle),
-        ForwardRequest::Configure(change) => LogPayload::Configure(change),
-        ForwardRequest::Attest(attestation) => LogPayload::Attest(attestation),
+    let stamped = |payload| Bytes::from(LogEntry { log_time, payload }.encode());
+    let entry = match request {
+        ForwardRequest::Bundle(bundle) => stamped(LogPayload::Bundle(bundle)),
+        ForwardRequest::Configure(change) => stamped(LogPayload::Configure(change)),
+        ForwardRequest::Attest(attestation) => stamped(LogPayload::Attest(attestation)),
+        ForwardRequest::Hold(update) => update.encode(),
     };
-    let entry = LogEntry { log_time, payload };
     // this span lasts until the leader has applied the entry
     let commit = Span::child("commit", SpanKind::Internal, &Parent::current());
     commit.set("seriatim.node", || i64::try_from(sequencer.id()).unwrap_or(i64::MAX));
-    match sequencer.propose(Bytes::from(entry.encode()), deadline).await {
+    match sequencer.propose(entry, deadline).await {
         Ok(answer) => ForwardAnswer::Ordered(answer.response.first() == Some(&1)),
         Err(ProposeFault::NotLeader { leader }) => {
             ForwardAnswer::NotLeader(leader.map(|leader| leader.address.as_str().to_owned()))
@@ -141,6 +150,16 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
         Err(fault @ ProposeFault::TooLarge { .. }) => ForwardAnswer::Refused(fault.to_string()),
         Err(ProposeFault::Unknown(why)) => ForwardAnswer::Unknown(why),
     }
+}
+
+/// Gateways enforce the hold, but one from an older release can join if the backup predates protocol 11.
+fn has_held_signer(state: &LedgerState, certified: &CertifiedBundle) -> bool {
+    let Some(hold) = state.restore_hold() else { return false };
+    let Ok(bytes) = bundle::unpack(&certified.bundle, state.limits()) else { return false };
+    let Ok(parts) = BundleParts::read(&bytes, state.limits()) else { return false };
+    let mut members =
+        parts.members().iter().filter_map(|range| ReceivedTransaction::decode(bytes.get(range.clone())?).ok());
+    members.any(|received| received.transaction().body.signers.iter().any(|party| hold.blocks(party)))
 }
 
 /// Whether a change appoints the first governors without naming exactly the members, all as voters.
@@ -267,6 +286,19 @@ pub(crate) async fn attest(
     deadline: Instant,
 ) -> Result<(), ConfigureFault> {
     order_until(dependencies, ForwardRequest::Attest(attestation), deadline).await
+}
+
+/// Orders a change of the restore hold.
+pub(crate) async fn update_hold(
+    dependencies: &GatewayDependencies,
+    update: HoldUpdate,
+    deadline: Instant,
+) -> Result<(), ConfigureFault> {
+    match order_until(dependencies, ForwardRequest::Hold(update), deadline).await {
+        // the entry never changes the ledger itself
+        Ok(()) | Err(ConfigureFault::Void) => Ok(()),
+        Err(fault) => Err(fault),
+    }
 }
 
 async fn order_until(

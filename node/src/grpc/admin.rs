@@ -194,6 +194,17 @@ impl Admin for AdminService {
         reply(self.api.make_private(request.get_ref().is_confirmed).await?)
     }
 
+    async fn reapply(&self, request: Request<wire::ReapplyRequest>) -> Result<Response<wire::ReapplyResponse>, Status> {
+        let changes: Result<_, _> =
+            request.get_ref().changes.iter().map(|bytes| convert::canonical("changes", bytes)).collect();
+        Ok(Response::new(self.api.reapply(changes.map_err(invalid_field)?).await?))
+    }
+
+    async fn resume(&self, request: Request<wire::ResumeRequest>) -> AdminReply {
+        let unblock = convert::parties("unblock", &request.get_ref().unblock).map_err(invalid_field)?;
+        reply(self.api.resume(unblock).await?)
+    }
+
     async fn backup(&self, request: Request<wire::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         self.api.await_formation().await?;
         let parts = self.api.backup(request.into_inner().known.into_iter().collect())?;

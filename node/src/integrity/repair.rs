@@ -55,7 +55,14 @@ pub(crate) async fn open_state(
         let inner = integrity.0.volume.open().inspect_err(|fault| integrity.report(DataKind::Tables, fault))?;
         let kv: Arc<dyn KvStore> = Arc::new(Monitored { inner, integrity: integrity.clone() });
         integrity.state().tables = Some(Arc::downgrade(&kv));
-        LedgerState::open(Arc::clone(&kv), identity, Limits::V1).map(|state| (kv, state))
+        let opened = LedgerState::open(Arc::clone(&kv), identity, Limits::V1);
+        // the store's checksums cannot see a row that is missing
+        if let Err(StateFault::PoliciesCorrupt(detail)) = &opened {
+            let fault =
+                StorageFault::corruption(crate::data_dir::LEDGER.as_ref(), "the table of signing policies", *detail);
+            integrity.report(DataKind::Tables, &fault);
+        }
+        opened.map(|state| (kv, state))
     });
     let (kv, state) = opened.await?;
     let position = state.position().and_then(|position| Applied::decode(&position));

@@ -46,7 +46,7 @@ pub(crate) fn write(directory: &Path, parts: Vec<wire::BackupPart>) -> Result<Ba
 }
 
 fn successor(node: NodeId, data_dir: &Path) -> Successor {
-    Successor { node, address: Address::new("127.0.0.1:1"), data_dir: data_dir.to_path_buf() }
+    Successor { node, address: Address::new("127.0.0.1:1"), data_dir: data_dir.to_path_buf(), hold: false }
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -418,7 +418,8 @@ async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
     drop(cluster);
 
     let (data_dir, address) = (directory.path().join("data"), free_addresses(1)[0]);
-    let successor = Successor { node: 4, address: Address::new(address.to_string()), data_dir: data_dir.clone() };
+    let successor =
+        Successor { node: 4, address: Address::new(address.to_string()), data_dir: data_dir.clone(), hold: false };
     let restored = restore(&Backup::open(&backup_dir).unwrap(), &successor, &no_progress).unwrap();
     assert_eq!(restored.index, manifest.position().last.index + 1);
     let client = Client::builder().endpoint(address.to_string()).connect().unwrap();

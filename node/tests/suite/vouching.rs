@@ -302,7 +302,7 @@ async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed()
         cluster.stop_node(node).await;
     }
     let data_dir = directory.path().join("restored");
-    let successor = Successor { node: 4, address: cluster.address(4), data_dir: data_dir.clone() };
+    let successor = Successor { node: 4, address: cluster.address(4), data_dir: data_dir.clone(), hold: false };
     let state = restore(&backups[0], &successor, &|_, _| {}).unwrap().contents.state;
     let governors_own = backups[1].verify(None, None, &|_, _| {}).unwrap().state.unwrap();
     assert_eq!(state, Some(governors_own));

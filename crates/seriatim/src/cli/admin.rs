@@ -3,6 +3,7 @@
 mod backup;
 mod governors;
 mod log_level;
+mod reapply;
 mod scrub;
 mod status;
 
@@ -128,6 +129,16 @@ enum AdminCommand {
         data_dir: PathBuf,
     },
     Backup(backup::BackupArguments),
+    Reapply(reapply::ReapplyArguments),
+    /// Open a cluster that a restore holds closed. Safe to repeat
+    ///
+    /// Run `admin reapply` first: a key whose revocation is still missing becomes usable, and the cluster CANNOT BE
+    /// CLOSED AGAIN. Parties with known lost changes stay blocked until those changes have committed.
+    Resume {
+        /// Also unblock this party with its current keys, without waiting for its lost changes; repeat for several
+        #[arg(long, value_name = "PARTY")]
+        unblock: Vec<Party>,
+    },
     LogLevel(log_level::LogLevelArguments),
     /// Register validators, so that the ledger accepts their certificates
     AddValidator(PublicKeys),
@@ -432,6 +443,8 @@ impl AdminCommand {
             | Self::Scrub(_)
             | Self::UndoRemoval { .. }
             | Self::Backup(_)
+            | Self::Reapply(_)
+            | Self::Resume { .. }
             | Self::LogLevel(_)
             | Self::ShowChange { .. }
             | Self::Sign(_)
@@ -451,6 +464,8 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
     let AdminArguments { endpoints, json: as_json, command } = arguments;
     let executed = if let AdminCommand::Scrub(arguments) = &command {
         Box::pin(scrub::run(&endpoints.into(), arguments)).await.map_err(explained)
+    } else if let AdminCommand::Reapply(arguments) = &command {
+        Box::pin(reapply::run(&endpoints.into(), arguments)).await
     } else {
         execute(&endpoints.into(), command).await.map(|output| (output, ExitCode::SUCCESS))
     };
@@ -513,7 +528,7 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         | AdminCommand::ReplaceNode { .. }
         | AdminCommand::ApproveRestore { .. }
         | AdminCommand::VoidChanges { .. } => unreachable!("these require --prepare"),
-        AdminCommand::Scrub(_) => unreachable!("`run` handles it, because it has its own exit code"),
+        AdminCommand::Scrub(_) | AdminCommand::Reapply(_) => unreachable!("`run` handles commands with exit codes"),
         AdminCommand::UndoRemoval { data_dir } => return undo_removal(&data_dir).map_err(explained),
         AdminCommand::ShowChange { file } => return governors::show(&file).map_err(explained),
         AdminCommand::Sign(arguments) => return governors::sign(&arguments).map_err(explained),
@@ -555,6 +570,13 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
             let ask =
                 |mut admin: AdminConnection| async move { admin.transfer_leader(wire::NodeRequest { node }).await };
             endpoints.ask(ask).await
+        }
+        AdminCommand::Resume { unblock } => {
+            let ask = |mut admin: AdminConnection| {
+                let unblock = unblock.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
+                async move { admin.resume(wire::ResumeRequest { unblock }).await }
+            };
+            Ok(endpoints.ask(ask).await.map_err(explained)?)
         }
         AdminCommand::Snapshot => {
             endpoints

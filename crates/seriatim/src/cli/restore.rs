@@ -11,6 +11,9 @@ use serde_json::json;
 use super::backups::{RecoveryArguments, failed, time_of};
 use super::progress;
 
+const NOT_HELD: &str = "if a party has changed its keys since the backup, its old key is valid again. In that case, do not \
+    start this node: empty its data directory, and restore again with --hold";
+
 /// Restore a ledger from a backup onto the first node of a new cluster
 ///
 /// The backup is verified during the restore. Make sure that the old cluster never runs again, or the ledger will fork.
@@ -44,14 +47,18 @@ pub(crate) struct RestoreArguments {
     /// Data directory of the new node, which must be empty or not exist
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: PathBuf,
+    /// Keep the cluster closed until `seriatim admin resume`. Use this if a party may have changed its keys since the
+    /// backup [default: only if the backup or repository shows a signing policy]
+    #[arg(long)]
+    hold: bool,
     /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }
 
 pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
-    let RestoreArguments { directory, recovery, cluster, id, advertise, data_dir, json: as_json } = arguments;
-    let successor = Successor { node: id, address: Address::new(advertise), data_dir };
+    let RestoreArguments { directory, recovery, cluster, id, advertise, data_dir, hold, json: as_json } = arguments;
+    let successor = Successor { node: id, address: Address::new(advertise), data_dir, hold };
     let (backup, pin) = recovery.open(&directory).await.map_err(|fault| failed(fault, as_json))?;
     let restoring = tokio::task::spawn_blocking(move || {
         let restoring = restore_as(backup, &cluster, &successor);
@@ -60,6 +67,8 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
     let (backup, restored, successor) = restoring.await?.map_err(|fault| failed(fault, as_json))?;
     pin.release().await;
     let head = &restored.contents.head;
+    let warnings =
+        Vec::from_iter(restored.lost.warning().into_iter().chain((!restored.is_held).then(|| NOT_HELD.to_owned())));
     if as_json {
         let view = json!({
             "node": successor.node,
@@ -70,6 +79,9 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
             "live_outputs": restored.contents.live_outputs,
             "state": restored.contents.state.map(|state| state.to_string()),
             "log_index": restored.index,
+            "held": restored.is_held,
+            "lost_policy_changes": restored.lost.changes.len(),
+            "warnings": warnings,
         });
         println!("{view:#}");
         return Ok(ExitCode::SUCCESS);
@@ -102,6 +114,17 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
             address = successor.address,
         );
     }
+    if restored.is_held {
+        println!(
+            "the cluster is HELD closed, because a restore can revive revoked keys (later policy changes found: {}). Once \
+             it runs, relay the lost changes and open it:\n  \
+             seriatim admin reapply [--repository LOCATION] [PARTY-FILE…] --endpoint {address}\n  \
+             seriatim admin resume --endpoint {address}",
+            restored.lost.changes.len(),
+            address = successor.address,
+        );
+    }
+    warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -17,7 +17,12 @@ use super::{config, free_addresses, no_progress, parts, write};
 /// Restores a backup as a new node. Returns the node, a client of it, and its address.
 async fn restored(backup_dir: &Path, data_dir: &Path) -> (RunningNode, Client, String) {
     let address = free_addresses(1)[0];
-    let successor = Successor { node: 4, address: Address::new(address.to_string()), data_dir: data_dir.to_path_buf() };
+    let successor = Successor {
+        node: 4,
+        address: Address::new(address.to_string()),
+        data_dir: data_dir.to_path_buf(),
+        hold: false,
+    };
     restore(&Backup::open(backup_dir).unwrap(), &successor, &no_progress).unwrap();
     let node = in_time(RunningNode::start(config(4, data_dir, address))).await.unwrap();
     let client = Client::builder().endpoint(address.to_string()).connect().unwrap();

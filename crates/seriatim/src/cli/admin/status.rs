@@ -171,6 +171,8 @@ fn status_text(
         true => "\nprivate: a party can read only the data that involves it",
         false => "\nopen: every client can read all data (see `seriatim admin make-private`)",
     });
+    let blocked = first.restore_hold.as_ref().and_then(|hold| proto::convert::parties("blocked", &hold.blocked).ok());
+    text.extend(blocked.iter().flatten().map(|party| format!("\nblocked since the restore: {}", party.address())));
     let Some(set) = &first.validators else { return text };
     text.push_str(&format!(
         "\n\nvalidators: {} keys, {} required, epoch {} (as node {} sees them)\n",

@@ -79,6 +79,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
             "head": json::head(head),
             "live_outputs": contents.live_outputs,
             "earliest_batch": contents.earliest_batch,
+            "policies": contents.policies,
             "signatures": contents.signatures,
             "numbers_used": contents.nodes,
             "validators": contents.validators,
@@ -94,6 +95,9 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         println!("{}", summary(&backup, &contents));
         if let Some(file) = file.filter(|_| has_head) {
             println!("  contains batch {}, the newest in the trust file", file.trust().newest().head.batch);
+        }
+        if contents.policies > 0 {
+            println!("  signing policies: {}, which match their digest; a restore is held closed", contents.policies);
         }
         if let Some(state) = contents.state {
             println!("  state {state}, the hash that governors sign to approve a restore");

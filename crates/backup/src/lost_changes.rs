@@ -1,0 +1,57 @@
+//! Finds the policy changes that a repository holds beyond a restore point.
+
+use ledger::{Limits, Sequence};
+use node::backup::{BackupFault, LostChanges};
+use tokio::runtime::Handle;
+
+use crate::{RecoveryTarget, Repository, RepositoryFault, recover};
+
+/// The changes after this batch, at which the log had this size. Blocks, so it must not run on the runtime's threads.
+///
+/// # Errors
+/// If the storage fails. Damaged objects only make the result incomplete.
+pub fn lost_changes(
+    repository: &Repository,
+    batch: u64,
+    size: Sequence,
+    runtime: &Handle,
+) -> Result<LostChanges, BackupFault> {
+    let (mut changes, mut read, mut newest) = (Vec::new(), Vec::new(), batch);
+    for range in runtime.block_on(repository.log())?.into_iter().filter(|(_, last)| *last > batch) {
+        newest = newest.max(range.1);
+        let Some(object) = RepositoryFault::unless_damaged(runtime.block_on(repository.log_object(range)))? else {
+            continue;
+        };
+        for record in object.batches.iter().filter(|record| record.head.batch > batch) {
+            let transactions =
+                record.transactions(&Limits::V1).map_err(|fault| BackupFault::StateUnusable(fault.into()))?;
+            for (outcome, received) in record.records.iter().zip(&transactions) {
+                changes.extend(received.policy_change().map(|signed| (outcome.sequence, signed.clone())));
+            }
+        }
+        read.push(range);
+    }
+    let end_from = |batch| crate::log::continuation(&read, batch).last().map_or(batch, |(_, last)| *last);
+    let mut reached = end_from(batch);
+    // Changes are never pruned, so a snapshot fills every earlier gap in the log.
+    if let Some(snapshot) = runtime.block_on(repository.snapshots())?.pop().filter(|it| it.batch > reached) {
+        newest = newest.max(snapshot.batch);
+        let recovering = recover(repository.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch));
+        let records = runtime.block_on(recovering).map_err(BackupFault::from).and_then(|(backup, pin)| {
+            let records = backup.policy_records_from(size);
+            runtime.block_on(pin.release());
+            records
+        });
+        match records {
+            Ok(records) => {
+                changes.extend(records.into_iter().map(|record| (record.sequence, record.signed)));
+                reached = end_from(snapshot.batch);
+            }
+            Err(fault) => tracing::warn!(%fault, "the newest snapshot could not be searched for policy changes"),
+        }
+    }
+    Ok(LostChanges {
+        changes: changes.into_iter().collect(),
+        first_unreadable_batch: (reached < newest).then_some(reached + 1),
+    })
+}

@@ -1,0 +1,146 @@
+//! `seriatim admin reapply`: relays the policy changes that a restore has undone.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use ::backup::{Repository, lost_changes};
+use ::node::backup::LostChanges;
+use bytes::Bytes;
+use clap::Args;
+use client::party_file::PartyFile;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::SignedPolicyChange;
+use ledger::{Party, Sequence};
+use proto::{Problem, ProblemKind, wire};
+use serde_json::json;
+use service::settings::LogFormat;
+use tokio::runtime::Handle;
+
+use super::{AdminFailure, explained};
+use crate::cli::endpoints::{AdminConnection, Endpoints};
+use crate::cli::text::CommandOutput;
+
+/// Relay the changes of signing policies that a restore has undone. Safe to repeat
+///
+/// The changes of all sources are merged and relayed in their original order. Accept a file only from the party itself,
+/// because someone with a revoked key can sign a change that the restored ledger accepts.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seriatim admin reapply --repository /backups/venue --key-file backup.key
+  seriatim admin reapply alice.party /var/lib/desk/policies
+
+Exit codes: 0 every change has committed, or its party is blocked while a recovery waits; 1
+otherwise. See docs/runbooks/backup-and-restore.md#restore-hold.")]
+pub(super) struct ReapplyArguments {
+    /// Party files, directories of *.party files, or signed policy requests
+    #[arg(value_name = "FILE|DIRECTORY", required_unless_present = "repository")]
+    files: Vec<PathBuf>,
+    /// The old cluster's backup repository
+    #[arg(long, value_name = "LOCATION")]
+    repository: Option<String>,
+    /// File with the key of an encrypted repository
+    #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+pub(super) async fn run(
+    endpoints: &Endpoints,
+    arguments: &ReapplyArguments,
+) -> Result<(CommandOutput, ExitCode), AdminFailure> {
+    let copies: Result<Vec<_>, _> = arguments.files.iter().map(|path| changes_in(path)).collect();
+    let copies = copies.map_err(explained)?;
+    let lost = match &arguments.repository {
+        Some(location) => search(endpoints, location, arguments.key_file.as_deref()).await?,
+        None => LostChanges::default(),
+    };
+    let warning = lost.warning();
+    let mut by_party: BTreeMap<Party, Vec<Bytes>> = BTreeMap::new();
+    for signed in lost.changes.values().chain(copies.iter().flatten()) {
+        by_party.entry(signed.change.party).or_default().push(canonical_bytes(signed).into());
+    }
+    let (mut lines, mut parties, mut applied, mut is_safe) = (Vec::new(), Vec::new(), 0, true);
+    for (party, changes) in by_party {
+        let response = relay(endpoints, changes).await.map_err(explained)?;
+        applied += response.applied;
+        is_safe &= response.refusal.is_empty() && (response.remaining_ms == 0 || response.is_blocked);
+        lines.push(format!("{}: {}", party.address(), describe(&response)));
+        parties.push(json!({
+            "party": party.to_string(),
+            "applied": response.applied,
+            "recovery_remaining_ms": Some(response.remaining_ms).filter(|millis| *millis > 0),
+            "refusal": Some(&response.refusal).filter(|refusal| !refusal.is_empty()),
+        }));
+    }
+    lines.extend(warning.iter().map(|warning| format!("WARNING: {warning}")));
+    let next = match is_safe {
+        true => "Once every party has confirmed its keys, open a held cluster with `seriatim admin resume`",
+        false => "Some revoked keys may still be valid: see above",
+    };
+    lines.push(format!("Changes reapplied: {applied}. {next}"));
+    let json = json!({ "applied": applied, "parties": parties, "warning": warning });
+    Ok((
+        CommandOutput { json, text: lines.join("\n") },
+        if is_safe { ExitCode::SUCCESS } else { ExitCode::FAILURE },
+    ))
+}
+
+fn changes_in(path: &Path) -> Result<Vec<SignedPolicyChange>, Problem> {
+    let invalid = |why: &dyn Display| Problem::new(ProblemKind::BadRequest, format!("{}: {why:#}", path.display()));
+    if !path.is_dir() {
+        return PartyFile::load(path).map(|file| file.changes).map_err(|fault| invalid(&fault));
+    }
+    let entries = path.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut files: Vec<PathBuf> = entries.map_err(|fault| invalid(&fault))?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "party"));
+    if files.is_empty() {
+        return Err(invalid(
+            &"the directory has no *.party files. Name other files individually, and a repository with --repository",
+        ));
+    }
+    files.sort();
+    Ok(files.iter().map(|file| changes_in(file)).collect::<Result<Vec<_>, _>>()?.concat())
+}
+
+/// Searches the repository from the restore point, or all of it if the cluster is not held.
+async fn search(endpoints: &Endpoints, location: &str, key_file: Option<&Path>) -> Result<LostChanges, AdminFailure> {
+    service::telemetry::init(LogFormat::Text);
+    let repository = Repository::open(location, key_file).await.map_err(|fault| AdminFailure::Backup(fault.into()))?;
+    let status =
+        endpoints.ask(|mut admin: AdminConnection| async move { admin.get_status(wire::GetStatusRequest {}).await });
+    let (hold, runtime) = (status.await?.restore_hold.unwrap_or_default(), Handle::current());
+    let search = move || lost_changes(&repository, hold.batch, Sequence::new(hold.size), &runtime);
+    tokio::task::spawn_blocking(search).await.expect("the search does not panic").map_err(AdminFailure::Backup)
+}
+
+async fn relay(endpoints: &Endpoints, changes: Vec<Bytes>) -> Result<wire::ReapplyResponse, Problem> {
+    let ask = |mut admin: AdminConnection| {
+        let request = wire::ReapplyRequest { changes: changes.clone() };
+        async move { admin.reapply(request).await }
+    };
+    match endpoints.ask(ask).await {
+        // one party's oversized history must not keep the others from being relayed
+        Err(problem) if problem.kind == ProblemKind::MessageTooLarge => {
+            let refusal = "there are too many changes for one request: have the party sign a new change".to_owned();
+            Ok(wire::ReapplyResponse { refusal, ..Default::default() })
+        }
+        response => response,
+    }
+}
+
+fn describe(wire::ReapplyResponse { applied, remaining_ms, is_blocked, refusal }: &wire::ReapplyResponse) -> String {
+    if !refusal.is_empty() {
+        format!("{applied} reapplied, then REFUSED: {}", client::visible_text(refusal))
+    } else if *remaining_ms > 0 {
+        let remaining = humantime::format_duration(Duration::from_secs(remaining_ms.div_ceil(1_000)));
+        let access = if *is_blocked { "the party is blocked" } else { "the party's OLD KEYS ARE VALID" };
+        format!(
+            "{applied} reapplied. A recovery waits for another {remaining}: repeat this command afterwards. Until then, {access}"
+        )
+    } else {
+        format!("{applied} reapplied, up to date")
+    }
+}

@@ -1,0 +1,233 @@
+//! The [restore hold](state::RestoreHold): what a restored cluster refuses, and how an operator opens it.
+//!
+//! Clients cannot relay policy changes for a held party, because whoever has its revoked key would race the lost rotation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ledger::Party;
+use ledger::policy::{ChangeRefusal, PolicyAction, PolicyChange, PolicyState, SignedPolicyChange};
+use ledger::protocol::Protocol;
+use ledger::transaction::ReceivedTransaction;
+use proto::convert::{Consistency, Decision};
+use proto::{Problem, ProblemKind, wire};
+use seams::offload;
+use seams::traces::{Parent, Span, SpanKind};
+use service::health::HealthReport;
+use state::{HoldUpdate, LedgerState, RestoreHold, StateFault};
+use tokio::time::Instant;
+
+use super::admin::CHANGE_TIMEOUT;
+use super::{Api, faults};
+use crate::gateway::Lane;
+
+const CLOSED: &str = "the ledger was restored from a backup, which may have revived revoked keys, and is closed to all parties. \
+    An operator must relay the lost policy changes with `seriatim admin reapply`, and then run `seriatim admin resume`";
+/// How long a client should wait before it asks a closed cluster again.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RELAY_VALIDITY_MS_MAX: u64 = 60_000;
+/// The most blocked parties that a status lists.
+const LISTED_MAX: usize = 100;
+
+/// The result of relaying one change.
+enum RelayOutcome {
+    Committed,
+    Waiting { remaining_ms: u64 },
+    Refused(String),
+}
+
+impl Api {
+    /// Relays those of one party's changes that the ledger lacks, in their original order. Stops at the first that does not apply.
+    /// If that is a recovery within its delay, a held party stays blocked until its last change has committed. Safe to repeat.
+    ///
+    /// # Errors
+    /// If the changes are not those of one party, or the cluster cannot commit them now.
+    pub async fn reapply(&self, mut changes: Vec<SignedPolicyChange>) -> Result<wire::ReapplyResponse, Problem> {
+        let party = changes.first().map(|signed| signed.change.party);
+        let party = party.filter(|party| changes.iter().all(|signed| signed.change.party == *party));
+        let party = party.ok_or_else(|| Problem::bad_request("changes", "must be changes of exactly one party"))?;
+        self.ready_to_submit()?;
+        self.await_freshness(Consistency::Linearizable).await?;
+        if self.replica()?.state().protocol() < Protocol::POLICIES {
+            let why =
+                "the backup predates signing policies: run `seriatim admin raise-protocol`, and repeat this command";
+            return Err(Problem::new(ProblemKind::MembershipUnsafe, why));
+        }
+        let mut known = self.read_for_operator(move |state| state.policy_change_hashes(&party)).await?;
+        changes.retain(|signed| known.insert(signed.change.hash()));
+        changes.sort_by_key(|signed| chain_position(&signed.change));
+        let mut response = wire::ReapplyResponse::default();
+        let Some(last) = changes.last().map(|signed| Box::new(signed.change.clone())) else { return Ok(response) };
+        if !changes.is_sorted_by(|one, next| chain_position(&one.change) < chain_position(&next.change)) {
+            response.refusal = "the sources have conflicting changes, so one may come from a stolen key: confirm the \
+                genuine source with the party, and reapply only that source"
+                .to_owned();
+            return Ok(response);
+        }
+        for signed in changes {
+            match self.relay_change(signed).await? {
+                RelayOutcome::Committed => response.applied += 1,
+                RelayOutcome::Refused(refusal) => return Ok(wire::ReapplyResponse { refusal, ..response }),
+                RelayOutcome::Waiting { remaining_ms } => {
+                    let is_blocked = self.update_hold(HoldUpdate::Await(last)).await?.blocks(&party);
+                    return Ok(wire::ReapplyResponse { remaining_ms, is_blocked, ..response });
+                }
+            }
+        }
+        Ok(response)
+    }
+
+    async fn relay_change(&self, signed: SignedPolicyChange) -> Result<RelayOutcome, Problem> {
+        let (replica, party, now) = (self.replica()?, signed.change.party, self.log_time()?);
+        let (states, head, clock) = self.read_for_operator(move |state| state.policies(&[party])).await?;
+        if signed.change.cluster != head.cluster {
+            return Ok(RelayOutcome::Refused("a change belongs to another ledger: leave out its file".to_owned()));
+        }
+        match PolicyState::after(states.first().and_then(Option::as_deref), &signed, head.size, clock.advanced_to(now))
+        {
+            Ok(_) => {}
+            Err(ChangeRefusal::TooEarly { remaining_ms }) => return Ok(RelayOutcome::Waiting { remaining_ms }),
+            Err(ChangeRefusal::OtherPolicy) => {
+                let why = "a change does not continue the party's current policy: supply the earlier changes from the \
+                    party's file, or have the party sign a new change";
+                return Ok(RelayOutcome::Refused(why.to_owned()));
+            }
+            Err(refusal) => return Ok(RelayOutcome::Refused(refusal.to_string())),
+        }
+        let validity_ms = replica.state().configuration().validity_ms_max(replica.state().limits()) / 2;
+        let valid_until = now.plus_millis(validity_ms.min(RELAY_VALIDITY_MS_MAX));
+        let (_, bytes) = ReceivedTransaction::encode_policy_change(signed, head.group, valid_until, 0);
+        let span = Span::child("submission", SpanKind::Internal, &Parent::current());
+        let answers =
+            replica.gateway().submit(Lane::Bulk, vec![bytes.into()], Instant::now() + CHANGE_TIMEOUT, span, None);
+        match answers.map_err(faults::refusal)?.await.unwrap_or_default().pop() {
+            Some(Decision::Sequenced { .. }) => Ok(RelayOutcome::Committed),
+            Some(Decision::Rejected(rejection)) => Ok(RelayOutcome::Refused(rejection.to_string())),
+            Some(Decision::Unknown(problem)) => Err(problem),
+            None => Err(Problem::new(ProblemKind::OutcomeUnknown, "the node is stopping")),
+        }
+    }
+
+    /// Opens a held cluster. Blocked parties stay blocked, except those in `unblock`. Safe to repeat.
+    ///
+    /// # Errors
+    /// If a member runs a binary that does not know the hold, or no leader confirms the change.
+    pub async fn resume(&self, unblock: Vec<Party>) -> Result<String, Problem> {
+        self.await_freshness(Consistency::Linearizable).await?;
+        let state = self.replica()?.state();
+        if state.restore_hold().is_none() {
+            return Ok("the cluster is not held: nothing to resume".to_owned());
+        }
+        // an approval is needed first, or the cluster would open before any change could be reapplied
+        self.refuse_unapproved_restore()?;
+        if state.protocol() < Protocol::POLICIES {
+            self.require_support_of(Protocol::POLICIES).await.map_err(|problem| {
+                let message =
+                    format!("every member must run this release before the cluster resumes ({})", problem.message);
+                Problem { message, ..problem }
+            })?;
+        }
+        let hold = self.update_hold(HoldUpdate::Resume { unblock }).await?;
+        tracing::warn!(blocked = hold.blocked.len(), "an operator has opened the restored cluster");
+        Ok(blocked_warning(&hold)
+            .map_or("the cluster is open".to_owned(), |warning| format!("the cluster is open, but {warning}")))
+    }
+
+    /// Returns the hold after the update.
+    async fn update_hold(&self, update: HoldUpdate) -> Result<Arc<RestoreHold>, Problem> {
+        let replica = self.replica()?;
+        replica
+            .update_hold(update, Instant::now() + CHANGE_TIMEOUT)
+            .await
+            .map_err(|fault| faults::configure(&fault))?;
+        self.await_freshness(Consistency::Linearizable).await?;
+        Ok(replica.state().restore_hold().unwrap_or_default())
+    }
+
+    async fn read_for_operator<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&LedgerState) -> Result<T, StateFault> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let replica = self.replica()?;
+        let state = Arc::clone(replica.state());
+        offload(replica.compute(), move || read(&state)).await.map_err(faults::state)
+    }
+
+    /// Refuses a client's submission while the cluster is closed, or if it uses the keys of a blocked party.
+    pub(super) fn refuse_held_submission(&self, members: &[Bytes]) -> Result<(), Problem> {
+        let Some(hold) = self.known_hold()? else { return Ok(()) };
+        members.iter().filter_map(|bytes| ReceivedTransaction::decode(bytes).ok()).try_for_each(|received| {
+            let change = received.policy_change().map(|signed| &signed.change).filter(|change| !hold.awaits(change));
+            refuse_held(&hold, received.transaction().body.signers.iter().chain(change.map(|change| &change.party)))
+        })
+    }
+
+    /// Refuses the read credentials of held parties on a private ledger.
+    pub(super) fn refuse_held_readers<'a>(&self, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
+        match self.known_hold()? {
+            Some(hold) if self.replica()?.state().is_private() => refuse_held(&hold, parties),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// A joining node can learn that it is a member before it has the snapshot that contains the hold.
+    fn known_hold(&self) -> Result<Option<Arc<RestoreHold>>, Problem> {
+        let replica = self.replica()?;
+        if replica.state().head().batch == 0 && !replica.sequencer().status().members.voters.contains_key(&replica.id())
+        {
+            return Err(Problem::new(ProblemKind::Starting, "this node has not received the ledger yet"));
+        }
+        Ok(replica.state().restore_hold())
+    }
+
+    /// A held node stays ready, because operators, provers and joining nodes must reach it through load balancers.
+    pub(super) fn check_hold(&self, report: &mut HealthReport) {
+        let hold = self.replica().ok().and_then(|replica| replica.state().restore_hold()).unwrap_or_default();
+        report.warning("restore_held", hold.is_closed.then(|| CLOSED.to_owned()));
+        report.warning("parties_blocked", blocked_warning(&hold));
+    }
+}
+
+pub(super) fn hold_status(hold: &RestoreHold) -> wire::RestoreHold {
+    wire::RestoreHold {
+        is_closed: hold.is_closed,
+        batch: hold.batch,
+        size: hold.size.get(),
+        blocked: hold.blocked.keys().take(LISTED_MAX).map(|party| Bytes::copy_from_slice(party.as_bytes())).collect(),
+    }
+}
+
+fn refuse_held<'a>(hold: &RestoreHold, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
+    if hold.is_closed {
+        return Err(Problem::new(ProblemKind::NotInitialized, CLOSED).after(RETRY_PAUSE));
+    }
+    let Some(party) = parties.into_iter().find(|party| hold.blocks(party)) else { return Ok(()) };
+    let why = format!(
+        "{} is blocked, because a restore undid a change of its keys. Ask an operator to run `seriatim admin reapply`. A \
+         recovery must first wait for its delay again",
+        party.address()
+    );
+    Err(Problem::new(ProblemKind::Forbidden, why))
+}
+
+fn blocked_warning(hold: &RestoreHold) -> Option<String> {
+    let subject = match hold.blocked.len() {
+        0 => return None,
+        1 => "1 party is".to_owned(),
+        count => format!("{count} parties are"),
+    };
+    Some(format!(
+        "{subject} blocked until the policy changes that the restore undid have committed again: run `seriatim admin reapply`, \
+         and repeat it after any recovery delay"
+    ))
+}
+
+/// Orders a party's changes. Only one of two changes with the same position can commit.
+fn chain_position(change: &PolicyChange) -> (Option<u64>, u64, bool) {
+    let version = change.previous.map(|id| id.version);
+    let (PolicyAction::StartRecovery { attempt, .. } | PolicyAction::Veto { attempt }) = change.action else {
+        return (version, u64::MAX, true);
+    };
+    (version, attempt, matches!(change.action, PolicyAction::Veto { .. }))
+}
