@@ -10,7 +10,7 @@ use cryptoki::error::{Error, RvError};
 use cryptoki::session::{Session, UserType};
 use cryptoki::slot::{Slot, TokenInfo};
 use cryptoki::types::AuthPin;
-use ledger::Hash;
+use ledger::identifier::tagged_hash;
 
 use crate::fault::describe;
 use crate::{Fault, Uri, lock};
@@ -21,7 +21,7 @@ pub(crate) const SESSIONS_MAX: usize = 4;
 /// Indexed by process id too, because a forked child must not use or close its parent's sessions.
 static MODULES: Mutex<BTreeMap<(u32, PathBuf), Arc<Module>>> = Mutex::new(BTreeMap::new());
 /// For each rejected login, a hash of the token's identity and the PIN.
-static REJECTED: Mutex<BTreeSet<Hash>> = Mutex::new(BTreeSet::new());
+static REJECTED: Mutex<BTreeSet<[u8; 32]>> = Mutex::new(BTreeSet::new());
 
 pub(crate) struct Module {
     library: Pkcs11,
@@ -160,7 +160,9 @@ fn log_in(session: &Session, token: &TokenInfo, uri: &Uri) -> Result<(), Fault> 
         None if !token.login_required() => return Ok(()),
         None => return Err(Fault::NoPin("add &pin-source=file:/PATH or &pin-source=env:NAME to the URI".to_owned())),
     };
-    let attempt = pin.as_deref().map(|pin| Hash::of([token.serial_number(), token.label(), pin].join("\0").as_bytes()));
+    let attempt = pin.as_deref().map(|pin| {
+        tagged_hash(b"seriatim hsm pin", &[[token.serial_number(), token.label(), pin].join("\0").as_bytes()])
+    });
     if attempt.is_some_and(|attempt| lock(&REJECTED).contains(&attempt)) {
         return Err(Fault::WrongPinEarlier);
     }
