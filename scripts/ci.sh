@@ -83,6 +83,21 @@ planted_bugs() {
         --lib --test suite --no-fail-fast -- --nocapture flaws:: planted_bugs_are_found_here
 }
 
+# A rolling upgrade from a real build of release 0.3.0. OLD_SERIATIM may name that binary, which saves building it.
+mixed_versions() {
+    local release=00cb6b1f old=${OLD_SERIATIM:-}
+    prepare --quick
+    build_quickly seriatim
+    if [ -z "$old" ]; then
+        local source="$target_dir/release-$release"
+        mkdir -p "$source"
+        git archive $release | tar -xC "$source"
+        (cd "$source" && cargo build --locked -p seriatim --target-dir target)
+        old="$source/target/debug/seriatim"
+    fi
+    scripts/rehearse-upgrade "$old" "$target_dir/debug/seriatim"
+}
+
 # The test requires a minimum number of faults, and one round of table repairs can take minutes.
 long_faults() { SERIATIM_CHAOS_SECONDS=600 ./test seriatim-lab real_processes; }
 

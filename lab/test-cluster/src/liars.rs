@@ -1,4 +1,4 @@
-//! A validator and a node that lie about signatures.
+//! A validator and a node that lie about signatures, and a validator that predates signing policies.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use node::network::{Channels, GrpcTransport, InternalServer};
 use proto::wire;
 use proto::wire::proofs_client::ProofsClient;
 use proto::wire::proofs_server::{Proofs, ProofsServer};
-use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, SystemClock};
+use seams::{Address, BoxFuture, CallError, Duplex, Inline, Method, Service, SystemClock};
 use tokio::net::TcpListener;
 use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
@@ -28,7 +28,7 @@ use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 use tower::ServiceExt;
 use validator::message::{ValidateReply, ValidateRequest};
-use validator::{AnnounceStatus, Announcer};
+use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
 fn decoded(signed: &SignedTransaction) -> Transaction {
     ReceivedTransaction::decode(signed.bytes()).unwrap().into_transaction()
@@ -79,8 +79,32 @@ impl Service for ApprovingValidator {
 
 /// Starts a validator for these nodes that certifies every transaction. It runs until the test ends.
 pub async fn start_approving_validator(ledger: &str, key: &Key, nodes: &[String]) {
+    start_validator(Arc::new(ApprovingValidator(key.signing_key().clone())), ledger, key, nodes).await;
+}
+
+struct OutdatedValidator(ValidatorService);
+
+impl Service for OutdatedValidator {
+    fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        let unknown_version = Bytes::from_static(&[u8::MAX]);
+        self.0
+            .handle(method, if ValidateRequest::decode(&body).unwrap().uses_policies { unknown_version } else { body })
+    }
+
+    fn accept(&self, _: Method, _: Duplex) {}
+}
+
+/// Starts a validator that refuses the request version for signing policies. It runs until the test ends.
+pub async fn start_outdated_validator(ledger: &str, key: &Key, nodes: &[String]) {
+    let (identity, secret) =
+        (LedgerIdentity { cluster: ClusterId::of_name(ledger), group: 0 }, key.signing_key().clone());
+    let service = ValidatorService::new(ServiceOptions::default(), identity, Limits::V1, secret, Arc::new(Inline));
+    start_validator(Arc::new(OutdatedValidator(service)), ledger, key, nodes).await;
+}
+
+async fn start_validator(service: Arc<dyn Service>, ledger: &str, key: &Key, nodes: &[String]) {
     let key = key.signing_key().clone();
-    let address = serve(Routes::new(InternalServer::serving(Arc::new(ApprovingValidator(key.clone()))))).await;
+    let address = serve(Routes::new(InternalServer::serving(service))).await;
     let nodes: Vec<Address> = nodes.iter().map(Address::new).collect();
     let announcer = Announcer {
         identity: LedgerIdentity { cluster: ClusterId::of_name(ledger), group: 0 },

@@ -323,8 +323,7 @@ impl VisibleLedger<'_> {
         sequence: Sequence,
     ) -> Result<Option<PolicyStatement>, Problem> {
         let found = self.state.policy_at(&party, sequence).map_err(faults::state)?;
-        let (identity, size) = (self.state.identity(), self.state.head().size);
-        Ok(found.map(|(policy, until)| PolicyStatement::new(identity, party, &policy, until.min(size))))
+        Ok(found.map(|(policy, until)| PolicyStatement::new(self.state.identity(), party, &policy, until)))
     }
 
     pub(super) fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, Problem> {

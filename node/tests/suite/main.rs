@@ -16,6 +16,7 @@ mod governors;
 mod vouching;
 mod pruning;
 mod privacy;
+mod policies;
 mod proofs;
 mod proving;
 mod signatures;

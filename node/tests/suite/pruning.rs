@@ -6,6 +6,7 @@ use ledger::Quantity;
 use proto::convert::{Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
 
+use crate::policies::{ALICE, Keys};
 use crate::support::{TestCluster, asset, commit, commit_something, eventually, in_time, issue, key};
 
 /// The shortest time that history can be kept, in milliseconds.
@@ -39,6 +40,9 @@ async fn a_pruned_transaction_is_reported_as_forgotten_and_keeps_its_outputs() {
     let mut admin = cluster.admin_stub(1).await;
     in_time(admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(KEPT_MS) })).await.unwrap();
     let client = cluster.client();
+    let retired = Keys::founding().rotate(&cluster, 21).await;
+    let under_policy = retired.issue(&cluster).await.sequence;
+    retired.rotate(&cluster, 22).await;
     let first = issue(&client, &key(1), key(7).party(), 5).await;
     let batch = commit(&client, &first).await;
     assert!(matches!(answer_to(&cluster, &first).await, Decision::Sequenced { .. }));
@@ -69,6 +73,12 @@ async fn a_pruned_transaction_is_reported_as_forgotten_and_keeps_its_outputs() {
     let proof = wire::GetConsistencyRequest { old_size: size.get(), new_size: state.head().size.get() };
     let refused = cluster.ledger_stub(1).await.get_consistency(proof).await.unwrap_err();
     assert_eq!(Problem::from(refused).kind, ProblemKind::PositionUnavailable);
+
+    // policies are never pruned
+    let signed = cluster.node(1).api().policy_statement(key(ALICE).party(), under_policy).await.unwrap().unwrap();
+    assert!(Some(signed.statement.id) == retired.policy && signed.statement.covers(under_policy));
+    let late = client.submit(&issue(&client, &key(ALICE), key(7).party(), 5).await).await;
+    assert_eq!(late.rejection().map(ledger::Rejection::code), Some(126));
 
     // the output of the pruned transaction can still be spent, and watchers still learn its origin
     let page = client.holdings(&key(7).party(), None, 10, Consistency::Linearizable).await.unwrap();

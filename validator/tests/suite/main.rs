@@ -6,6 +6,7 @@ mod announce;
 mod check;
 mod instances;
 mod message;
+mod policies;
 mod pool;
 mod service;
 mod standbys;

@@ -36,7 +36,7 @@ pub(crate) fn set(epoch: u64, required: u16, keys: &[u8]) -> ValidatorSet {
     ValidatorSet { epoch, required, keys: keys.iter().map(|number| key(*number).party()).collect() }
 }
 
-fn body(nonce: u64) -> Body {
+pub(crate) fn body(nonce: u64) -> Body {
     let (from, to) = (key(100).party(), key(101).party());
     let asset = AssetType { issuer: key(102).party(), symbol: "USD".parse().unwrap() };
     Body {

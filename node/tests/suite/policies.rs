@@ -1,0 +1,153 @@
+//! Signing policies on real nodes. The tests encode transactions themselves, because the SDK would not send most of them.
+
+mod credentials;
+mod reads;
+mod responses;
+mod upgrade;
+
+use bytes::Bytes;
+use ledger::policy::{
+    Authorization, Policy, PolicyAction, PolicyChange, PolicyId, PublicKey, SignedPolicyChange, authorization_message,
+};
+use ledger::signature::SigningKey;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Body, ClusterId, OutcomeRecord, Party, Quantity, Rejection};
+use node::api::Api;
+use proto::convert::Decision;
+use proto::{Problem, ProblemKind, wire};
+use seams::traces::Arrival;
+
+use crate::support::{CLUSTER, TestCluster, asset, eventually, in_time, key};
+
+/// The number of the founding key of the party that most tests rotate.
+pub(crate) const ALICE: u8 = 20;
+const BOB: u8 = 30;
+const RETIRED: Decision = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
+
+fn secret(number: u8) -> SigningKey {
+    SigningKey::from_seed([number; 32])
+}
+
+fn party(number: u8) -> Party {
+    secret(number).party()
+}
+
+fn public(number: u8) -> PublicKey {
+    party(number).into()
+}
+
+/// The keys that sign for Alice, and the policy that they name.
+#[derive(Debug, Clone)]
+pub(crate) struct Keys {
+    pub(crate) policy: Option<PolicyId>,
+    numbers: Vec<u8>,
+}
+
+impl Keys {
+    pub(crate) fn founding() -> Self {
+        Self { policy: None, numbers: vec![ALICE] }
+    }
+
+    /// Other keys that name the same policy.
+    fn with(&self, numbers: &[u8]) -> Self {
+        Self { policy: self.policy, numbers: numbers.to_vec() }
+    }
+
+    /// Signs for Alice with these keys, and for any other signer with its founding key.
+    fn sign(&self, body: &Body) -> Bytes {
+        let authorize = |signer: &Party| match self.policy.filter(|_| *signer == party(ALICE)) {
+            Some(id) => {
+                let message = authorization_message(&body.id(), body.atomic.as_ref(), signer, &id);
+                let signatures = self.numbers.iter().map(|it| (public(*it), secret(*it).sign(&message))).collect();
+                Authorization::Policy { id, signatures }
+            }
+            None => {
+                let founding = (0..=u8::MAX).map(secret).find(|key| key.party() == *signer).unwrap();
+                Authorization::FoundingKey(founding.sign_transaction(body))
+            }
+        };
+        ReceivedTransaction::encode_authorized(body.clone(), body.signers.iter().map(authorize).collect()).1.into()
+    }
+
+    /// A transaction that relays this action, signed by these keys and the new ones.
+    async fn change(&self, cluster: &TestCluster, action: PolicyAction, new: &[u8]) -> Bytes {
+        let change = PolicyChange::new(ClusterId::of_name(CLUSTER), party(ALICE), self.policy, action);
+        let (message, mut signed) = (change.message(), SignedPolicyChange::from(change));
+        signed.signatures.extend(self.numbers.iter().chain(new).map(|it| (public(*it), secret(*it).sign(&message))));
+        let valid_until = cluster.client().context().await.unwrap().valid_until;
+        ReceivedTransaction::encode_policy_change(signed, 0, valid_until, 0).1.into()
+    }
+
+    /// A transaction that sets this policy, and the keys that sign after it.
+    async fn prepare(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> (Bytes, Self) {
+        let next = Self { policy: Some(PolicyId::of(&party(ALICE), self.policy, &policy)), numbers: new.to_vec() };
+        (self.change(cluster, PolicyAction::Set(policy), new).await, next)
+    }
+
+    async fn set(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> Self {
+        let (change, next) = self.prepare(cluster, policy, new).await;
+        commit(cluster, change).await;
+        next
+    }
+
+    pub(crate) async fn rotate(&self, cluster: &TestCluster, new: u8) -> Self {
+        self.set(cluster, Policy::single(public(new)), &[new]).await
+    }
+
+    /// Commits an issuance by Alice to herself.
+    pub(crate) async fn issue(&self, cluster: &TestCluster) -> OutcomeRecord {
+        commit(cluster, self.sign(&issuance(cluster, &[ALICE]).await)).await
+    }
+}
+
+/// A new transaction in which each of these parties issues to Alice.
+async fn issuance(cluster: &TestCluster, issuers: &[u8]) -> Body {
+    let mut builder = cluster.client().begin().await.unwrap();
+    for issuer in issuers {
+        builder.issue(asset(&key(*issuer)), party(ALICE), Quantity::new(5));
+    }
+    builder.prepare().unwrap().body().clone()
+}
+
+/// The first running node.
+fn api(cluster: &TestCluster) -> &Api {
+    cluster.running().next().unwrap().1.api()
+}
+
+async fn private_cluster(nodes: u64) -> TestCluster {
+    let cluster = TestCluster::start_secured(nodes).await;
+    eventually(|| async { api(&cluster).make_private(false).await.ok() }).await;
+    cluster
+}
+
+/// Submits these groups in one request. On a runtime with one thread, they share a bundle.
+async fn submit_groups(cluster: &TestCluster, groups: Vec<Vec<Bytes>>) -> Result<Vec<Decision>, Problem> {
+    let submissions = groups.into_iter().map(|transactions| wire::Submission { tag: 0, transactions }).collect();
+    let request = wire::SubmitRequest { submissions, timeout_ms: 30_000 };
+    let mut decisions = Vec::new();
+    for result in in_time(api(cluster).submit(None, request, &Arrival::default())).await? {
+        decisions.extend(result.answers?.into_iter().map(|answer| answer.decision));
+    }
+    Ok(decisions)
+}
+
+async fn submit(cluster: &TestCluster, transaction: Bytes) -> Decision {
+    submit_groups(cluster, vec![vec![transaction]]).await.unwrap().remove(0)
+}
+
+async fn commit(cluster: &TestCluster, transaction: Bytes) -> OutcomeRecord {
+    committed(&submit(cluster, transaction).await)
+}
+
+#[track_caller]
+fn committed(decision: &Decision) -> OutcomeRecord {
+    let Decision::Sequenced { record, .. } = decision else { panic!("not sequenced: {decision:?}") };
+    assert!(record.outcome.is_committed(), "{record:?}");
+    record.clone()
+}
+
+#[track_caller]
+fn assert_forbidden(decision: &Decision, words: &str) {
+    let Decision::Unknown(problem) = decision else { panic!("a definite response: {decision:?}") };
+    assert!(problem.kind == ProblemKind::Forbidden && problem.message.contains(words), "{problem}");
+}
