@@ -7,6 +7,7 @@ mod leadership;
 mod paths;
 mod pruning;
 mod repair;
+mod restore_hold;
 mod sites;
 mod superseded;
 

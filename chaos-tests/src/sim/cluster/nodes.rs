@@ -267,7 +267,9 @@ impl SimCluster {
         Box::new(move |node| ask(cluster.clone(), node).map(move |status| status.ok_or_else(silent)).boxed())
     }
 
-    pub(in crate::sim) fn node_info(&self, id: NodeId) -> NodeInfo {
+    /// What the API of this node knows before its replica runs.
+    #[must_use]
+    pub fn node_info(&self, id: NodeId) -> NodeInfo {
         NodeInfo {
             node: id,
             cluster_name: CLUSTER_NAME.to_owned(),

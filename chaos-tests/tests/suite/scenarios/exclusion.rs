@@ -27,7 +27,7 @@ scenarios! {
 
 impl Scenario {
     /// Restores a backup of node 1 for a spare machine.
-    async fn restore(&self, id: NodeId) -> SimDisk {
+    pub(super) async fn restore(&self, id: NodeId) -> SimDisk {
         let (disk, log, state) = self.cluster.copy_state(1).await.unwrap();
         let (address, entropy) = (self.cluster.address(id), self.parts.world.branch());
         node::backup::continue_ledger(&state, &*log, id, address, &entropy).await.unwrap();
@@ -36,11 +36,21 @@ impl Scenario {
 
     /// Starts a node outside the cluster's control, with these `--members`.
     async fn start_outsider(&self, id: NodeId, disk: &SimDisk, listed: &[NodeId]) -> (TaskGroup, Replica) {
+        self.start_outsider_with(id, disk, listed, Arc::new(NodeClock::exact(&self.parts.world))).await
+    }
+
+    pub(super) async fn start_outsider_with(
+        &self,
+        id: NodeId,
+        disk: &SimDisk,
+        listed: &[NodeId],
+        clock: Arc<NodeClock>,
+    ) -> (TaskGroup, Replica) {
         let (world, network, address) = (&self.parts.world, &self.parts.network, self.cluster.address(id));
         let mut options = self.cluster.replica_options(id);
         options.peers.listed =
             listed.iter().map(|node| (*node, self.cluster.address(*node))).collect::<BTreeMap<_, _>>();
-        let ((log, volume), clock, group) = (disk.mount(), Arc::new(NodeClock::exact(world)), TaskGroup::new());
+        let ((log, volume), group) = (disk.mount(), TaskGroup::new());
         let dependencies = ReplicaDependencies {
             transport: network.endpoint(address.clone()),
             compute: Arc::new(Inline),

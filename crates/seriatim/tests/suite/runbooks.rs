@@ -15,6 +15,7 @@ mod continuous_backups;
 mod members;
 mod governors;
 mod governed_restore;
+mod restore_hold;
 mod mistakes;
 mod corruption;
 mod restarts;

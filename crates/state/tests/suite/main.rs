@@ -9,6 +9,7 @@ mod flushes;
 mod governance;
 mod notes;
 mod opening;
+mod policies;
 mod prepared;
 mod privacy;
 mod proposals;

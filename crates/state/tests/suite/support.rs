@@ -156,9 +156,13 @@ impl TestReplica {
 }
 
 pub(crate) fn bundle_of(state: &LedgerState, transactions: &[Transaction]) -> CertifiedBundle {
+    bundle_of_bytes(state, &transactions.iter().map(Transaction::encode).collect::<Vec<_>>())
+}
+
+pub(crate) fn bundle_of_bytes(state: &LedgerState, transactions: &[Vec<u8>]) -> CertifiedBundle {
     let mut builder = BundleBuilder::new();
     for transaction in transactions {
-        builder.push(state.head().size, &[transaction.encode()]);
+        builder.push(state.head().size, &[transaction]);
     }
     let bundle = builder.finish();
     let layout = BundleLayout::read(&bundle, &Limits::V1).unwrap();

@@ -50,7 +50,7 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
 
     let d = stage.hosts[&'d'].clone();
     let node = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir {}", d.grpc, d.data.display());
-    assert!(printed(format!("restore {repository} {node}")).await.contains(&format!("--accept-state {state}")));
+    assert!(printed(format!("restore {repository} {node} --hold")).await.contains(&format!("--accept-state {state}")));
     let validators = addresses(&stage, ['d', 'e', 'f']);
     let line = format!("node {node} --validators {validators} --listen {} --http-listen {}", d.grpc, d.http);
     let _d = stage.spawn("d", line.split(' ').map(str::to_owned).collect());
@@ -95,6 +95,8 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
     let log = std::fs::read_to_string(stage.path("d.log")).unwrap();
     assert!(log.contains("approves a restore to batch") && !log.contains("RemoveProvers"), "{log}");
     stage.wait_for_leader("def").await;
+    assert_eq!(stage.status('f').await["restore_held"], true);
+    printed(format!("admin resume --endpoint {}", stage.grpc('e'))).await;
     commit_something(&stage.client("ef")).await;
     assert_same_ledger(&stage, "def").await;
     stage.all_ran_in(SECTIONS);

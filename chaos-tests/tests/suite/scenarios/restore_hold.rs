@@ -1,0 +1,319 @@
+//! Neither a restore nor a lost row revives a revoked key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chaos_tests::sim::clock::NodeClock;
+use chaos_tests::sim::disk::SimDisk;
+use ledger::identifier::canonical_bytes;
+use ledger::pass::UnsignedPass;
+use ledger::policy::{
+    Authorization, Policy, PolicyAction, PolicyChange, PolicyId, Quorum, ReadCredential, SignedPolicyChange,
+    authorization_message,
+};
+use ledger::setting::Setting;
+use ledger::signature::SigningKey;
+use ledger::transaction::{ReceivedTransaction, SupplyChange};
+use ledger::{AssetType, Body, ClusterId, Contract, Intent, LogTime, Movements, Position, Quantity};
+use node::api::Api;
+use node::api::admin::MemberChange;
+use node::network::Channels;
+use proto::convert::Decision;
+use proto::wire;
+use seams::TaskGroup;
+use seams::traces::Arrival;
+use sequencer::NodeId;
+use storage::{Table, WriteOptions};
+use tokio::time::{Instant, sleep};
+
+use super::{SECOND, Scenario, Verdict, require, scenarios, within};
+
+scenarios! {
+    a_restore_revives_no_revoked_key, RestoreNotHeld => "a revoked key";
+    conflicting_copies_are_refused_and_an_operator_can_unblock;
+    a_node_with_a_deleted_policy_repairs_itself, StoredPoliciesOverlooked => "the policy is lost";
+    peers_detect_policies_that_match_a_forged_digest;
+}
+
+const DELAY: Duration = Duration::from_secs(60);
+const TWO_DAYS_MS: i64 = 2 * 86_400_000;
+const RECOVERY_KEY: u8 = 99;
+
+fn key(number: u8) -> SigningKey {
+    SigningKey::from_seed([number; 32])
+}
+
+fn policy(number: u8) -> Policy {
+    Policy::single(key(number).party().into()).with_recovery(Quorum::new(1, [key(RECOVERY_KEY).party().into()]), DELAY)
+}
+
+/// Someone who holds one generation of a party's keys.
+#[derive(Debug, Clone, Copy)]
+struct KeyHolder {
+    cluster: ClusterId,
+    party: u8,
+    key: u8,
+    policy: Option<PolicyId>,
+}
+
+impl KeyHolder {
+    fn founder(scenario: &Scenario, party: u8) -> Self {
+        Self { cluster: scenario.cluster.identity().cluster, party, key: party, policy: None }
+    }
+
+    fn change(self, action: PolicyAction, signers: &[u8]) -> SignedPolicyChange {
+        let mut signed =
+            SignedPolicyChange::from(PolicyChange::new(self.cluster, key(self.party).party(), self.policy, action));
+        let message = signed.change.message();
+        signed.signatures = signers.iter().map(|it| (key(*it).party().into(), key(*it).sign(&message))).collect();
+        signed
+    }
+
+    fn successor(self, new: u8) -> Self {
+        Self { key: new, policy: Some(PolicyId::of(&key(self.party).party(), self.policy, &policy(new))), ..self }
+    }
+
+    fn rotation(self, new: u8) -> SignedPolicyChange {
+        self.change(PolicyAction::Set(policy(new)), &[self.key, new, RECOVERY_KEY])
+    }
+
+    fn recovery(self, new: u8) -> Vec<SignedPolicyChange> {
+        let start = self.change(PolicyAction::StartRecovery { attempt: 1, policy: policy(new) }, &[RECOVERY_KEY, new]);
+        vec![start, self.change(PolicyAction::CompleteRecovery { attempt: 1 }, &[])]
+    }
+}
+
+/// A node as clients and operators reach it.
+struct ApiNode(TaskGroup, Api);
+
+impl ApiNode {
+    async fn call<F: Future<Output: Send> + Send + 'static>(&self, call: impl FnOnce(Api) -> F) -> F::Output {
+        self.0.spawn(call(self.1.clone())).await.unwrap()
+    }
+
+    fn expiry(&self) -> LogTime {
+        LogTime::from_unix_millis(self.1.replica().unwrap().clocks().unix_millis() + 30_000)
+    }
+
+    async fn commits(&self, bytes: Vec<u8>) -> bool {
+        let submissions = vec![wire::Submission { tag: 0, transactions: vec![bytes.into()] }];
+        let request = wire::SubmitRequest { submissions, timeout_ms: 0 };
+        let results = self.call(async move |api| api.submit(None, request, &Arrival::default()).await).await;
+        let mut answers = results.into_iter().flatten().flat_map(|result| result.answers).flatten();
+        answers.any(|answer| matches!(answer.decision, Decision::Sequenced { .. }))
+    }
+
+    async fn relays(&self, signed: SignedPolicyChange) -> bool {
+        self.commits(ReceivedTransaction::encode_policy_change(signed, 0, self.expiry(), 0).1).await
+    }
+
+    async fn lets_issue(&self, holder: KeyHolder) -> bool {
+        let (party, signer, quantity) = (key(holder.party).party(), key(holder.key), Quantity::new(1));
+        let asset = AssetType { issuer: party, symbol: "X".parse().unwrap() };
+        let outputs = vec![Contract::Position(Position { asset, owner: party, quantity })];
+        let movements = Movements { outputs, supply: vec![SupplyChange { asset, quantity }], ..Movements::default() };
+        let body = Body {
+            cluster: holder.cluster,
+            group: 0,
+            valid_until: self.expiry(),
+            nonce: holder.key.into(),
+            seen_head: None,
+            signers: vec![party],
+            notes: Vec::new(),
+            intent: Intent::Movements(movements),
+            atomic: None,
+        };
+        let authorization = holder.policy.map_or(Authorization::FoundingKey(signer.sign_transaction(&body)), |id| {
+            let signature = signer.sign(&authorization_message(&body.id(), None, &party, &id));
+            Authorization::Policy { id, signatures: [(signer.party().into(), signature)].into() }
+        });
+        self.commits(ReceivedTransaction::encode_authorized(body, vec![authorization]).1).await
+    }
+
+    async fn lets_read(&self, holder: KeyHolder) -> bool {
+        let (registry, signer) = (self.1.replica().unwrap().state().registry(), key(holder.key));
+        let incarnation = registry.map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
+        let content = UnsignedPass::new(holder.cluster, incarnation, key(holder.party).party(), self.expiry());
+        let credential = holder.policy.map_or(canonical_bytes(&content.sign(&signer)), |id| {
+            ReadCredential::new(
+                content,
+                id,
+                signer.party().into(),
+                signer.sign(&ReadCredential::message(&content, &id)),
+            )
+            .encode()
+        });
+        self.call(async move |api| api.reader(tls::Peer::Unknown, &[credential.into()]).await.is_ok()).await
+    }
+
+    async fn refuses(&self, revoked: &[KeyHolder], when: &str) -> Verdict {
+        for holder in revoked.iter().copied() {
+            let failure = |what| format!("a revoked key ({}) {what} {when}", holder.key);
+            require(!self.lets_issue(holder).await, &failure("issues"))?;
+            require(!self.lets_read(holder).await, &failure("reads"))?;
+            require(
+                !self.relays(holder.change(PolicyAction::Veto { attempt: 1 }, &[holder.key])).await,
+                &failure("vetoes"),
+            )?;
+            require(!self.relays(holder.rotation(66)).await, &failure("rotates"))?;
+        }
+        Ok(())
+    }
+
+    async fn serves(&self, holder: KeyHolder) -> Verdict {
+        require(self.lets_issue(holder).await, &format!("the current key {} cannot issue", holder.key))?;
+        require(self.lets_read(holder).await, &format!("the current key {} cannot read", holder.key))
+    }
+
+    async fn reapply(&self, changes: Vec<SignedPolicyChange>) -> wire::ReapplyResponse {
+        self.call(async move |api| api.reapply(changes).await).await.unwrap()
+    }
+
+    async fn resume(&self, unblock: &[KeyHolder]) {
+        let unblock = unblock.iter().map(|holder| key(holder.party).party()).collect();
+        self.call(async move |api| api.resume(unblock).await).await.unwrap();
+    }
+}
+
+impl Scenario {
+    /// Gives a party its first policy, whose key has the next number.
+    async fn with_policy(&self, party: u8) -> KeyHolder {
+        let ((group, api), founder) = (self.cluster.api(self.roles[0]).unwrap(), KeyHolder::founder(self, party));
+        assert!(ApiNode(group, api).relays(founder.rotation(party + 1)).await);
+        sleep(SECOND).await;
+        founder.successor(party + 1)
+    }
+
+    /// Starts a node of the restored cluster, two days after the backup.
+    async fn start_restored(&self, id: NodeId, disk: &SimDisk) -> ApiNode {
+        let clock = Arc::new(NodeClock::exact(&self.parts.world));
+        clock.jump(TWO_DAYS_MS, TWO_DAYS_MS);
+        let (group, replica) = self.start_outsider_with(id, disk, &[4], clock).await;
+        let info = self.cluster.node_info(id);
+        let api =
+            group.scope(async { Api::new(info, Channels::default(), &self.cluster.replica_options(id).gateway) }).await;
+        api.started(replica);
+        sleep(SECOND * 2).await;
+        ApiNode(group, api)
+    }
+
+    async fn restart_restored(&self, node: ApiNode, disk: &SimDisk) -> ApiNode {
+        let id = node.1.info().node;
+        node.0.abort_all();
+        self.parts.network.leave(&self.cluster.address(id));
+        disk.cut_power();
+        self.start_restored(id, disk).await
+    }
+
+    /// Restarts a follower without its policy rows, and optionally with a summary that matches their absence.
+    async fn restart_without_policies(&self, forges_summary: bool) -> NodeId {
+        let id = self.roles[1];
+        let empty = self.replica(id).state().policy_summary();
+        self.with_policy(10).await;
+        self.replica(id).state().flush().unwrap();
+        self.cluster.crash(id);
+        let (_, kv) = self.cluster.disk(id).open();
+        let rows = kv.scan(Table::Meta, b"policy/", &[], usize::MAX).unwrap();
+        let written = kv.write(WriteOptions::default(), &|changes| {
+            rows.iter().for_each(|(key, _)| changes.delete(Table::Meta, key));
+            if forges_summary {
+                changes.put(Table::Meta, b"policies", &canonical_bytes(&empty));
+            }
+        });
+        written.and_then(|()| kv.sync()).unwrap();
+        self.cluster.start(id).await;
+        id
+    }
+}
+
+/// After the backup, Alice rotates, Bob recovers and then rotates, and Carol sets her first policy.
+async fn a_restore_revives_no_revoked_key(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    scenario
+        .on(1, async |it| it.configure(Setting::MakePrivate.change(), Instant::now() + SECOND).await.unwrap())
+        .await;
+    let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
+    let (carol, recovered) = (KeyHolder::founder(&scenario, 30), bob.successor(22));
+    let (revoked, of_bob) = ([alice, bob, recovered, carol], [vec![recovered.rotation(23)], bob.recovery(22)].concat());
+    let disk = scenario.restore(4).await;
+    scenario.cluster.end();
+
+    let first = scenario.start_restored(4, &disk).await;
+    first.refuses(&revoked, "after the restore").await?;
+    let second = scenario.start_restored(5, &SimDisk::new(&scenario.parts.world, "empty", None)).await;
+    let change = MemberChange::AddLearner { node: 5, address: scenario.cluster.address(5) };
+    first.call(async move |api| api.change_members(&change).await).await.unwrap();
+    second.refuses(&revoked, "on a joining node").await?;
+    sleep(SECOND * 3).await;
+    second.refuses(&revoked, "on a node that has joined").await?;
+    for expected in [1, 0] {
+        for changes in [vec![alice.rotation(12)], of_bob.clone(), vec![carol.rotation(31)]] {
+            let response = second.reapply(changes).await;
+            require(response.applied == expected && response.refusal.is_empty(), &format!("reapply: {response:?}"))?;
+        }
+    }
+    let first = scenario.restart_restored(first, &disk).await;
+    require(!first.lets_issue(alice.successor(12)).await, "a restart opens the cluster")?;
+
+    second.resume(&[]).await;
+    let first = scenario.restart_restored(first, &disk).await;
+    for node in [&first, &second] {
+        node.refuses(&revoked, "after the resume").await?;
+        node.serves(alice.successor(12)).await?;
+        node.serves(carol.successor(31)).await?;
+    }
+    require(first.reapply(of_bob.clone()).await.is_blocked, "the recovery does not wait again")?;
+    sleep(DELAY).await;
+    second.refuses(&revoked, "after the delay").await?;
+    require(second.reapply(of_bob).await.applied == 2, "the recovery does not complete")?;
+    second.refuses(&revoked, "in the end").await?;
+    second.serves(recovered.successor(23)).await?;
+    require(first.1.replica().unwrap().state().restore_hold().is_none(), "the hold never ends")
+}
+
+async fn conflicting_copies_are_refused_and_an_operator_can_unblock(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
+    let disk = scenario.restore(4).await;
+    scenario.cluster.end();
+    let node = scenario.start_restored(4, &disk).await;
+    let mut forged = alice.rotation(12);
+    forged.signatures.values_mut().for_each(|signature| *signature = key(66).sign(&[0; 48]));
+    for (changes, words) in [
+        (vec![alice.rotation(12), alice.rotation(66)], "conflicting"),
+        (vec![alice.successor(12).rotation(13)], "does not continue"),
+        (vec![KeyHolder { cluster: ClusterId::of_name("other"), ..alice }.rotation(12)], "another ledger"),
+        (vec![forged], "signature"),
+    ] {
+        let response = node.reapply(changes).await;
+        require(response.applied == 0 && response.refusal.contains(words), &format!("{words}: {response:?}"))?;
+    }
+    node.reapply(alice.recovery(12)).await;
+    node.reapply(bob.recovery(22)).await;
+    node.resume(&[alice]).await;
+    require(!node.reapply(alice.recovery(12)).await.is_blocked, "an operator blocks a party that has access")?;
+    node.serves(alice).await?;
+    sleep(DELAY).await;
+    require(node.relays(bob.recovery(22).remove(1)).await, "a blocked party cannot complete its recovery")?;
+    node.serves(bob.successor(22)).await
+}
+
+async fn a_node_with_a_deleted_policy_repairs_itself(seed: u64) -> Verdict {
+    let scenario = Scenario::purged(seed, |_| {}).await;
+    let id = scenario.restart_without_policies(false).await;
+    let has_returned = within(SECOND * 60, || scenario.cluster.replica(id).is_some()).await;
+    require(has_returned, &format!("the node is not repaired: {:?}", scenario.cluster.stopped()))?;
+    require(
+        scenario.replica(id).state().policies(&[key(10).party()]).unwrap().0[0].is_some(),
+        "the policy is lost",
+    )
+}
+
+async fn peers_detect_policies_that_match_a_forged_digest(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    let id = scenario.restart_without_policies(true).await;
+    sleep(SECOND * 10).await;
+    let stopped = scenario.cluster.stopped();
+    let is_detected = stopped.get(&id).is_some_and(|why| why.contains("signing policies differ"));
+    require(is_detected && stopped.len() == 1, &format!("stopped nodes: {stopped:?}"))
+}
