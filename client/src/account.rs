@@ -134,7 +134,12 @@ impl Account {
     /// The account of a key, with a wallet that already follows the key's party.
     #[must_use]
     pub fn over(client: Client, wallet: Wallet, key: Key) -> Self {
-        let signer: Arc<dyn Signer> = Arc::new(key);
+        Self::with_signer(client, wallet, Arc::new(key))
+    }
+
+    /// As [`Self::over`], for any signer, such as a [`crate::PolicySigner`].
+    #[must_use]
+    pub fn with_signer(client: Client, wallet: Wallet, signer: Arc<dyn Signer>) -> Self {
         client.read_for(Arc::clone(&signer));
         Self::new(client, wallet, signer)
     }

@@ -144,6 +144,30 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
+    /// The current signing policies of some parties.
+    fn get_policies(
+        &self,
+        _request: wire::GetPoliciesRequest,
+    ) -> BoxFuture<'static, Result<wire::GetPoliciesResponse, Problem>> {
+        unsupported()
+    }
+
+    /// A page of a party's committed policy changes.
+    fn list_policy_changes(
+        &self,
+        _request: wire::ListPolicyChangesRequest,
+    ) -> BoxFuture<'static, Result<wire::ListPolicyChangesResponse, Problem>> {
+        unsupported()
+    }
+
+    /// The policy that a party had at a log position, with the signatures of the nodes.
+    fn get_policy_statement(
+        &self,
+        _request: wire::GetPolicyStatementRequest,
+    ) -> BoxFuture<'static, Result<wire::GetPolicyStatementResponse, Problem>> {
+        unsupported()
+    }
+
     /// Batches with everything that nodes keep about them.
     fn watch_evidence(
         &self,

@@ -7,9 +7,11 @@ mod events;
 mod fastest;
 mod observed;
 mod passes;
+mod policies;
 mod probes;
 mod proofs;
 mod reads;
+mod reauthorize;
 mod references;
 mod repeats;
 mod governance;
@@ -46,6 +48,7 @@ use fastest::BackgroundSearch;
 pub(crate) use fastest::{FasterEndpoint, SEARCH_INTERVAL};
 use observed::ObservedHeads;
 use passes::Passes;
+use policies::PolicyCache;
 pub use probes::NodeProbe;
 pub use proofs::Numbered;
 pub use reads::{ConsistencyProof, Watch};
@@ -94,6 +97,7 @@ struct ClientInner {
     signer_timeout: Option<Duration>,
     cluster: Arc<ClusterCache>,
     passes: Arc<Passes>,
+    policies: Arc<PolicyCache>,
     /// Present if the client signs the heads that it observes.
     heads: Option<Arc<ObservedHeads>>,
     /// How long calls keep trying while no node has ever answered.
@@ -330,6 +334,7 @@ impl ClientBuilder {
             was_answered: AtomicBool::new(false),
             cluster: Arc::default(),
             passes: Arc::default(),
+            policies: Arc::default(),
             heads: self.signs_observed_head.then(Arc::default),
             clock: self.clock,
             log_time: AtomicU64::new(0),
@@ -370,10 +375,28 @@ impl Client {
     /// one. Their calls and streams fail as soon as their node is found frozen.
     #[must_use]
     pub fn each(&self, deadline: Duration) -> Vec<Self> {
+        let alone = |endpoint: usize| self.derived(endpoint..endpoint + 1, deadline);
+        let client = |endpoint| Self { shared: Arc::new(alone(endpoint)), readers: self.readers.clone() };
+        self.shared.endpoints.clone().map(client).collect()
+    }
+
+    /// A client with the same connections and policies. It holds no signers, so a signer can own it without a reference cycle.
+    pub(crate) fn without_signers(&self) -> Self {
+        let shared = ClientInner {
+            given: self.shared.given,
+            current: AtomicUsize::new(self.endpoint()),
+            was_answered: AtomicBool::new(self.shared.was_answered.load(Ordering::Relaxed)),
+            passes: Arc::default(),
+            ..self.derived(self.shared.endpoints.clone(), self.shared.deadline)
+        };
+        Self { shared: Arc::new(shared), readers: None }
+    }
+
+    fn derived(&self, endpoints: Range<usize>, deadline: Duration) -> ClientInner {
         let all = &*self.shared;
-        let alone = |endpoint: usize| ClientInner {
+        ClientInner {
             endpoint_table: Arc::clone(&all.endpoint_table),
-            endpoints: endpoint..endpoint + 1,
+            endpoints,
             given: 1,
             current: AtomicUsize::new(0),
             prefers_leader: false,
@@ -385,6 +408,7 @@ impl Client {
             signer_timeout: all.signer_timeout,
             cluster: Arc::default(),
             passes: Arc::clone(&all.passes),
+            policies: Arc::clone(&all.policies),
             heads: all.heads.clone(),
             contact: all.contact,
             was_answered: AtomicBool::new(false),
@@ -393,11 +417,7 @@ impl Client {
             clock_skew_ms: AtomicU64::new(0),
             confirms_time: false,
             entropy: Arc::clone(&all.entropy),
-        };
-        all.endpoints
-            .clone()
-            .map(|endpoint| Self { shared: Arc::new(alone(endpoint)), readers: self.readers.clone() })
-            .collect()
+        }
     }
 
     /// The envelope of a new transaction: this ledger, a fresh nonce, and the end of its validity.
@@ -451,7 +471,7 @@ impl Client {
         Ok((self.context_in(&cluster), ObservedHead(head)))
     }
 
-    pub(crate) fn policy(&self) -> &RetryPolicy {
+    pub(crate) fn retry_policy(&self) -> &RetryPolicy {
         &self.shared.policy
     }
 

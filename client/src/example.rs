@@ -1,10 +1,14 @@
 //! The hidden setup of the examples in [`crate::settle`].
 
-use futures::future::LocalBoxFuture;
+use std::time::Duration;
 
-use crate::Key;
+use futures::future::LocalBoxFuture;
+pub use ledger::policy::Policy;
+use ledger::policy::Quorum;
+
 use crate::settle::{Account, Asset, Error, Ledger, Trade};
 use crate::testkit::LocalLedger;
+use crate::{Key, KeySigner, sign_policy_change};
 
 /// An in-memory ledger on which Alice holds 1,000 USD and Bob holds 50 BOND.
 #[derive(Debug)]
@@ -47,13 +51,29 @@ impl Example {
     }
 }
 
+/// Gives a party a recovery key, which starts a recovery with a delay of one minute.
+///
+/// # Errors
+/// If the account lacks the party's founding key.
+pub async fn start_recovery(ledger: &Ledger, account: &Account) -> Result<(), Error> {
+    let (party, key) = (account.party(), Key::from_seed([8; 32]));
+    let policy =
+        Policy::single(party.into()).with_recovery(Quorum::new(1, [key.public_key()]), Duration::from_secs(60));
+    let mut change = ledger.policy(party).await?.set(policy)?;
+    account.sign_policy_change(&mut change).await?;
+    sign_policy_change(&mut change, &key).await?;
+    let mut change = ledger.change_policy(&change).await?.start_recovery(Policy::single(key.public_key()))?;
+    sign_policy_change(&mut change, &key).await?;
+    ledger.change_policy(&change).await.map(drop)
+}
+
 /// Runs a block with the named fields of [`Example`] as variables.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! example {
     ($($name:ident),* => $body:block) => {{
         use std::time::Duration;
-        use $crate::{Key, TlsFiles, settle::*};
+        use $crate::{Key, KeySigner, TlsFiles, example::Policy, settle::*, sign_policy_change};
         $crate::example::Example::run(|example| {
             Box::pin(async move {
                 let $crate::example::Example { $($name,)* .. } = example;

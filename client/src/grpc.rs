@@ -195,6 +195,9 @@ impl LedgerApi for GrpcNode {
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
     unary!(get_asset_status, GetAssetRequest, AssetStatus);
     unary!(get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);
+    unary!(get_policies, GetPoliciesRequest, GetPoliciesResponse);
+    unary!(list_policy_changes, ListPolicyChangesRequest, ListPolicyChangesResponse);
+    unary!(get_policy_statement, GetPolicyStatementRequest, GetPolicyStatementResponse);
     streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);
     streaming!(stub: watch_events, WatchEventsRequest, EventStream);
     streaming!(proofs: watch_evidence, WatchEvidenceRequest, EvidenceStream);

@@ -7,7 +7,7 @@
 //! [`Account`] combines these for one key. A [`SwapOffer`] lets two parties sign one transaction. [`testkit`] runs a whole ledger in the process, for tests.
 //!
 //! Invariants:
-//! 1. A retry sends the same bytes, so a transaction happens at most once, however often and by whomever it is sent.
+//! 1. A retry sends the same body, so a transaction happens at most once, however often and by whomever it is sent.
 //! 2. An [`Outcome`] is definite, or it is `Unknown` and carries the token that resolves it.
 //! 3. No call to a node outlives its deadline.
 //! 4. A client uses one ledger, in one incarnation, whatever its endpoints lead to.
@@ -19,6 +19,7 @@
 
 mod key;
 mod signer;
+mod policy;
 mod amount;
 mod total;
 mod text;
@@ -80,6 +81,9 @@ pub use legs::{allocations_to_settle, refundable_prefix};
 pub use netted::{NettedTrade, as_netted_payment, check_netting};
 pub use outcome::{Outcome, Unresolved};
 pub use outputs::{allocations_of, outputs_of};
+pub use policy::{
+    ChangeOutcome, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, SigningContent, sign_policy_change,
+};
 pub use prepared::{Prepared, SignatureFault, SignedTransaction, expected_outputs, group};
 pub use proof::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof};
 pub use proto::addressee::{Addressee, LedgerMismatch};

@@ -3,15 +3,17 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
-use ledger::transaction::{ReceivedTransaction, SIGNATURE_BYTES};
-use ledger::{LogTime, OutcomeRecord, OutputId, Rejection, Signature, TransactionId};
-use proto::Problem;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{LogTime, OutcomeRecord, OutputId, Rejection, TransactionId};
 use proto::convert::Decision;
+use proto::{Problem, ProblemKind};
 
-use crate::prepared::SignedTransaction;
+use crate::prepared::{SignedTransaction, UNSIGNED};
 
 /// The field that a problem names if a transaction is valid for too long.
 pub(crate) const VALID_UNTIL: &str = "valid_until";
+/// The kind of resource in the problem of a transaction that a signing policy does not admit.
+const AUTHORIZATION: &str = "authorization";
 /// How often a transaction is rebuilt for its validity or its head. Once is enough, unless a lagging node reports an old limit or head.
 pub(crate) const REBUILDS_MAX: u32 = 3;
 
@@ -53,6 +55,39 @@ impl Outcome {
         Self::Unknown { token, problem: cause.with_unknown_outcome() }
     }
 
+    /// The outcome of a transaction that a signing policy does not admit, and that can still be signed again.
+    pub(crate) fn unauthorised(token: Unresolved, message: String) -> Self {
+        let resource = Some((AUTHORIZATION.to_owned(), token.transaction().to_string()));
+        Self::Unknown { token, problem: Problem { resource, ..Problem::new(ProblemKind::OutcomeUnknown, message) } }
+    }
+
+    /// The outcome of the member that caused a rejection, or else of the last member.
+    pub(crate) fn of_group(outcomes: Vec<Self>) -> Self {
+        let is_own = |outcome: &Self| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
+        outcomes.into_iter().max_by_key(is_own).expect("a submission has as many outcomes as members")
+    }
+
+    /// Whether the transaction got no log position because of its signatures.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unauthorised(&self) -> bool {
+        match self {
+            Self::Rejected { rejection, record: None } => {
+                matches!(
+                    rejection,
+                    Rejection::SignatureInvalid { .. } | Rejection::GroupMemberRejected { code: 126, .. }
+                )
+            }
+            Self::Unknown { problem, .. } => problem.resource.as_ref().is_some_and(|(kind, _)| kind == AUTHORIZATION),
+            Self::Committed { .. } | Self::Rejected { .. } | Self::Refused { .. } => false,
+        }
+    }
+
+    /// The token, if the outcome is unknown until a signer signs with its current keys or the transaction expires.
+    pub(crate) fn awaited_signature(&self) -> Option<&Unresolved> {
+        if let Self::Unknown { token, .. } = self { self.is_unauthorised().then_some(token) } else { None }
+    }
+
     pub(crate) fn of_decision(decision: Decision, token: impl FnOnce() -> Unresolved) -> Self {
         match decision {
             Decision::Sequenced { record, batch } => match &record.outcome {
@@ -62,6 +97,11 @@ impl Outcome {
                 }
             },
             Decision::Rejected(rejection) => Self::Rejected { rejection, record: None },
+            Decision::Unknown(problem) if problem.kind == ProblemKind::Forbidden => {
+                let message =
+                    format!("{problem}. The transaction can still commit if it is signed again before it expires");
+                Self::unauthorised(token(), message)
+            }
             Decision::Unknown(problem) => Self::unknown(token(), problem),
         }
     }
@@ -154,13 +194,20 @@ impl Unresolved {
     /// Whether it is an accepted swap, with zeros in the place of the other party's signature.
     pub(crate) fn lacks_a_signature(&self) -> bool {
         let [only] = self.members.as_slice() else { return false };
-        let is_blank = |signature: &Signature| *signature.as_bytes() == [0; SIGNATURE_BYTES];
-        ReceivedTransaction::decode(only).is_ok_and(|received| received.transaction().signatures.iter().any(is_blank))
+        ReceivedTransaction::decode(only).is_ok_and(|received| received.authorizations().any(|it| *it == UNSIGNED))
     }
 
+    /// Whether every signature was made by the key that it names. That key may have been retired.
+    pub(crate) fn has_valid_signatures(&self) -> bool {
+        let is_valid = |received: ReceivedTransaction| received.claims().all(|(_, claim)| claim.holds());
+        self.members.iter().all(|bytes| ReceivedTransaction::decode(bytes).is_ok_and(is_valid))
+    }
+
+    /// The parties that sign, or the party whose policy changes.
     pub(crate) fn signers(&self) -> Vec<ledger::Party> {
         let received = self.members.get(self.position()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        received.map(|received| received.into_transaction().body.signers).unwrap_or_default()
+        let Some(received) = received else { return Vec::new() };
+        received.policy_change().map_or_else(|| received.transaction().body.signers.clone(), |it| vec![it.change.party])
     }
 
     pub(crate) fn position(&self) -> usize {
@@ -223,6 +270,10 @@ impl SignedSubmission {
             ids: members.iter().map(SignedTransaction::id).collect(),
             valid_until: members.iter().map(SignedTransaction::valid_until).max().unwrap_or_default(),
         }
+    }
+
+    pub(crate) fn last_member(&self) -> Unresolved {
+        Unresolved::of(self, self.members.len() - 1)
     }
 
     pub(crate) fn bytes_len(&self) -> usize {

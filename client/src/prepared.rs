@@ -6,7 +6,11 @@ use bytes::Bytes;
 use ledger::check::LedgerIdentity;
 use ledger::effects::Effects;
 use ledger::identifier::canonical_bytes;
-use ledger::signature::{SignatureClaim, transaction_message};
+use ledger::policy::{
+    Authorization, KeyClaim, KeySignatures, PolicyId, PublicKey, SIGNATURES_MAX, authorization_message,
+};
+use ledger::rejection::Counted;
+use ledger::signature::transaction_message;
 use ledger::transaction::{Origin, ReceivedTransaction, SIGNATURE_BYTES};
 use ledger::view::{LiveOutput, Place};
 use ledger::{
@@ -19,6 +23,11 @@ use crate::context::{Context, ObservedHead};
 use crate::key::Key;
 use crate::outcome::Unresolved;
 
+/// Stands for a missing signature.
+pub(crate) const UNSIGNED: Authorization = Authorization::FoundingKey(Signature::from_bytes([0; SIGNATURE_BYTES]));
+/// The tag of format 2, and the length of its list of authorizations.
+const EXTENSION_HEADER_BYTES: usize = 5;
+
 /// A transaction that passes every order-free rule, but still lacks signatures.
 #[derive(Debug, Clone)]
 pub struct Prepared {
@@ -26,7 +35,9 @@ pub struct Prepared {
     id: TransactionId,
     /// The transaction's canonical bytes. The signatures are at the end, and are zeros here.
     unsigned: Vec<u8>,
-    signatures: BTreeMap<Party, Signature>,
+    signatures: BTreeMap<Party, Authorization>,
+    size_bytes: usize,
+    size_bytes_max: usize,
 }
 
 /// Why a signature is not accepted.
@@ -61,8 +72,21 @@ impl Prepared {
         let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); body.signers.len()];
         let (received, unsigned) = ReceivedTransaction::encode(Transaction { body, signatures });
         check::check_structure(&received, identity, limits)?;
-        let id = received.id();
-        Ok(Self { body: received.into_transaction().body, id, unsigned, signatures: BTreeMap::new() })
+        let (id, size_bytes, size_bytes_max) = (received.id(), unsigned.len(), limits.transaction_bytes_max);
+        let body = received.into_transaction().body;
+        Ok(Self { body, id, unsigned, signatures: BTreeMap::new(), size_bytes, size_bytes_max })
+    }
+
+    /// Reads a signed transaction, so that a party can replace its signatures. `None` if it is invalid or changes a policy.
+    pub(crate) fn of_signed(bytes: &[u8], limits: &Limits) -> Option<Self> {
+        let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.policy_change().is_none())?;
+        let body = &received.transaction().body;
+        let identity = LedgerIdentity { cluster: body.cluster, group: body.group };
+        let mut prepared = Self::check(body.clone(), &identity, limits).ok()?;
+        for (party, authorization) in body.signers.iter().zip(received.authorizations()) {
+            prepared = prepared.add_authorization(*party, authorization.into_owned()).ok()?;
+        }
+        Some(prepared)
     }
 
     /// Prepares a command: the ledger chooses its inputs when it applies it.
@@ -141,10 +165,10 @@ impl Prepared {
         canonical_bytes(&self.body)
     }
 
-    /// Size of the signed transaction, in bytes.
+    /// Size of the signed transaction, in bytes. It assumes one signature for each party that has not signed yet.
     #[must_use]
     pub const fn size_bytes(&self) -> usize {
-        self.unsigned.len()
+        self.size_bytes
     }
 
     /// The parties that have to sign, ascending.
@@ -163,35 +187,111 @@ impl Prepared {
     ///
     /// # Errors
     /// If the key's party is not a signer.
-    pub fn sign(mut self, key: &Key) -> Result<Self, SignatureFault> {
+    pub fn sign(self, key: &Key) -> Result<Self, SignatureFault> {
         let party = key.party();
         self.expect_signer(&party)?;
-        self.signatures.insert(party, key.signing_key().sign(&self.message()));
-        Ok(self)
+        let signature = key.signing_key().sign(&self.message());
+        Ok(self.with_verified(party, Authorization::FoundingKey(signature)))
     }
 
     /// Adds a signature that was made elsewhere.
     ///
     /// # Errors
     /// If the party is not a signer, or the signature is not valid for this transaction.
-    pub fn add_signature(mut self, signer: Party, signature: Signature) -> Result<Self, SignatureFault> {
-        self.expect_signer(&signer)?;
-        if !(SignatureClaim { signer, message: self.message(), signature }).holds() {
-            return Err(SignatureFault::False(signer));
+    pub fn add_signature(self, signer: Party, signature: Signature) -> Result<Self, SignatureFault> {
+        self.add_authorization(signer, Authorization::FoundingKey(signature))
+    }
+
+    /// The message that a party's spend keys sign under this policy.
+    #[must_use]
+    pub fn policy_message(&self, party: &Party, policy: &PolicyId) -> [u8; 48] {
+        authorization_message(&self.id, self.body.atomic.as_ref(), party, policy)
+    }
+
+    /// Adds one key's signature of [`Self::policy_message`], and discards the party's signatures under any other policy. The
+    /// party counts as signed from its first key on: the caller must collect a quorum.
+    ///
+    /// # Errors
+    /// If the party is not a signer, or the signature is not valid for this key and transaction.
+    pub fn add_policy_signature(
+        mut self,
+        party: Party,
+        policy: PolicyId,
+        key: PublicKey,
+        signature: Signature,
+    ) -> Result<Self, SignatureFault> {
+        self.expect_signer(&party)?;
+        let signature = key.normalize(signature);
+        if !key.verifies(&self.policy_message(&party, &policy), &signature) {
+            return Err(SignatureFault::False(party));
         }
-        self.signatures.insert(signer, signature);
-        Ok(self)
+        let mut signatures = match self.signatures.remove(&party) {
+            Some(Authorization::Policy { id, signatures }) if id == policy => signatures,
+            Some(_) | None => KeySignatures::new(),
+        };
+        signatures.insert(key, signature);
+        Ok(self.with_verified(party, Authorization::Policy { id: policy, signatures }))
     }
 
-    pub(crate) fn signature_of(&self, party: &Party) -> Option<Signature> {
-        self.signatures.get(party).copied()
+    /// Replaces a party's signatures.
+    ///
+    /// # Errors
+    /// As [`Self::add_signature`].
+    #[doc(hidden)]
+    pub fn add_authorization(self, party: Party, authorization: Authorization) -> Result<Self, SignatureFault> {
+        self.expect_signer(&party)?;
+        let claims = authorization.claims(&self.id, self.body.atomic.as_ref(), &party);
+        if claims.is_empty() || !claims.iter().all(KeyClaim::holds) {
+            return Err(SignatureFault::False(party));
+        }
+        Ok(self.with_verified(party, authorization))
     }
 
-    fn message(&self) -> [u8; 48] {
+    /// A party's signatures so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authorization_of(&self, party: &Party) -> Option<&Authorization> {
+        self.signatures.get(party)
+    }
+
+    pub(crate) fn with_verified(mut self, party: Party, authorization: Authorization) -> Self {
+        self.signatures.insert(party, authorization);
+        self.size_bytes = self.unsigned.len();
+        if self.uses_policies() {
+            let extra: usize = self.authorizations().map(|it| canonical_bytes(it).len() - SIGNATURE_BYTES).sum();
+            self.size_bytes += EXTENSION_HEADER_BYTES + extra;
+        }
+        self
+    }
+
+    fn uses_policies(&self) -> bool {
+        self.signatures.values().any(|authorization| matches!(authorization, Authorization::Policy { .. }))
+    }
+
+    fn authorizations(&self) -> impl Iterator<Item = &Authorization> {
+        static MISSING: Authorization = UNSIGNED;
+        self.body.signers.iter().map(|party| self.signatures.get(party).unwrap_or(&MISSING))
+    }
+
+    /// Checks the limits that the signatures of policies can make a transaction exceed.
+    pub(crate) fn check_size(&self) -> Result<(), BuildFault> {
+        let count = self.authorizations().map(Authorization::signature_count).sum();
+        let [bytes, bytes_max, count, count_max] = [self.size_bytes, self.size_bytes_max, count, SIGNATURES_MAX]
+            .map(|it| u64::try_from(it).unwrap_or(u64::MAX));
+        if bytes > bytes_max {
+            return Err(Rejection::TooLarge { bytes, bytes_max }.into());
+        }
+        if count > count_max {
+            return Err(Rejection::TooMany { counted: Counted::Signers, count, count_max }.into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn message(&self) -> [u8; 48] {
         transaction_message(&self.id, self.body.atomic.as_ref())
     }
 
-    fn expect_signer(&self, party: &Party) -> Result<(), SignatureFault> {
+    pub(crate) fn expect_signer(&self, party: &Party) -> Result<(), SignatureFault> {
         let named = self.body.signers.binary_search(party).is_ok();
         if named { Ok(()) } else { Err(SignatureFault::NotASigner(*party)) }
     }
@@ -215,11 +315,17 @@ impl Prepared {
 
     /// The transaction with zeros in the place of missing signatures, and its body.
     pub(crate) fn into_partly_signed(self) -> (SignedTransaction, Body) {
+        if self.uses_policies() {
+            let authorizations = self.authorizations().cloned().collect();
+            let (received, bytes) = ReceivedTransaction::encode_authorized(self.body, authorizations);
+            let body = received.into_transaction().body;
+            return (SignedTransaction { id: self.id, valid_until: body.valid_until, bytes: bytes.into() }, body);
+        }
         let mut bytes = self.unsigned;
         let signatures_at = bytes.len().saturating_sub(self.body.signers.len() * SIGNATURE_BYTES);
         let slots = bytes.get_mut(signatures_at..).unwrap_or_default().chunks_exact_mut(SIGNATURE_BYTES);
         for (slot, signer) in slots.zip(&self.body.signers) {
-            if let Some(signature) = self.signatures.get(signer) {
+            if let Some(Authorization::FoundingKey(signature)) = self.signatures.get(signer) {
                 slot.copy_from_slice(signature.as_bytes());
             }
         }
@@ -277,6 +383,10 @@ pub struct SignedTransaction {
 }
 
 impl SignedTransaction {
+    pub(crate) fn of_encoded((received, bytes): (ReceivedTransaction, Vec<u8>)) -> Self {
+        Self { id: received.id(), valid_until: received.transaction().body.valid_until, bytes: bytes.into() }
+    }
+
     /// Reads a transaction that was signed elsewhere.
     ///
     /// # Errors

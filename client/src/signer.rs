@@ -1,16 +1,19 @@
 //! The seam between those who build transactions and the place where a party's key is kept.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use ledger::policy::ReadCredential;
 use ledger::{Party, Pass, UnsignedPass};
 use proto::{Problem, ProblemKind};
 
 use crate::key::Key;
+use crate::policy::KeySigner;
 use crate::prepared::Prepared;
 
-/// Signs for one party: a [`Key`] in this process, or an external key service.
+/// Signs for one party: a [`Key`] in this process, a [`crate::PolicySigner`], or an external key service.
 ///
 /// The SDK drops a call that exceeds [`crate::ClientBuilder::signer_timeout`], and sends nothing if the signer returns a
 /// different transaction.
@@ -27,6 +30,18 @@ pub trait Signer: Send + Sync + Debug + 'static {
     fn sign_pass(&self, _pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         ready(Err(Problem::new(ProblemKind::Unsupported, "this signer cannot sign read credentials"))).boxed()
     }
+
+    /// Signs a read credential. The default calls [`Self::sign_pass`], which suffices for a party without a policy. A signer that
+    /// wraps another must forward this call.
+    fn sign_read_credential(&self, content: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
+        self.sign_pass(content).map(|signed| signed.map(ReadCredential::from)).boxed()
+    }
+
+    /// The signer's keys, if they can also sign policy changes.
+    #[doc(hidden)]
+    fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {
+        Vec::new()
+    }
 }
 
 impl Signer for Key {
@@ -40,5 +55,9 @@ impl Signer for Key {
 
     fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         ready(Ok(pass.sign(self.signing_key()))).boxed()
+    }
+
+    fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {
+        vec![Arc::new(self.clone())]
     }
 }

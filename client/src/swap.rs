@@ -13,6 +13,7 @@ mod check;
 mod encoding;
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::policy::Authorization;
 use ledger::transaction::{ReceivedTransaction, SIGNATURE_BYTES};
 use ledger::view::{LiveOutput, Place};
 use ledger::{
@@ -88,10 +89,10 @@ pub struct SwapOffer {
 
 /// The answer to an offer: the whole transaction, signed by the party that accepts. Until the offer's `valid_until`, the party
 /// that offered can make it happen.
-#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SwapAcceptance {
     body: Body,
-    signature: Signature,
+    authorization: Authorization,
 }
 
 impl SwapOffer {
@@ -182,7 +183,7 @@ impl SwapOffer {
     }
 
     /// For the party that made this offer: the accepted transaction, checked and ready for the last signature. The offer must
-    /// be the party's own copy, not one that came back with the acceptance.
+    /// be the party's own copy, not one that came back with the acceptance. Also call [`crate::Client::check_acceptance`].
     ///
     /// # Errors
     /// If the transaction does anything else than settle the offer's terms out of its share, or the signature is false.
@@ -190,7 +191,7 @@ impl SwapOffer {
         let other = self.check(context)?;
         check::before_signing(&acceptance.body, self, &self.share)?;
         let prepared = Prepared::check(acceptance.body.clone(), &context.identity, &context.limits);
-        Ok(prepared.map_err(BuildFault::from)?.add_signature(other, acceptance.signature)?)
+        Ok(prepared.map_err(BuildFault::from)?.add_authorization(other, acceptance.authorization.clone())?)
     }
 }
 
@@ -200,8 +201,16 @@ impl SwapAcceptance {
     /// # Errors
     /// If it has not.
     pub fn new(signed: &Prepared, party: &Party) -> Result<Self, SignatureFault> {
-        let signature = signed.signature_of(party).ok_or_else(|| SignatureFault::Missing(vec![*party]))?;
-        Ok(Self { body: signed.body().clone(), signature })
+        let authorization =
+            signed.authorization_of(party).cloned().ok_or_else(|| SignatureFault::Missing(vec![*party]))?;
+        Ok(Self { body: signed.body().clone(), authorization })
+    }
+
+    /// The accepting party's signatures.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn authorization(&self) -> &Authorization {
+        &self.authorization
     }
 
     /// As [`SwapOffer::verify`], for an offering party that has lost its offer in a restart. The party cannot tell which of its

@@ -12,7 +12,7 @@ use super::{Account, AccountFault, SubmitObserver, outputs_of};
 use crate::build_fault::BuildFault;
 use crate::builder::TransactionBuilder;
 use crate::client::OperationKeys;
-use crate::outcome::{Outcome, REBUILDS_MAX, SignedSubmission, Unresolved, lost_input};
+use crate::outcome::{Outcome, REBUILDS_MAX, SignedSubmission, lost_input};
 use crate::prepared::Prepared;
 use crate::wallet::Claim;
 
@@ -77,7 +77,7 @@ impl Account {
             let members = build(&mut self.client.begin().await?, &inputs)?;
             let submission = self.sign(members).await?;
             if let Some(SubmitObserver(observe)) = &self.observer {
-                observe(&last_member(&submission));
+                observe(&submission.last_member());
             }
             let outcome = self.submit(submission, claims).await;
             let lost = outcome.rejection().and_then(lost_input);
@@ -114,16 +114,20 @@ impl Account {
             if member.required_signers().contains(&self.party()) {
                 member = self.client.sign_with(&*self.signer, member).await?;
             }
-            signed.push(member.finish()?);
+            member.check_size()?;
+            signed.push(member);
         }
+        // a signer that only collects transactions for signing elsewhere must see the whole group
+        let signed = signed.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
         Ok(SignedSubmission::of(&signed))
     }
 
     /// Submits in a separate task, so that the claims last until the outcome even if the caller stops waiting.
     pub(super) async fn submit(&self, submission: SignedSubmission, claims: Vec<Claim>) -> Outcome {
-        let (Self { client, wallet, queues, .. }, sent) = (self.clone(), submission.clone());
+        let (Self { client, wallet, signer, queues, .. }, sent) = (self.clone(), submission.clone());
         let task = seams::tasks::spawn(Parent::current().carry(async move {
-            let outcome = outcome_of_group(client.submit_until(&sent, client.deadline()).await);
+            let outcome = Outcome::of_group(client.submit_until(&sent, client.deadline()).await);
+            let outcome = client.reauthorize_group(sent, &[signer], outcome).await;
             client.learn_time(&outcome);
             if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = &outcome {
                 // the outcome is final, so a lagging wallet must not delay it for long
@@ -135,17 +139,7 @@ impl Account {
             outcome
         }));
         task.await.unwrap_or_else(|stopped| {
-            Outcome::unknown(last_member(&submission), Problem::new(ProblemKind::Cancelled, stopped.to_string()))
+            Outcome::unknown(submission.last_member(), Problem::new(ProblemKind::Cancelled, stopped.to_string()))
         })
     }
-}
-
-fn last_member(submission: &SignedSubmission) -> Unresolved {
-    Unresolved::of(submission, submission.members.len() - 1)
-}
-
-/// The outcome of the member that caused a rejection, or else of the last member.
-fn outcome_of_group(outcomes: Vec<Outcome>) -> Outcome {
-    let is_own = |outcome: &Outcome| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
-    outcomes.into_iter().max_by_key(is_own).expect("a submission has as many outcomes as members")
 }

@@ -200,11 +200,13 @@ impl Client {
         };
         let refusal = PassRefusal::of(&problem).filter(|refusal| self.shared.passes.note_refusal(*refusal));
         failed.refused_passes += u32::from(refusal.is_some());
+        // a policy can change again while a credential is being renewed
+        let refusals_max = self.endpoints() + if self.shared.policies.is_empty() { 0 } else { 2 };
         match problem.retry() {
             // the client has just learned that the ledger is private
             _ if refusal == Some(PassRefusal::Needed) && failed.refused_passes == 1 => return Ok(Duration::ZERO),
             // that node's clock may be wrong, or this one
-            _ if refusal == Some(PassRefusal::Invalid) && failed.refused_passes <= self.endpoints() => {
+            _ if refusal == Some(PassRefusal::Invalid) && failed.refused_passes <= refusals_max => {
                 self.doubt_limits();
                 self.leave_endpoint(position);
             }

@@ -8,6 +8,7 @@ use ledger::{
     Allocation, AssetType, Contract, LogTime, Origin, Party, Quantity, Rejection, Sequence, TermsId, TransactionId,
 };
 use proto::{Problem, ProblemKind};
+use seams::compiled_once;
 use tokio::time::{Instant, sleep_until};
 
 use super::Client;
@@ -21,8 +22,24 @@ const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl Client {
-    /// Looks the transaction up until it has an outcome, or until the deadline. It lacks a signature, so it is never sent: its
-    /// rejection would say nothing about the copy that has all of them.
+    /// Makes a batch, which brings log time up to date on an idle ledger. The batch holds one rejected transaction without signers.
+    ///
+    /// # Errors
+    /// If no node confirms the batch before the client's deadline.
+    #[compiled_once]
+    pub async fn advance_log_time(&self) -> Result<(), Problem> {
+        let unbuildable =
+            || Problem::new(ProblemKind::DoubtfulAnswer, "the node reports limits that allow no transaction");
+        let outcome = self.submit(&probe(self.context().await?).ok_or_else(unbuildable)?).await;
+        self.learn_time(&outcome);
+        match outcome {
+            Outcome::Committed { .. } | Outcome::Rejected { .. } => Ok(()),
+            Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => Err(problem),
+        }
+    }
+
+    /// Looks the transaction up until it has an outcome, or until the deadline. It lacks a current signature, so it is not sent:
+    /// its rejection would say nothing about a copy that has all of them.
     pub(super) async fn await_other_signer(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         let mut pause = PAUSE_MIN;
         loop {
@@ -33,7 +50,7 @@ impl Client {
                 return Outcome::Rejected { rejection: Rejection::Expired { log_time: self.now() }, record: None };
             }
             if self.now() >= token.valid_until()
-                && self.advance_log_time(token.valid_until(), deadline).await
+                && self.reach_log_time(token.valid_until(), deadline).await
                 && let Some(outcome) = self.look_up(token, deadline).await
             {
                 return outcome;
@@ -51,7 +68,7 @@ impl Client {
 
     /// Log time stands still on an idle ledger. This has a transaction ordered that can only be rejected, and returns whether log
     /// time has reached `time` by that.
-    pub(crate) async fn advance_log_time(&self, time: LogTime, deadline: Instant) -> bool {
+    pub(crate) async fn reach_log_time(&self, time: LogTime, deadline: Instant) -> bool {
         let Ok(context) = self.context().await else { return false };
         let Some(probe) = probe(Context { valid_until: time, ..context }) else { return false };
         let outcomes = self.submit_until(&SignedSubmission::of(&[probe]), deadline).await;

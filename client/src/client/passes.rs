@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use ledger::identifier::canonical_bytes;
 use ledger::pass::{PassFault, VALIDITY_MS_MAX};
+use ledger::policy::{PolicyId, ReadCredential};
 use ledger::{LogTime, Party, Pass, UnsignedPass};
 use proto::convert::Consistency;
 use proto::privacy::PassRefusal;
@@ -20,6 +20,7 @@ use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 
 use super::Client;
+use crate::policy::has_retired_keys;
 use crate::signer::Signer;
 
 /// How long the client's own passes are valid, in milliseconds. They are renewed when half of that has passed.
@@ -33,13 +34,17 @@ pub(super) struct Passes {
     is_private: AtomicBool,
     separates_counterparties: AtomicBool,
     conceals_balances: AtomicBool,
+    /// Set after a node has refused a credential, which a policy change may have revoked.
+    doubts_policies: AtomicBool,
     parties: Mutex<BTreeMap<Party, PassSource>>,
 }
 
 #[derive(Debug, Default)]
 struct PassSource {
     signer: Option<Arc<dyn Signer>>,
-    pass: Option<Pass>,
+    pass: Option<ReadCredential>,
+    /// The policy under which the signer was found to have no key that may read.
+    retired_by: Option<PolicyId>,
     /// Held during a renewal, so that one signature serves all calls.
     renewing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -60,6 +65,10 @@ impl Passes {
         self.parties.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn signer_of(&self, party: &Party) -> Option<Arc<dyn Signer>> {
+        self.lock().get(party)?.signer.clone()
+    }
+
     pub(super) fn note_private(&self) {
         self.is_private.store(true, Ordering::Relaxed);
     }
@@ -69,6 +78,7 @@ impl Passes {
         self.note_private();
         let mut parties = self.lock();
         if refusal == PassRefusal::Invalid {
+            self.doubts_policies.store(true, Ordering::Relaxed);
             parties.values_mut().filter(|source| source.signer.is_some()).for_each(|source| source.pass = None);
         }
         !parties.is_empty()
@@ -79,7 +89,24 @@ impl Client {
     /// Lets the client read what concerns a signer's party, if the ledger is private. Accounts and strategies do this themselves.
     pub fn read_for(&self, signer: Arc<dyn Signer>) {
         let party = signer.party();
-        self.shared.passes.lock().entry(party).or_default().signer = Some(signer);
+        self.watch_policy(party);
+        let keys = signer.key_signers();
+        let is_retired = self
+            .known_policy(&party)
+            .is_some_and(|state| !keys.is_empty() && !keys.iter().any(|key| state.policy.may_read(&key.public_key())));
+        let mut parties = self.shared.passes.lock();
+        let source = parties.entry(party).or_default();
+        // opening an account with a retired key must not break the reads of the party's other accounts
+        if !is_retired || source.signer.is_none() {
+            (source.signer, source.retired_by) = (Some(signer), None);
+        }
+    }
+
+    /// Discards a party's signer and read credential.
+    #[doc(hidden)]
+    pub fn stop_reading_for(&self, party: &Party) {
+        self.shared.passes.lock().remove(party);
+        self.shared.policies.stop_watching(party);
     }
 
     /// Lets the client read for a party that signs elsewhere, until the pass expires. Of two passes, the longer one is kept.
@@ -87,15 +114,22 @@ impl Client {
     /// # Errors
     /// If its party has not signed it. Its ledger and time are checked whenever it is needed: see [`Self::can_read_for`].
     pub fn add_pass(&self, pass: Pass) -> Result<(), PassFault> {
+        self.add_read_credential(pass.into())
+    }
+
+    /// As [`Self::add_pass`], for a party with or without a policy. A credential of a newer policy replaces one of an older policy.
+    ///
+    /// # Errors
+    /// If the signature is invalid. Only a node can tell whether the key may read for the party.
+    pub fn add_read_credential(&self, pass: ReadCredential) -> Result<(), PassFault> {
         if !pass.claim().holds() {
             return Err(PassFault::FalseSignature);
         }
+        let rank = |pass: &ReadCredential| (policy_version(pass), pass.content.valid_until);
         let now = self.now();
         let mut parties = self.shared.passes.lock();
         let known = &mut parties.entry(pass.content.party).or_default().pass;
-        if known
-            .is_none_or(|known| known.content.valid_until < pass.content.valid_until || !self.is_usable(&known, now))
-        {
+        if known.is_none_or(|known| rank(&known) < rank(&pass) || !self.is_usable(&known, now)) {
             *known = Some(pass);
         }
         Ok(())
@@ -153,8 +187,10 @@ impl Client {
     /// Whether the client has a party's signer or a valid pass of it, or knows of no need for them.
     #[must_use]
     pub fn can_read_for(&self, party: &Party) -> bool {
+        let is_retired = self.is_retired(party);
         let is_ready = |source: &PassSource| {
-            source.signer.is_some() || source.pass.is_some_and(|pass| self.is_usable(&pass, self.now()))
+            (source.signer.is_some() && !is_retired)
+                || source.pass.is_some_and(|pass| self.is_usable(&pass, self.now()))
         };
         !self.is_known_private() || self.shared.passes.lock().get(party).is_some_and(is_ready)
     }
@@ -185,7 +221,16 @@ impl Client {
             && !flaws::is_planted(flaws::Flaw::BalanceShown)
     }
 
-    fn is_usable(&self, pass: &Pass, at: LogTime) -> bool {
+    fn is_usable(&self, pass: &ReadCredential, at: LogTime) -> bool {
+        self.is_valid(pass, at) && !self.is_revoked(pass)
+    }
+
+    fn is_revoked(&self, pass: &ReadCredential) -> bool {
+        let state = self.known_policy(&pass.content.party);
+        state.is_some_and(|state| policy_version(pass) <= state.id.version && !pass.is_current(Some(&state)))
+    }
+
+    fn is_valid(&self, pass: &ReadCredential, at: LogTime) -> bool {
         // before a node has been reached, only the time can be told
         let ledger = self.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
         pass.content.valid_until > at
@@ -203,12 +248,35 @@ impl Client {
             (Readers::OrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
             (_, None) => self.shared.passes.lock().keys().copied().collect(),
         };
+        if self.shared.passes.doubts_policies.load(Ordering::Relaxed) {
+            // The refusal does not say whose credential is revoked. If this read fails, the node refuses the call again.
+            let all: Vec<Party> = self.shared.passes.lock().keys().copied().collect();
+            let _read = self.policies(&all, Consistency::Local).await;
+            self.shared.passes.doubts_policies.store(false, Ordering::Relaxed);
+        }
+        // one party's retired keys must not fail the reads of the others
+        let needs_all = parties.len() == 1 || matches!(readers, Readers::Named([_, ..]));
         for signer in self.due(&parties) {
-            self.renew(signer).await?;
+            if needs_all || !self.is_retired(&signer.party()) {
+                match self.renew(signer).await {
+                    Err(problem) if !needs_all && has_retired_keys(&problem) => {}
+                    renewed => renewed?,
+                }
+            }
         }
         let (known, now) = (self.shared.passes.lock(), self.now());
-        let passes = parties.iter().filter_map(|party| known.get(party)?.pass).filter(|pass| self.is_usable(pass, now));
-        Ok(passes.map(|pass| canonical_bytes(&pass).into()).collect())
+        let shown = |source: &PassSource| {
+            // if the policy has changed since the renewal, the node's refusal causes another one
+            let is_renewable = source.signer.is_some() && source.retired_by.is_none();
+            source.pass.filter(|pass| self.is_valid(pass, now) && (needs_all || is_renewable || !self.is_revoked(pass)))
+        };
+        let passes = parties.iter().filter_map(|party| shown(known.get(party)?));
+        Ok(passes.map(|pass| pass.encode().into()).collect())
+    }
+
+    fn is_retired(&self, party: &Party) -> bool {
+        let retired_by = self.shared.passes.lock().get(party).and_then(|source| source.retired_by);
+        self.known_policy(party).is_some_and(|state| Some(state.id) == retired_by)
     }
 
     /// The signers of those parties that need a new pass.
@@ -239,6 +307,8 @@ impl Client {
             let signed = client.sign_pass_with(&*signer, unsigned).await;
             let mut known = client.shared.passes.lock();
             let source = known.entry(party).or_default();
+            let is_retired = signed.as_ref().is_err_and(has_retired_keys);
+            source.retired_by = client.known_policy(&party).filter(|_| is_retired).map(|state| state.id);
             match signed {
                 Err(problem) if problem.kind == ProblemKind::Unsupported => source.signer = None,
                 signed => source.pass = Some(signed?),
@@ -279,6 +349,11 @@ impl Client {
         let open: Arc<ReopenStream<T>> = Arc::new(open);
         stream::unfold(Some((self.clone(), messages, open)), next).fuse().boxed()
     }
+}
+
+/// 0 for the founding key.
+fn policy_version(credential: &ReadCredential) -> u64 {
+    credential.policy_key.map_or(0, |(policy, _)| policy.version)
 }
 
 type ReopenStream<T> = dyn Fn(Client, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync;

@@ -2,24 +2,88 @@
 
 use std::time::Duration;
 
-use ledger::{Pass, UnsignedPass};
+use ledger::policy::{Authorization, AuthorizationFault, ReadCredential};
+use ledger::{AssetType, LogTime, UnsignedPass};
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use tokio::time::timeout;
 
 use super::Client;
-use crate::prepared::Prepared;
+use crate::builder::TransactionBuilder;
+use crate::context::Context;
+use crate::outcome::REBUILDS_MAX;
+use crate::policy::{SigningContent, has_retired_keys, retired_keys, sign_checked};
+use crate::prepared::{Prepared, SignedTransaction};
 use crate::signer::Signer;
+
+/// The symbol in the transaction from which a marker secret is derived. Changing it would hide existing markers.
+const MARKER_SYMBOL: &str = "seriatim.marker";
 
 impl Client {
     /// Asks a signer to sign a transaction.
     ///
     /// # Errors
-    /// If the signer fails, exceeds [`crate::ClientBuilder::signer_timeout`] (317), or returns a different transaction (320).
+    /// If the signer fails, exceeds [`crate::ClientBuilder::signer_timeout`] (317), or returns a different transaction or
+    /// signatures that the party's policy is known to refuse (320).
     #[doc(hidden)]
     #[compiled_once]
     pub async fn sign_with(&self, signer: &dyn Signer, prepared: Prepared) -> Result<Prepared, Problem> {
-        self.call_signer(prepared, |prepared| signer.add_signature(prepared)).await?
+        let party = signer.party();
+        let mut signed = self.call_signer(prepared, |prepared| signer.add_signature(prepared)).await??;
+        // the ledger rejects a sole signer's retired keys at once, but other refusals stay unknown until the expiry
+        let is_alone = signed.required_signers().len() == 1;
+        for _ in 0..REBUILDS_MAX {
+            if is_alone || self.known_fault(&signed, &party) != Some(AuthorizationFault::Retired) {
+                break;
+            }
+            // the policy may have changed while the signer was working
+            signed = self.call_signer(signed, |prepared| signer.add_signature(prepared)).await??;
+        }
+        match self.known_fault(&signed, &party) {
+            None | Some(AuthorizationFault::UnknownPolicy) => Ok(signed),
+            Some(AuthorizationFault::Retired) if is_alone => Ok(signed),
+            Some(fault) => Err(retired_keys(ProblemKind::Forbidden, &party, fault)),
+        }
+    }
+
+    /// The secret with which a party's desks name and encrypt their markers. It is derived from the founding key's signature of a
+    /// fixed transaction, which has always been expired and is never sent.
+    ///
+    /// # Errors
+    /// If the signer fails or does not hold the founding key.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn marker_secret(&self, founding: &dyn Signer) -> Result<[u8; 32], Problem> {
+        let party = founding.party();
+        let prepared = marker_transaction(self.context().await?, party)?;
+        let first = self.sign_as_founder(founding, prepared.clone()).await?;
+        let material: &[u8] = if first == self.sign_as_founder(founding, prepared).await? {
+            first.bytes()
+        } else {
+            tracing::warn!(
+                party = party.address(),
+                "the key service randomises signatures, so whoever sees this party's markers can read them"
+            );
+            party.as_bytes()
+        };
+        Ok(blake3::derive_key("seriatim desk marker key 1", material))
+    }
+
+    async fn sign_as_founder(&self, signer: &dyn Signer, prepared: Prepared) -> Result<SignedTransaction, Problem> {
+        let party = signer.party();
+        let founding = signer.key_signers().into_iter().find(|key| key.public_key() == party.into());
+        let sign = |prepared: Prepared| async move {
+            let Some(key) = founding else { return signer.add_signature(prepared).await };
+            let signature =
+                sign_checked(&*key, SigningContent::Transaction(party, &prepared), prepared.message()).await?;
+            Ok(prepared.with_verified(party, Authorization::FoundingKey(signature)))
+        };
+        let signed = self.call_signer(prepared, sign).await??;
+        if !matches!(signed.authorization_of(&party), Some(Authorization::FoundingKey(_))) {
+            let message = "only the founding key can derive the marker secret: use the party file that stores it";
+            return Err(Problem::new(ProblemKind::Forbidden, message));
+        }
+        Ok(signed.into_partly_signed().0)
     }
 
     /// As [`Self::sign_with`], for any kind of signer. The inner error is the signer's own.
@@ -46,21 +110,37 @@ impl Client {
     }
 
     /// Asks a signer to sign a read credential.
-    pub(super) async fn sign_pass_with(&self, signer: &dyn Signer, unsigned: UnsignedPass) -> Result<Pass, Problem> {
+    pub(super) async fn sign_pass_with(
+        &self,
+        signer: &dyn Signer,
+        unsigned: UnsignedPass,
+    ) -> Result<ReadCredential, Problem> {
         let limit = self.shared.signer_timeout.unwrap_or(self.shared.policy.attempt_max);
+        let was_rotated = self.known_policy(&unsigned.party).is_some();
         let failure = |kind, why: String| {
             let party = unsigned.party.address();
             Err(Problem::new(kind, format!("the signer of {party} did not provide a read credential: {why}")))
         };
-        match timeout(limit, signer.sign_pass(unsigned)).await {
+        match timeout(limit, signer.sign_read_credential(unsigned)).await {
+            Ok(Ok(pass)) if pass.policy_key.is_none() && was_rotated => Err(retired_keys(
+                ProblemKind::Unauthenticated,
+                &unsigned.party,
+                "a signing policy has replaced its founding key",
+            )),
             Ok(Ok(pass)) if pass.content.party == unsigned.party && pass.claim().holds() => Ok(pass),
             Ok(Ok(_)) => failure(ProblemKind::Unauthenticated, "the signature is not valid for this party".to_owned()),
-            Ok(Err(problem)) if problem.kind == ProblemKind::Unsupported => Err(problem),
+            Ok(Err(problem)) if problem.kind == ProblemKind::Unsupported || has_retired_keys(&problem) => Err(problem),
             Ok(Err(problem)) => failure(ProblemKind::Unauthenticated, problem.to_string()),
             // the read is retried, which asks the signer again
             Err(_elapsed) => failure(ProblemKind::Timeout, format!("no response within {limit:?}")),
         }
     }
+}
+
+fn marker_transaction(context: Context, party: ledger::Party) -> Result<Prepared, Problem> {
+    let asset = AssetType { issuer: party, symbol: MARKER_SYMBOL.parse().expect("the constant is a symbol") };
+    let mut transaction = TransactionBuilder::new(Context { valid_until: LogTime::ZERO, nonce: 0, ..context });
+    transaction.grant(asset, party).prepare().map_err(|fault| Problem::bad_request("party", fault.to_string()))
 }
 
 #[cfg(test)]
@@ -71,7 +151,7 @@ mod tests {
 
     use futures::FutureExt;
     use futures::future::BoxFuture;
-    use ledger::Party;
+    use ledger::{Party, Pass};
     use tokio::time::sleep;
 
     use super::*;

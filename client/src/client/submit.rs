@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::{Client, invalid_answer};
 use crate::api::LedgerApi;
 use crate::outcome::{Outcome, SignedSubmission, Unresolved, VALID_UNTIL};
+use crate::policy::has_retired_keys;
 use crate::prepared::SignedTransaction;
 
 impl Client {
@@ -82,13 +83,37 @@ impl Client {
     /// Finds out the outcome of a transaction, until the client's deadline. Looks the transaction up, and submits the same
     /// bytes again if it has not been ordered yet. Once log time has passed its `valid_until`, any node's answer is definite,
     /// unless the history from then was pruned: then the outcome stays unknown. An accepted swap, which only the other party
-    /// can submit, is waited for instead.
+    /// can submit, is waited for instead. So is a transaction whose signatures a policy change has retired, because it
+    /// can be signed again until it expires.
     #[compiled_once]
     pub async fn resolve(&self, token: &Unresolved) -> Outcome {
         let deadline = self.deadline();
         if token.lacks_a_signature() {
             return self.await_other_signer(token, deadline).await;
         }
+        let outcome = self.resolve_copy(token, deadline).await;
+        if !outcome.is_unauthorised() || !token.has_valid_signatures() {
+            return outcome;
+        }
+        if self.now() >= token.valid_until() && self.reach_log_time(token.valid_until(), deadline).await {
+            // no copy can commit any more, so rejection 126 is final, even for a client that may not read the transaction
+            return self.resolve_copy(token, deadline).await;
+        }
+        let waited = self.await_other_signer(token, deadline).await;
+        if !matches!(&waited, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::OutcomeUnknown) {
+            return waited;
+        }
+        let message = format!(
+            "a signer's keys do not satisfy its signing policy, but its current keys can sign the transaction until {}: \
+             resolve the transaction again after that",
+            token.valid_until()
+        );
+        Outcome::unauthorised(token.clone(), message)
+    }
+
+    /// The outcome of the token's own bytes. A copy with other signatures may still commit if these are not authorised.
+    #[compiled_once]
+    pub(super) async fn resolve_copy(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         if let Some(outcome) = self.look_up(token, deadline).await {
             return outcome;
         }
@@ -113,7 +138,12 @@ impl Client {
         let status = match client.status_until(&token.transaction(), Consistency::Linearizable, false, deadline).await {
             Ok(status) => status,
             // whoever has the signed bytes learns their outcome by submitting them
-            Err((problem, _)) if PassRefusal::of(&problem).is_some() && !token.lacks_a_signature() => return None,
+            Err((problem, _))
+                if (PassRefusal::of(&problem).is_some() || has_retired_keys(&problem))
+                    && !token.lacks_a_signature() =>
+            {
+                return None;
+            }
             Err((problem, _)) => return unknown(problem),
         };
         if let Some((record, batch)) = status.sequenced {

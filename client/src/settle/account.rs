@@ -1,7 +1,8 @@
 //! An account's state and options. Its operations are in the sibling modules.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use flaws::{Flaw, is_planted};
@@ -32,7 +33,9 @@ pub struct Account {
 pub(super) struct AccountState {
     pub(super) ledger: Ledger,
     party: Party,
-    pub(super) signer: Arc<dyn Signer>,
+    pub(super) signer: Arc<CheckedSigner>,
+    /// The party file or key file from which the account was opened.
+    pub(super) file: OnceLock<PathBuf>,
     /// Reads with this party's credential only.
     client: Client,
     /// `None` once the connection is closed.
@@ -91,8 +94,8 @@ impl Account {
 
     pub(super) async fn open(ledger: &Ledger, party: Party, signer: Arc<dyn Signer>) -> Result<Self, Error> {
         let (client, timeout) = (ledger.client().reading_as([party]), ledger.0.timeout);
-        let signer: Arc<dyn Signer> = Arc::new(CheckedSigner { signer, timeout });
-        let owner = StrategyOwner { signer: Arc::clone(&signer), assets: AssetScope::ALL };
+        let signer = Arc::new(CheckedSigner::new(signer, timeout));
+        let owner = StrategyOwner { signer: signer.shared(), assets: AssetScope::ALL };
         let options = StrategyOptions { submitter: Some(ledger.0.submitter.clone()), ..StrategyOptions::default() };
         let strategy = match strategy::open_for(&client, owner, &ledger.0.strategy, &options).await {
             Ok(strategy) => {
@@ -101,8 +104,8 @@ impl Account {
             Err(OpenFault::Problem(problem)) => return Err(problem.into()),
             Err(fault) => return Err(Error::invalid(fault)),
         };
-        let (turns, swaps) = Default::default();
-        let state = AccountState { ledger: ledger.clone(), party, signer, client, strategy, turns, swaps };
+        let (file, turns, swaps) = Default::default();
+        let state = AccountState { ledger: ledger.clone(), party, signer, file, client, strategy, turns, swaps };
         Ok(Self { state: Arc::new(state), timeout, not_after: None })
     }
 

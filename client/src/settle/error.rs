@@ -10,9 +10,12 @@ use tls::KeyFault;
 
 use super::{Settlement, signing};
 use crate::outcome::lost_input;
+use crate::policy::has_retired_keys;
 use crate::strategy::Unsettled;
 use crate::text::quoted_text;
 use crate::{Shortage, SwapFault};
+
+const SIGNATURE_INVALID: (u16, &str) = (126, "SignatureInvalid");
 
 /// Why a call failed. [`Self::kind`] says what to do next.
 #[derive(Clone)]
@@ -187,6 +190,12 @@ impl Error {
     }
 
     pub(super) fn rejection(rejection: &Rejection) -> Self {
+        // the SDK verifies every signature before it submits, so only a policy can cause this rejection
+        if matches!(rejection, Rejection::SignatureInvalid { .. }) {
+            let message = "the party has rotated its keys or changed its signing policy, and this account does not sign under \
+                 that policy: open it with `account_from_file`, or with `account_with_keys` and the current keys";
+            return Self::coded(ErrorKind::Rejected, SIGNATURE_INVALID, message);
+        }
         let is_outdated = matches!(rejection, Rejection::Expired { .. } | Rejection::HeadUnknown { .. });
         Self::new(ErrorKind::Rejected, rejection.code(), rejection)
             .transient(is_outdated || lost_input(rejection).is_some())
@@ -249,6 +258,9 @@ impl From<Problem> for Error {
         match LedgerMismatch::of(&problem) {
             Some(LedgerMismatch::OtherIncarnation) => Self::restored(&problem.message),
             Some(_) => plain(ErrorKind::Unavailable),
+            None if has_retired_keys(&problem) && problem.kind == ProblemKind::Forbidden => {
+                Self::coded(ErrorKind::Rejected, SIGNATURE_INVALID, &problem.message)
+            }
             None if signing::has_failed(&problem) => plain(ErrorKind::Unavailable),
             None if problem.kind == ProblemKind::PositionUnavailable => plain(ErrorKind::Pruned),
             None => {

@@ -205,6 +205,19 @@ impl Account {
         Ok(totals)
     }
 
+    pub(super) async fn list_funded(&self) -> Result<Vec<Settlement>, Error> {
+        let funded = self.client().proposals_funded_by(&self.party()).await?;
+        let ids = funded.iter().flat_map(|open| &open.terms.legs).map(|leg| leg.asset).collect();
+        let assets = self.ledger().find_assets(ids).await?;
+        let described: BTreeMap<_, _> = self.list_proposals().await?.into_iter().map(|it| (it.terms, it)).collect();
+        let describe = |open: Proposal| {
+            let (terms, transfers) = (Some(open.terms.id()), Transfer::all(&open.terms.legs, &assets));
+            let plain = Settlement::new(State::Proposed, open.allocations[0].origin.transaction, transfers);
+            Settlement { terms, expires_at: expiry(&open), ..described.get(&terms).cloned().unwrap_or(plain) }
+        };
+        Ok(funded.into_iter().map(describe).collect())
+    }
+
     async fn list_proposals(&self) -> Result<Vec<Settlement>, Error> {
         let (client, mut all, mut after) = (self.client(), Vec::new(), None);
         loop {

@@ -1,23 +1,28 @@
 //! Limits the time that an account's signer may take, and tells its failures from those of the cluster.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use ledger::policy::ReadCredential;
 use ledger::{Party, Pass, UnsignedPass};
 use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 
-use crate::{Prepared, Signer};
+use super::lock;
+use crate::policy::has_retired_keys;
+use crate::{Client, KeySigner, PolicySigner, Prepared, Signer};
 
 const RESOURCE: &str = "signer";
 
 #[derive(Debug)]
 pub(super) struct CheckedSigner {
-    pub(super) signer: Arc<dyn Signer>,
-    pub(super) timeout: Duration,
+    party: Party,
+    /// A rotation replaces it.
+    signer: Mutex<Arc<dyn Signer>>,
+    timeout: Duration,
 }
 
 /// Whether the problem is a signer's. Calls do not retry those, so that a signer is not asked again and again.
@@ -26,29 +31,62 @@ pub(super) fn has_failed(problem: &Problem) -> bool {
 }
 
 impl CheckedSigner {
-    async fn call<T>(&self, signing: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+    pub(super) fn new(signer: Arc<dyn Signer>, timeout: Duration) -> Self {
+        Self { party: signer.party(), signer: Mutex::new(signer), timeout }
+    }
+
+    pub(super) fn shared(self: &Arc<Self>) -> Arc<dyn Signer> {
+        Arc::<Self>::clone(self)
+    }
+
+    /// From now on, signs under the party's policy with the existing keys and this one.
+    pub(super) fn add_key(self: &Arc<Self>, client: &Client, key: Arc<dyn KeySigner>) {
+        let mut signer = lock(&self.signer);
+        *signer = Arc::new(PolicySigner::new(client, self.party, [vec![key], signer.key_signers()].concat()));
+        drop(signer);
+        client.read_for(self.shared());
+    }
+
+    fn current(&self) -> Arc<dyn Signer> {
+        Arc::clone(&lock(&self.signer))
+    }
+
+    pub(super) async fn call<T>(&self, signing: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
         // a panic in the application's signer must not stop the account's strategy
         let panicked = |_payload| Err(Problem::new(ProblemKind::Forbidden, "it panicked"));
         let signing = AssertUnwindSafe(signing).catch_unwind().map(|result| result.unwrap_or_else(panicked));
         let silent =
             |_elapsed| Err(Problem::new(ProblemKind::Unreachable, format!("no response within {:?}", self.timeout)));
-        timeout(self.timeout, signing).await.unwrap_or_else(silent).map_err(|problem| Problem {
-            resource: Some((RESOURCE.to_owned(), self.party().to_string())),
-            ..Problem::new(problem.kind, format!("the signer failed, so nothing was sent: {}", problem.message))
+        timeout(self.timeout, signing).await.unwrap_or_else(silent).map_err(|problem| {
+            if has_retired_keys(&problem) || crate::LedgerMismatch::of(&problem).is_some() {
+                return problem;
+            }
+            Problem {
+                resource: Some((RESOURCE.to_owned(), self.party().to_string())),
+                ..Problem::new(problem.kind, format!("the signer failed, so nothing was sent: {}", problem.message))
+            }
         })
     }
 }
 
 impl Signer for CheckedSigner {
     fn party(&self) -> Party {
-        self.signer.party()
+        self.party
     }
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
-        self.call(async move { self.signer.add_signature(prepared).await }).boxed()
+        self.call(async move { self.current().add_signature(prepared).await }).boxed()
     }
 
     fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
-        self.call(async move { self.signer.sign_pass(pass).await }).boxed()
+        self.call(async move { self.current().sign_pass(pass).await }).boxed()
+    }
+
+    fn sign_read_credential(&self, content: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
+        self.call(async move { self.current().sign_read_credential(content).await }).boxed()
+    }
+
+    fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {
+        self.current().key_signers()
     }
 }

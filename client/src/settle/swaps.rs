@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ledger::policy::AuthorizationFault;
 use ledger::{EventKind, LogTime, Note, SettlementReference, TransactionId};
 use seams::compiled_once;
 use tokio::time::sleep;
@@ -38,7 +39,7 @@ pub(super) struct OpenSwaps {
 
 struct Countersigned {
     offer: SwapOffer,
-    acceptance: Vec<u8>,
+    acceptance: SwapAcceptance,
     failure: Option<Error>,
 }
 
@@ -71,6 +72,7 @@ impl Account {
 
     /// Checks an offer against the trade, signs it, and returns the acceptance for [`Self::complete`]. The counterparty can then
     /// settle the swap until the offer expires. [`Self::wait`] returns the outcome.
+    /// If this party rotates its keys meanwhile, repeat the call and deliver the new acceptance.
     ///
     /// ```
     /// # client::example!(alice, bob, purchase, sale => {
@@ -105,7 +107,8 @@ impl Account {
     ///
     /// # Errors
     /// Code 441 if the acceptance differs from the trade. Code 442 if the offer has expired, or another process has spent the
-    /// reserved funds: start again at [`Self::offer`] with the same reference.
+    /// reserved funds: start again at [`Self::offer`] with the same reference. [`ErrorKind::OutcomeUnknown`] if the counterparty
+    /// has rotated its keys since it signed: repeat the call with its new acceptance, or after the offer has expired.
     #[compiled_once]
     pub async fn complete(&self, reference: &str, trade: &Trade, acceptance: &[u8]) -> Result<Settlement, Error> {
         let acceptance = SwapAcceptance::decode(acceptance).map_err(Error::swap)?;
@@ -118,6 +121,7 @@ impl Side {
         let mut options = SwapOptions::default().with_reference(call.reference()?);
         options.validity = self.trade.expires_in.unwrap_or(options.validity);
         options.not_after = call.account.not_after;
+        options.handles_rotation = true;
         Ok((call.account.strategy()?, options))
     }
 
@@ -204,17 +208,23 @@ impl Write for Countersign {
         let (Self(side, offer), state, reference) = (self, &call.account.state, call.reference()?);
         self.check().map_err(Error::swap)?;
         check_validity(call.account.not_after, offer.valid_until())?;
+        let mut repeated = None;
         for earlier in lock(&state.swaps).countersigned.get(&reference).into_iter().flat_map(BTreeMap::values) {
             match earlier.failure {
-                None if earlier.offer == *offer => return Ok(SwapStep::Send(earlier.acceptance.clone())),
+                None if earlier.offer == *offer => repeated = Some(earlier.acceptance.clone()),
                 None if !same_legs(&earlier.offer.terms().legs, &side.legs) => return Err(other_swap_is_open()),
                 None | Some(_) => {}
             }
         }
+        if let Some(earlier) = repeated {
+            let renewed = call.account.client().renew_acceptance(&earlier, &*state.signer).await;
+            // the earlier acceptance may still be valid
+            return Ok(SwapStep::Send(renewed.map_err(|fault| Error::swap(fault).unchecked())?.encode()));
+        }
         let (swapper, options) = side.swapper(call)?;
         let (acceptance, outcome) =
             swapper.accept(offer, offer.terms(), &options).await.map_err(|fault| side.explain(fault))?;
-        let (transaction, acceptance) = (acceptance.transaction(), acceptance.encode());
+        let transaction = acceptance.transaction();
         let signed = Countersigned { offer: offer.clone(), acceptance: acceptance.clone(), failure: None };
         lock(&state.swaps).countersigned.entry(reference.clone()).or_default().insert(transaction, signed);
 
@@ -237,7 +247,7 @@ impl Write for Countersign {
             }
             record(None);
         }));
-        Ok(SwapStep::Send(acceptance))
+        Ok(SwapStep::Send(acceptance.encode()))
     }
 
     async fn find(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
@@ -267,6 +277,18 @@ impl Countersign {
 
 struct Complete(Side, SwapAcceptance);
 
+impl Complete {
+    async fn check_keys(&self, call: &Call) -> Result<(), Error> {
+        let Self(side, acceptance) = self;
+        let checked = call.account.client().check_current(&side.trade.counterparty, acceptance.authorization()).await?;
+        checked.map_err(|fault| {
+            let error = Error::swap(SwapFault::unauthorised(&fault));
+            // an earlier call may have sent this party's signature, which the counterparty can still use
+            if fault == AuthorizationFault::Retired { Error::unknown(error) } else { error }
+        })
+    }
+}
+
 impl Write for Complete {
     type Output = Settlement;
     // the ledger answers the same transaction with its first outcome, which would not show as a repeat
@@ -281,6 +303,7 @@ impl Write for Complete {
         if account.has_passed(valid_until).await? {
             return Err(needs_new_offer(Error::swap(SwapFault::Expired { valid_until }).transient(true)));
         }
+        self.check_keys(call).await?;
         let open = {
             let offers = &mut lock(&account.state.swaps).offers;
             let offer = offers.get(&reference).map(OpenOffer::offer);

@@ -91,8 +91,7 @@ impl Account {
             client.forgotten_references(Consistency::Linearizable).await.map(|status| status.head.log_time >= time)
         };
         Ok(client.now() >= time
-            && (is_reached().await?
-                || (client.advance_log_time(time, client.deadline()).await && is_reached().await?)))
+            && (is_reached().await? || (client.reach_log_time(time, client.deadline()).await && is_reached().await?)))
     }
 
     /// This handle's `not_after`, if the ledger's clock has reached it.
@@ -253,21 +252,23 @@ impl Call {
         let client = self.account.client();
         let signed =
             client.sign_with(&*self.account.state.signer, prepared).await?.finish().map_err(Error::unsettled)?;
-        let mut outcome = self.account.ledger().0.submitter.submit(signed).await;
+        let signers = &[self.account.state.signer.shared()];
+        let mut outcome = self.account.ledger().0.submitter.submit(signed.clone()).await;
+        outcome = client.reauthorize(&signed, signers, outcome).await;
         loop {
             client.learn_time(&outcome);
-            let is_outdated = outcome.needs_rebuild();
+            let (is_outdated, is_unauthorised) = (outcome.needs_rebuild(), outcome.is_unauthorised());
             match outcome {
                 Outcome::Committed { record, batch } => return Ok((record.transaction, batch)),
                 Outcome::Rejected { rejection, .. } => return Err(Error::rejection(&rejection)),
                 Outcome::Refused { problem } if is_outdated => return Err(Error::from(problem).transient(true)),
                 Outcome::Refused { problem } => return Err(problem.into()),
-                Outcome::Unknown { problem, .. } if Instant::now() >= self.deadline => {
+                Outcome::Unknown { problem, .. } if is_unauthorised || Instant::now() >= self.deadline => {
                     return Err(Error::unknown(problem.message));
                 }
                 Outcome::Unknown { token, .. } => {
                     sleep(client.jittered_pause(3)).await;
-                    outcome = client.resolve(&token).await;
+                    outcome = client.resolve_own(&token, signers).await;
                 }
             }
         }

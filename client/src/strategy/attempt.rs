@@ -18,6 +18,7 @@ use crate::legs::refundable_prefix;
 use crate::outcome::{Outcome, REBUILDS_MAX, Unresolved, lost_input};
 use crate::outputs::filtered_outputs_of;
 use crate::prepared::{Prepared, SignedTransaction};
+use crate::signer::Signer;
 use crate::submitter::Submitter;
 
 /// How many times an unknown outcome is resolved, each time until the client's deadline. Together, that is longer than a
@@ -88,7 +89,9 @@ impl TransactionSender {
         if !prepared.required_signers().contains(&self.party()) {
             return Ok(prepared);
         }
-        self.client.sign_with(&*self.owner.signer, prepared).await.map_err(Unsettled::Refused)
+        let signed = self.client.sign_with(&*self.owner.signer, prepared).await.map_err(Unsettled::Refused)?;
+        signed.check_size()?;
+        Ok(signed)
     }
 
     /// The party's live outputs within the scope. Each was live at some time between the first page and now.
@@ -212,6 +215,21 @@ impl TransactionSender {
         transaction: SignedTransaction,
         waiters: usize,
     ) -> (Outcome, Option<PendingDelivery>) {
+        let (outcome, delivery) = self.send_as(std::slice::from_ref(&self.owner.signer), transaction, waiters).await;
+        match outcome.awaited_signature() {
+            Some(token) => self.await_other_signer(token, waiters).await,
+            None => (outcome, delivery),
+        }
+    }
+
+    /// As [`Self::send`], for a transaction that these signers have signed. If a policy refuses it and they cannot sign it again,
+    /// returns at once, and the caller must call [`Self::await_other_signer`].
+    pub(super) async fn send_as(
+        &self,
+        signers: &[Arc<dyn Signer>],
+        transaction: SignedTransaction,
+        waiters: usize,
+    ) -> (Outcome, Option<PendingDelivery>) {
         let kept = self.outbox.as_ref().map(|outbox| (outbox, transaction.clone()));
         if let Some((outbox, kept)) = &kept
             && let Err(fault) = outbox.keep(kept).await
@@ -223,20 +241,21 @@ impl TransactionSender {
             metrics.transactions += 1;
             metrics.in_flight += 1;
         }
-        let mut outcome = self.submitter.submit(transaction).await;
+        let mut outcome = self.submitter.submit(transaction.clone()).await;
+        outcome = self.client.reauthorize(&transaction, signers, outcome).await;
         for _ in 0..RESOLVES_MAX {
-            let Outcome::Unknown { token, .. } = &outcome else { break };
+            let (Outcome::Unknown { token, .. }, false) = (&outcome, outcome.is_unauthorised()) else { break };
             let token = token.clone();
             sleep(RESOLVE_PAUSE).await;
-            outcome = self.client.resolve(&token).await;
+            outcome = self.client.resolve_own(&token, signers).await;
         }
         let mut delivery = None;
         if let Some((outbox, kept)) = kept {
             match &outcome {
                 Outcome::Committed { .. } => delivery = Some(outbox.remove_after_delivery(&kept.id(), waiters)),
-                Outcome::Rejected { .. } => outbox.drop_known(&kept.id()),
-                // a later process must not send a transaction that was reported as never having happened
-                Outcome::Refused { .. } => {
+                Outcome::Rejected { .. } if !outcome.is_unauthorised() => outbox.drop_known(&kept.id()),
+                // a later process must not send or sign a transaction that was reported as never having happened
+                Outcome::Rejected { .. } | Outcome::Refused { .. } => {
                     if let Err(fault) = outbox.withdraw(&kept.id()).await {
                         outcome = outbox_failure(&kept, &fault);
                     }
@@ -256,22 +275,22 @@ impl TransactionSender {
     /// node tells it for long after the transaction has expired.
     pub(super) async fn await_other_signer(
         &self,
-        transaction: &SignedTransaction,
+        token: &Unresolved,
+        waiters: usize,
     ) -> (Outcome, Option<PendingDelivery>) {
-        let token = Unresolved::of_one(transaction);
-        let mut outcome = self.client.resolve(&token).await;
+        let mut outcome = self.client.resolve(token).await;
         let mut overdue = 0;
         while !outcome.is_definite() && overdue < RESOLVES_MAX {
             overdue += u32::from(self.client.now() >= token.valid_until());
             sleep(RESOLVE_PAUSE).await;
-            outcome = self.client.resolve(&token).await;
+            outcome = self.client.resolve(token).await;
         }
         self.client.learn_time(&outcome);
         let delivery = self.outbox.as_ref().and_then(|outbox| {
             if outcome.rejection().is_some() {
-                outbox.drop_known(&transaction.id());
+                outbox.drop_known(&token.transaction());
             }
-            outcome.is_committed().then(|| outbox.remove_after_delivery(&transaction.id(), 1))
+            outcome.is_committed().then(|| outbox.remove_after_delivery(&token.transaction(), waiters))
         });
         (outcome, delivery)
     }

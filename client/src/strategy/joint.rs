@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::StreamExt;
+use futures::future::{BoxFuture, Shared};
 use futures::stream::FuturesUnordered;
 use ledger::{Party, Rejection, SettlementReference, Terms};
 use seams::compiled_once;
@@ -90,6 +91,8 @@ struct JointSwap {
     retries: u32,
     /// The most swaps that its next transaction may have. Lowered when it may have made a transaction fail.
     batch_max: usize,
+    /// The results of its earlier transactions that a policy has refused. Until they expire, they can still be signed again.
+    abandoned: Vec<Shared<BoxFuture<'static, Result<Settled, Unsettled>>>>,
     reply: Reply,
     permit: OwnedSemaphorePermit,
 }
@@ -143,6 +146,7 @@ impl JointSwaps {
                     arrived,
                     retries: 0,
                     batch_max,
+                    abandoned: Vec::new(),
                     reply,
                     permit,
                 });
@@ -177,7 +181,25 @@ impl JointParties {
         Ok((needs, permit))
     }
 
-    fn fail(&self, swap: JointSwap, party: Option<Party>, reason: Unsettled) {
+    /// Reports a failure once no earlier transaction can settle the swap any more.
+    fn fail(self: &Arc<Self>, mut swap: JointSwap, party: Option<Party>, mut reason: Unsettled) {
+        if swap.abandoned.is_empty() {
+            return self.fail_now(swap, party, reason);
+        }
+        let parties = Arc::clone(self);
+        drop(seams::tasks::spawn(async move {
+            while let Some(earlier) = swap.abandoned.pop() {
+                match earlier.await {
+                    Ok(settled) => return SwapBatch { parties, swaps: vec![swap] }.respond_settled(&settled, None),
+                    Err(Unsettled::Rejected(_)) => {}
+                    Err(unknown) => reason = unknown,
+                }
+            }
+            parties.fail_now(swap, party, reason);
+        }));
+    }
+
+    fn fail_now(&self, swap: JointSwap, party: Option<Party>, reason: Unsettled) {
         self.swappers.iter().for_each(|swapper| swapper.sender.metrics.lock().failed += 1);
         let keys = reason.keys_to_check(swap.references.iter().cloned(), [&swap.terms]);
         let code = reason.code();

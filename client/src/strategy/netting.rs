@@ -159,7 +159,15 @@ impl Netting {
                 return Err(fault);
             }
         };
-        let (outcome, delivery) = self.sending.sender.send(signed, 1).await;
+        let signers: Vec<_> =
+            self.lenders.iter().map(|(swapper, _)| Arc::clone(&swapper.sender.owner.signer)).collect();
+        let (mut outcome, mut delivery) = self.sending.sender.send_as(&signers, signed, 1).await;
+        if let Some(token) = outcome.awaited_signature().cloned() {
+            for (loan, (swapper, _)) in std::mem::take(&mut loans).into_iter().zip(&self.lenders) {
+                swapper.abandon(loan).await;
+            }
+            (outcome, delivery) = self.sending.sender.await_other_signer(&token, 1).await;
+        }
         let party = outcome.rejection().and_then(|rejection| owner_of_cause(rejection, &loans));
         for (loan, (swapper, _)) in loans.into_iter().zip(&self.lenders) {
             loan.conclude(&swapper.sender, &body, outcome.clone()).await;

@@ -194,6 +194,9 @@ impl Outbox {
     /// strategy is opened, so an application that is killed before it has recorded the outcomes gets them again. Those whose
     /// outcome is still unknown stay for the next process, even if it becomes known in this one.
     ///
+    /// If a policy change has retired a sole signer's signatures, the signer from [`Client::read_for`] signs the transaction again.
+    /// Other transactions with retired signatures stay unknown until they expire.
+    ///
     /// # Errors
     /// If the folder cannot be read.
     pub async fn recover(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
@@ -221,7 +224,7 @@ impl Outbox {
             kept.retain(|transaction| earlier.contains(&transaction.id()));
         }
         let resolving = stream::iter(kept).map(|transaction| async move {
-            let outcome = client.resolve(&Unresolved::of_one(&transaction)).await;
+            let outcome = client.resolve_recovered(&Unresolved::of_one(&transaction)).await;
             (transaction, outcome)
         });
         Ok(resolving.buffered(RECOVERY_CONCURRENCY).collect().await)

@@ -182,6 +182,12 @@ impl Unsettled {
         client.find_repeat(&keys).await.map_or_else(Self::Refused, |repeat| repeat.map_or(self, Self::Rejected))
     }
 
+    /// Whether the signer's keys are the cause, and not any of the transaction's requests.
+    pub(crate) fn has_retired_keys(&self) -> bool {
+        matches!(self, Self::Rejected(Rejection::SignatureInvalid { .. }))
+            || matches!(self, Self::Refused(problem) if crate::policy::has_retired_keys(problem))
+    }
+
     /// Whether no node accepted the transaction, for a reason that does not depend on its content.
     pub(super) fn is_node_failure(&self) -> bool {
         matches!(self, Self::Refused(problem) if problem.retry() != Retry::Never)

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledger::{Limits, LogTime, Party, SettlementReference, Terms};
+use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -41,11 +42,14 @@ pub struct SwapOptions {
     pub validity: Duration,
     /// The swap must not be valid beyond this log time.
     pub(crate) not_after: Option<LogTime>,
+    /// Set if the offering caller checks acceptances against the counterparty's policy itself, and wants to learn at once that the
+    /// ledger has refused one.
+    pub(crate) handles_rotation: bool,
 }
 
 impl Default for SwapOptions {
     fn default() -> Self {
-        Self { references: Vec::new(), validity: VALIDITY, not_after: None }
+        Self { references: Vec::new(), validity: VALIDITY, not_after: None, handles_rotation: false }
     }
 }
 
@@ -134,8 +138,9 @@ impl Swapper {
         let offer = SwapOffer::new(&context, terms, self.share(&loan, options))?;
         let ((accepted, acceptance), (end, ended)) = (oneshot::channel(), oneshot::channel());
         let expires_at = Instant::now() + Duration::from_millis(validity);
+        let handles_rotation = options.handles_rotation;
         drop(seams::tasks::spawn(async move {
-            request.hold_offer(loan, acceptance, expires_at).await;
+            request.hold_offer(loan, acceptance, expires_at, handles_rotation).await;
             drop(end);
         }));
         Ok(OpenOffer { offer, context, accepted, ended })
@@ -164,6 +169,8 @@ impl Swapper {
         let borrowed = self.borrow_for_swap(agreed, options);
         let loan = timeout(self.time_until(valid_until)?, borrowed).await;
         let loan = loan.map_err(|_elapsed| SwapFault::Expired { valid_until })??;
+        // this party does not submit, so it would not notice that its signatures are retired
+        client.refresh_policy(&party).await?;
         let signed = self.sender.sign(offer.complete(&context, agreed, &self.share(&loan, options))?).await?;
         let acceptance = SwapAcceptance::new(&signed, &party)?;
         let (transaction, body) = signed.into_partly_signed();
@@ -174,11 +181,19 @@ impl Swapper {
         }
         let (reply, settlement) = Settlement::pending();
         drop(seams::tasks::spawn(async move {
-            let (outcome, delivery) = request.sender.await_other_signer(&transaction).await;
+            let (outcome, delivery) = request.sender.await_other_signer(&transaction.unresolved(), 1).await;
             loan.conclude(&request.sender, &body, outcome.clone()).await;
             request.report(reply, &transaction, outcome, delivery).await;
         }));
         Ok((acceptance, settlement))
+    }
+
+    /// Ends a loan whose transaction waits for another party's current keys, so that this party's other requests can proceed. If
+    /// that transaction commits after all, they lose a race and are retried.
+    pub(super) async fn abandon(&self, loan: Loan) {
+        loan.release().await;
+        // if this party's keys are the retired ones, its next attempt fails before anything is sent
+        let _read = self.sender.client.policy(&self.party(), Consistency::Linearizable).await;
     }
 
     fn admit(&self) -> Result<OpenSwap, Unsettled> {
@@ -281,7 +296,13 @@ impl Drop for OpenSwap {
 
 impl OpenSwap {
     /// Keeps an offer's claims until it is accepted and has an outcome, is given up, or expires.
-    async fn hold_offer(self, loan: Loan, mut acceptance: oneshot::Receiver<(Prepared, Reply)>, expires_at: Instant) {
+    async fn hold_offer(
+        self,
+        loan: Loan,
+        mut acceptance: oneshot::Receiver<(Prepared, Reply)>,
+        expires_at: Instant,
+        handles_rotation: bool,
+    ) {
         let accepted = match timeout_at(expires_at, &mut acceptance).await {
             Ok(accepted) => accepted.ok(),
             Err(_elapsed) => {
@@ -290,11 +311,24 @@ impl OpenSwap {
                 acceptance.try_recv().ok()
             }
         };
-        let Some((prepared, reply)) = accepted else { return loan.release().await };
-        let signed = self.sender.sign(prepared).await.and_then(|signed| Ok(signed.into_signed()?));
+        let Some((prepared, mut reply)) = accepted else { return loan.release().await };
+        let signing = async {
+            if !handles_rotation {
+                self.check_counterparty(&prepared).await?;
+            }
+            Ok::<_, Unsettled>(self.sender.sign(prepared).await?.into_signed()?)
+        };
+        let signed = signing.await;
         match signed {
             Ok((transaction, body)) => {
-                let (outcome, delivery) = self.sender.send(transaction.clone(), 1).await;
+                let signers = std::slice::from_ref(&self.sender.owner.signer);
+                let (mut outcome, mut delivery) = self.sender.send_as(signers, transaction.clone(), 1).await;
+                if let Some(token) = outcome.awaited_signature().cloned() {
+                    if handles_rotation {
+                        std::mem::replace(&mut reply, Settlement::pending().0).respond(result_of(outcome), None);
+                    }
+                    (outcome, delivery) = self.sender.await_other_signer(&token, 1).await;
+                }
                 self.sender.metrics.lock().committed += u64::from(outcome.is_committed());
                 loan.conclude(&self.sender, &body, outcome.clone()).await;
                 self.report(reply, &transaction, outcome, delivery).await;
@@ -304,6 +338,19 @@ impl OpenSwap {
                 self.respond(reply, Err(fault), None);
             }
         }
+    }
+
+    /// Anyone can sign an acceptance with keys of their own, so they must be compared with the counterparty's policy.
+    async fn check_counterparty(&self, accepted: &Prepared) -> Result<(), Unsettled> {
+        for party in accepted.required_signers() {
+            if let Some(signed) = accepted.authorization_of(party)
+                && let Err(fault) = self.sender.client.check_current(party, signed).await.map_err(Unsettled::Refused)?
+            {
+                let message = SwapFault::unauthorised(&fault).to_string();
+                return Err(Unsettled::Refused(Problem::new(ProblemKind::Forbidden, message)));
+            }
+        }
+        Ok(())
     }
 
     async fn report(

@@ -1,12 +1,19 @@
 //! The messages of a swap as bytes: a tag of 16 bytes, a version, and the canonical encoding.
 
+use std::io::{self, Read, Write};
+
 use borsh::{BorshDeserialize, BorshSerialize};
-use ledger::Limits;
 use ledger::identifier::canonical_bytes;
+use ledger::policy::Authorization;
+use ledger::{Limits, Signature};
 
 use super::{SwapAcceptance, SwapFault, SwapOffer};
 
 const VERSION: u8 = 1;
+/// The version of an acceptance that is signed under a policy.
+const POLICY_VERSION: u8 = 2;
+/// In the Borsh form of an acceptance, which has no version, this invalid signature announces an [`Authorization`].
+const AUTHORIZATION_FOLLOWS: Signature = Signature::from_bytes([0xff; 64]);
 /// No message is much longer than the transaction that it leads to.
 const BYTES_MAX: usize = Limits::V1.transaction_bytes_max + 1_024;
 
@@ -14,16 +21,18 @@ const BYTES_MAX: usize = Limits::V1.transaction_bytes_max + 1_024;
 struct MessageKind {
     tag: &'static [u8; 16],
     name: &'static str,
+    version_max: u8,
 }
 
-const OFFER: MessageKind = MessageKind { tag: b"seriatim offer..", name: "an offer" };
-const ACCEPTANCE: MessageKind = MessageKind { tag: b"seriatim accept.", name: "an acceptance" };
+const OFFER: MessageKind = MessageKind { tag: b"seriatim offer..", name: "an offer", version_max: VERSION };
+const ACCEPTANCE: MessageKind =
+    MessageKind { tag: b"seriatim accept.", name: "an acceptance", version_max: POLICY_VERSION };
 
 impl SwapOffer {
     /// The bytes for the channel.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        OFFER.encode(self)
+        OFFER.encode(VERSION, self)
     }
 
     /// Reads what [`Self::encode`] wrote.
@@ -31,7 +40,7 @@ impl SwapOffer {
     /// # Errors
     /// If the bytes are not exactly one offer of a known version.
     pub fn decode(bytes: &[u8]) -> Result<Self, SwapFault> {
-        OFFER.decode(bytes)
+        OFFER.decode(bytes, |_, content| borsh::from_slice(content))
     }
 }
 
@@ -39,7 +48,12 @@ impl SwapAcceptance {
     /// The bytes for the channel.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        ACCEPTANCE.encode(self)
+        match &self.authorization {
+            Authorization::FoundingKey(signature) => ACCEPTANCE.encode(VERSION, &(&self.body, signature)),
+            Authorization::Policy { id, signatures } => {
+                ACCEPTANCE.encode(POLICY_VERSION, &(&self.body, id, signatures))
+            }
+        }
     }
 
     /// Reads what [`Self::encode`] wrote.
@@ -47,25 +61,54 @@ impl SwapAcceptance {
     /// # Errors
     /// If the bytes are not exactly one acceptance of a known version.
     pub fn decode(bytes: &[u8]) -> Result<Self, SwapFault> {
-        ACCEPTANCE.decode(bytes)
+        ACCEPTANCE.decode(bytes, |version, content| {
+            if version == VERSION {
+                let (body, signature) = borsh::from_slice(content)?;
+                return Ok(Self { body, authorization: Authorization::FoundingKey(signature) });
+            }
+            let (body, id, signatures) = borsh::from_slice(content)?;
+            Ok(Self { body, authorization: Authorization::Policy { id, signatures } })
+        })
+    }
+}
+
+impl BorshSerialize for SwapAcceptance {
+    fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
+        if let Authorization::FoundingKey(signature) = &self.authorization
+            && *signature != AUTHORIZATION_FOLLOWS
+        {
+            return (&self.body, signature).serialize(writer);
+        }
+        (&self.body, AUTHORIZATION_FOLLOWS, &self.authorization).serialize(writer)
+    }
+}
+
+impl BorshDeserialize for SwapAcceptance {
+    fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
+        let (body, signature): (_, Signature) = BorshDeserialize::deserialize_reader(reader)?;
+        if signature == AUTHORIZATION_FOLLOWS {
+            return Ok(Self { body, authorization: Authorization::deserialize_reader(reader)? });
+        }
+        Ok(Self { body, authorization: Authorization::FoundingKey(signature) })
     }
 }
 
 impl MessageKind {
-    fn encode(self, message: &impl BorshSerialize) -> Vec<u8> {
-        canonical_bytes(&(self.tag, VERSION, message))
+    fn encode(self, version: u8, message: &impl BorshSerialize) -> Vec<u8> {
+        canonical_bytes(&(self.tag, version, message))
     }
 
-    fn decode<T: BorshDeserialize>(self, bytes: &[u8]) -> Result<T, SwapFault> {
-        let name = self.name;
+    fn decode<T>(self, bytes: &[u8], read: fn(u8, &[u8]) -> io::Result<T>) -> Result<T, SwapFault> {
+        let Self { name, version_max, .. } = self;
         let why = match bytes.strip_prefix(self.tag) {
             _ if bytes.len() > BYTES_MAX => format!("{} bytes are too many for {name}", bytes.len()),
-            Some([VERSION, content @ ..]) => match borsh::from_slice(content) {
+            Some([version, content @ ..]) if (VERSION..=version_max).contains(version) => match read(*version, content)
+            {
                 Ok(message) => return Ok(message),
                 Err(fault) => format!("this is {name} that was truncated or modified: {fault}"),
             },
             Some([version, ..]) => {
-                format!("this is {name} of version {version}, but this binary reads version {VERSION}")
+                format!("this is {name} of version {version}, but this binary reads up to version {version_max}")
             }
             Some([]) => format!("this is {name} that was truncated"),
             None => match [OFFER, ACCEPTANCE].iter().find(|other| bytes.starts_with(other.tag)) {

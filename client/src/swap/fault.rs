@@ -1,5 +1,6 @@
 //! The errors of a swap before it is signed.
 
+use ledger::policy::AuthorizationFault;
 use ledger::{AssetType, LogTime, Quantity};
 use proto::Problem;
 
@@ -52,6 +53,19 @@ pub enum SwapFault {
 }
 
 impl SwapFault {
+    pub(crate) const fn unauthorised(fault: &AuthorizationFault) -> Self {
+        Self::NotAsAgreed(match fault {
+            AuthorizationFault::Retired => {
+                "the counterparty has replaced the keys that signed the acceptance: ask it to accept again with its current keys"
+            }
+            AuthorizationFault::UnknownPolicy
+            | AuthorizationFault::ForeignKey(_)
+            | AuthorizationFault::ShortQuorum(_) => {
+                "the acceptance is not signed by a quorum of the counterparty's spend keys: ask it to accept again"
+            }
+        })
+    }
+
     /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
     #[must_use]
     pub fn code(&self) -> u16 {

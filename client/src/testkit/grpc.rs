@@ -88,6 +88,9 @@ impl<N: LedgerApi> Ledger for NodeService<N> {
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
         get_signed_description(GetAssetRequest) -> wire::GetSignedDescriptionResponse;
+        get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
+        list_policy_changes(ListPolicyChangesRequest) -> wire::ListPolicyChangesResponse;
+        get_policy_statement(GetPolicyStatementRequest) -> wire::GetPolicyStatementResponse;
         watch_events(WatchEventsRequest) -> Self::WatchEventsStream, messages;
         watch_updates(WatchUpdatesRequest) -> Self::WatchUpdatesStream, messages;
     }

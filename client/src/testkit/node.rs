@@ -11,8 +11,9 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use ledger::description::{FirstDescription, SignedDescription};
 use ledger::identifier::canonical_bytes;
+use ledger::policy::SignedPolicyStatement;
 use ledger::transaction::SeenHead;
-use ledger::{Head, LogTime, Party, Receipt, SignedHead, TermsId};
+use ledger::{Head, LogTime, Party, Receipt, Sequence, SignedHead, TermsId};
 use proto::addressee::Addressee;
 use proto::convert::{self, BatchEvents, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
 use proto::{Problem, ProblemKind, wire};
@@ -31,6 +32,8 @@ const PIPELINE_MESSAGES: usize = 4;
 const PAGE_OUTPUTS_MAX: usize = 1_000;
 /// The most proposals in a page: few, so that tests also get a second page.
 const PAGE_PROPOSALS_MAX: usize = 3;
+/// The most policy changes in a page, few for the same reason.
+const PAGE_CHANGES_MAX: usize = 3;
 
 /// A failure that a submission meets. Each happens once.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -499,6 +502,53 @@ impl LedgerApi for LocalNode {
                 canonical_bytes(&SignedDescription::new(first, signatures))
             });
             Ok(wire::GetSignedDescriptionResponse { description: signed.unwrap_or_default().into() })
+        })
+    }
+
+    fn get_policies(
+        &self,
+        request: wire::GetPoliciesRequest,
+    ) -> BoxFuture<'static, Result<wire::GetPoliciesResponse, Problem>> {
+        self.answer(|core| {
+            core.expect_fresh(request.consistency.as_ref())?;
+            let (parties, state) = (convert::parties("parties", &request.parties)?, core.state());
+            let encoded =
+                |party| state.policies.states.get(party).map(|it| canonical_bytes(&**it)).unwrap_or_default().into();
+            Ok(wire::GetPoliciesResponse {
+                states: parties.iter().map(encoded).collect(),
+                head: canonical_bytes(&state.head()).into(),
+                recovery_clock_ms: state.policies.clock.elapsed_ms,
+            })
+        })
+    }
+
+    fn list_policy_changes(
+        &self,
+        request: wire::ListPolicyChangesRequest,
+    ) -> BoxFuture<'static, Result<wire::ListPolicyChangesResponse, Problem>> {
+        self.answer(|core| {
+            core.expect_fresh(request.consistency.as_ref())?;
+            let (party, state) = (convert::identifier("party", &request.party)?, core.state());
+            let mut later = state.policy_records(party).filter(|record| record.state.revision > request.after_revision);
+            let records = later.by_ref().take(PAGE_CHANGES_MAX).map(|record| canonical_bytes(record).into()).collect();
+            Ok(wire::ListPolicyChangesResponse { records, more: later.next().is_some() })
+        })
+    }
+
+    fn get_policy_statement(
+        &self,
+        request: wire::GetPolicyStatementRequest,
+    ) -> BoxFuture<'static, Result<wire::GetPolicyStatementResponse, Problem>> {
+        self.answer(|core| {
+            let (party, sequence) = (convert::identifier("party", &request.party)?, Sequence::new(request.sequence));
+            if sequence >= core.state().head().size {
+                return Err(Problem::bad_request("sequence", "beyond the log"));
+            }
+            let signed = core.state().policy_statement(party, sequence).map(|statement| {
+                let signatures = vec![statement.sign(&core.node_key)];
+                canonical_bytes(&SignedPolicyStatement::new(statement, signatures))
+            });
+            Ok(wire::GetPolicyStatementResponse { statement: signed.unwrap_or_default().into() })
         })
     }
 

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use ledger::apply::{AdmittedBundle, BatchContext, BatchEffects, MemberResult, apply};
+use ledger::apply::{
+    AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, MemberResult, PolicyRefusal, PolicyTable,
+    apply_with_policies,
+};
 use ledger::bundle::BundleBuilder;
 use ledger::certificate::{Attested, ValidatorSet, VerdictBitmap};
 use ledger::check::{LedgerIdentity, check_submissions};
@@ -16,6 +19,7 @@ use ledger::identifier::BundleDigest;
 use ledger::memory::ForgottenReferences;
 use ledger::merkle::{MerkleLog, TileId, TileSource};
 use ledger::parallel::Serial;
+use ledger::policy::{AuthorizationFault, PolicyRecord, PolicyStatement};
 use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use ledger::transaction::{Origin, ReceivedTransaction};
@@ -25,6 +29,7 @@ use ledger::{
     Party, RecordedOutcome, Rejection, Sequence, SettlementEvent, Terms, TermsAction, TermsId, TransactionId,
 };
 use proto::convert::{Answer, AssetStatus, BatchEvents, Consumed, Decision, Proposal, Update};
+use proto::{Problem, ProblemKind};
 
 use crate::outputs::allocations_of;
 
@@ -61,6 +66,8 @@ pub(super) struct LocalLedgerState {
     /// The events of each transaction that has any. They are pruned with the references, not with the batches.
     pub(super) retained_events: BTreeMap<TransactionId, BatchEvents>,
     pub(super) pruned_references: Option<ForgottenReferences>,
+    pub(super) policies: PolicyTable,
+    policy_records: Vec<PolicyRecord>,
 }
 
 /// A batch as it was applied, before it is filtered for a watcher.
@@ -111,6 +118,8 @@ impl LocalLedgerState {
             forgotten_until: LogTime::ZERO,
             retained_events: BTreeMap::new(),
             pruned_references: None,
+            policies: PolicyTable::default(),
+            policy_records: Vec::new(),
         }
     }
 
@@ -280,23 +289,31 @@ impl LocalLedgerState {
             return received.iter().zip(&verdicts).map(refused).collect();
         }
         drop(verdicts);
-        for (member, bytes) in received.iter().zip(members) {
-            self.bodies.insert(member.id(), bytes.clone());
-        }
-        if let Some(latest) = self.sequence(members, now) {
-            return refusals(members, |_| Rejection::ValidityTooLong { latest });
-        }
-        let decided = |member: &ReceivedTransaction| {
-            let (record, batch) =
-                self.record(&member.id()).expect("every member has just been sequenced, or was before");
-            Answer { transaction: member.id(), decision: Decision::Sequenced { record, batch } }
+        let (results, refused) = self.sequence(members, now);
+        let is_sole_signer = |party| received.iter().all(|member| member.transaction().body.signers == [party]);
+        let decide = |(index, (member, result)): (usize, (&ReceivedTransaction, MemberResult))| {
+            let decision = match (self.record(&member.id()), result, refused.get(&index)) {
+                (_, MemberResult::ValidityTooLong { latest }, _) => {
+                    Decision::Rejected(Rejection::ValidityTooLong { latest })
+                }
+                (Some((record, batch)), ..) => Decision::Sequenced { record, batch },
+                (None, _, Some(&PolicyRefusal::Signer { party, fault: AuthorizationFault::Retired }))
+                    if is_sole_signer(party) =>
+                {
+                    Decision::Rejected(Rejection::SignatureInvalid { signer: 0 })
+                }
+                (None, _, refusal) => {
+                    let refusal = refusal.expect("only a policy leaves a valid transaction without a log position");
+                    Decision::Unknown(Problem::new(ProblemKind::Forbidden, refusal.to_string()))
+                }
+            };
+            Answer { transaction: member.id(), decision }
         };
-        received.iter().map(decided).collect()
+        received.iter().zip(results).enumerate().map(decide).collect()
     }
 
-    /// Orders the members. If they get no place because they are valid for too long, returns the latest `valid_until` that
-    /// would be accepted.
-    fn sequence(&mut self, members: &[Bytes], now: LogTime) -> Option<LogTime> {
+    /// Applies the members, and returns their results and the policies' refusals.
+    fn sequence(&mut self, members: &[Bytes], now: LogTime) -> (Vec<MemberResult>, BTreeMap<usize, PolicyRefusal>) {
         let head = self.head();
         let mut bundle = BundleBuilder::new();
         bundle.push(head.size, members);
@@ -312,18 +329,32 @@ impl LocalLedgerState {
             history: &KeptHistory::default(),
             protocol: Protocol::NEWEST,
         };
-        let effects = apply(self, &Serial, &context, &admitted).expect("maps in memory can be read");
-        if effects.results.iter().any(|result| matches!(result, MemberResult::Sequenced(_))) {
-            self.commit(effects, log_time);
-            return None;
+        let decoded = DecodedBundle::decode(&admitted, &Serial, context.protocol);
+        let (effects, policies) =
+            apply_with_policies(self, &self.policies, &Serial, &context, &decoded).expect("maps in memory can be read");
+        let results = effects.results.clone();
+        for (result, bytes) in results.iter().zip(members) {
+            if let MemberResult::Sequenced(record) = result {
+                self.bodies.insert(effects.records[*record].transaction, bytes.clone());
+            }
         }
-        effects.results.iter().find_map(|result| match result {
-            MemberResult::ValidityTooLong { latest } => Some(*latest),
-            MemberResult::Rejected
-            | MemberResult::Forgotten
-            | MemberResult::Duplicate { .. }
-            | MemberResult::Sequenced(_) => None,
-        })
+        if !effects.records.is_empty() {
+            self.policies.advance(log_time, &policies.records);
+            self.policy_records.extend(policies.records);
+            self.commit(effects, log_time);
+        }
+        (results, policies.refusals)
+    }
+
+    pub(super) fn policy_records(&self, party: Party) -> impl DoubleEndedIterator<Item = &PolicyRecord> {
+        self.policy_records.iter().filter(move |record| record.signed.change.party == party)
+    }
+
+    pub(super) fn policy_statement(&self, party: Party, sequence: Sequence) -> Option<PolicyStatement> {
+        let state = &self.policy_records(party).rfind(|record| record.sequence < sequence)?.state;
+        let successor = self.policy_records(party).find(|record| record.state.id.version > state.id.version);
+        let until = successor.map_or(self.head().size, |record| record.sequence.plus(1));
+        Some(PolicyStatement::new(self.identity, party, state, until))
     }
 
     pub(super) fn asset_status(&self, asset: &AssetType) -> AssetStatus {

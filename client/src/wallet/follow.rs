@@ -115,7 +115,7 @@ async fn follow_stream(
     shared: &WalletInner,
     next: &mut u64,
 ) -> Problem {
-    let silence_max = client.policy().attempt_max * SILENCE_ATTEMPTS;
+    let silence_max = client.retry_policy().attempt_max * SILENCE_ATTEMPTS;
     loop {
         match timeout(silence_max, updates.next()).await {
             Ok(Some(Ok(update))) => apply_update(shared, &update, next),

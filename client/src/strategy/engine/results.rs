@@ -155,7 +155,7 @@ impl Engine {
     pub(super) fn handle_failure(&mut self, mut items: Vec<Item>, fault: Unsettled) {
         if may_succeed_later(&fault) {
             self.retry(items, &fault);
-        } else if items.len() > 1 && !fault.is_node_failure() {
+        } else if items.len() > 1 && !fault.is_node_failure() && !fault.has_retired_keys() {
             let half = items.len() / 2;
             items.iter_mut().for_each(|item| item.batch_max = half);
             self.retry_now(items);

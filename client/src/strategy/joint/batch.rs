@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use ledger::{Body, Party, Rejection};
 use seams::compiled_once;
 use tokio::time::{Instant, sleep};
@@ -13,7 +14,7 @@ use super::super::outbox::PendingDelivery;
 use super::super::request::{Settled, Unsettled};
 use super::super::swapper::result_of;
 use super::{JointFault, JointParties, JointSwap};
-use crate::outcome::{REBUILDS_MAX, lost_input};
+use crate::outcome::{REBUILDS_MAX, Unresolved, lost_input};
 use crate::prepared::SignedTransaction;
 
 /// Swaps that share a transaction.
@@ -31,6 +32,12 @@ pub(super) struct BatchEnd {
     pub(super) again: Vec<JointSwap>,
 }
 
+enum Sent {
+    Committed(Settled, Option<PendingDelivery>),
+    /// A party's keys are retired, so the outcome is unknown until the transaction expires.
+    Unauthorised(Unresolved),
+}
+
 impl SwapBatch {
     /// Sends the swaps, which these loans pay for: one of each party, in their order.
     #[compiled_once]
@@ -39,7 +46,8 @@ impl SwapBatch {
         let result = self.send(loans).await;
         let latency = started.elapsed();
         let again = match result {
-            Ok((settled, delivery)) => {
+            Ok(Sent::Unauthorised(token)) => self.retry_without_waiting(token),
+            Ok(Sent::Committed(settled, delivery)) => {
                 self.respond_settled(&settled, delivery);
                 Vec::new()
             }
@@ -49,7 +57,8 @@ impl SwapBatch {
     }
 
     /// Returns once the loans have ended. Rebuilds the transaction if its validity or its head is outdated.
-    async fn send(&self, loans: Vec<Loan>) -> Result<(Settled, Option<PendingDelivery>), JointFault> {
+    async fn send(&self, loans: Vec<Loan>) -> Result<Sent, JointFault> {
+        let signers: Vec<_> = self.parties.swappers.iter().map(|it| Arc::clone(&it.sender.owner.signer)).collect();
         let mut rebuilds = 0;
         loop {
             let (signed, body) = match self.build_and_sign(&loans).await {
@@ -61,7 +70,13 @@ impl SwapBatch {
                     return Err(fault);
                 }
             };
-            let (outcome, delivery) = self.parties.sending.sender.send(signed, self.swaps.len()).await;
+            let (outcome, delivery) = self.parties.sending.sender.send_as(&signers, signed, self.swaps.len()).await;
+            if let Some(token) = outcome.awaited_signature() {
+                for (loan, swapper) in loans.into_iter().zip(&self.parties.swappers) {
+                    swapper.abandon(loan).await;
+                }
+                return Ok(Sent::Unauthorised(token.clone()));
+            }
             if outcome.needs_rebuild() && rebuilds < REBUILDS_MAX {
                 rebuilds += 1;
                 continue;
@@ -71,7 +86,7 @@ impl SwapBatch {
                 loan.conclude(&swapper.sender, &body, outcome.clone()).await;
             }
             return result_of(outcome)
-                .map(|settled| (settled, delivery))
+                .map(|settled| Sent::Committed(settled, delivery))
                 .map_err(|reason| JointFault { party, reason });
         }
     }
@@ -103,7 +118,7 @@ impl SwapBatch {
         prepared.into_signed().map_err(|fault| of_nobody(fault.into()))
     }
 
-    fn respond_settled(self, settled: &Settled, delivery: Option<PendingDelivery>) {
+    pub(super) fn respond_settled(self, settled: &Settled, delivery: Option<PendingDelivery>) {
         self.parties.sending.sender.metrics.lock().committed += 1;
         for swapper in &self.parties.swappers {
             swapper.sender.metrics.lock().settled += u64::try_from(self.swaps.len()).unwrap_or(u64::MAX);
@@ -113,6 +128,23 @@ impl SwapBatch {
             drop(permit);
             reply.respond(Ok(Settled { retries, ..settled.clone() }), delivery.clone());
         }
+    }
+
+    /// Returns the swaps for new transactions, so that those of the other parties settle now. Terms settle at most once, so this
+    /// is safe even if the unauthorised transaction is signed again.
+    fn retry_without_waiting(self, token: Unresolved) -> Vec<JointSwap> {
+        let Self { parties, mut swaps } = self;
+        let sender = Arc::clone(&parties.sending.sender);
+        let task = seams::tasks::spawn(async move { result_of(sender.await_other_signer(&token, 1).await.0) });
+        let result = task.map(|result| result.unwrap_or(Err(Unsettled::Stopped))).boxed().shared();
+        for swap in &mut swaps {
+            swap.abandoned.push(result.clone());
+            swap.retries += 1;
+        }
+        let reason = Unsettled::Rejected(Rejection::SignatureInvalid { signer: 0 });
+        let is_spent = |swap: &mut JointSwap| swap.retries > parties.pacing.retries_max;
+        swaps.extract_if(.., is_spent).for_each(|swap| parties.fail(swap, None, reason.clone()));
+        swaps
     }
 
     /// Fails the swaps that cannot happen, and returns the others.

@@ -1,0 +1,448 @@
+//! Accounts of parties with a signing policy, key rotation and recovery.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledger::Party;
+use ledger::policy::{ChangeRefusal, Policy, PublicKey, SignedPolicyChange};
+use proto::ProblemKind;
+use proto::convert::Consistency;
+use seams::compiled_once;
+use tokio::time::{sleep, timeout};
+
+use super::connection::no_result;
+use super::{Account, Error, ErrorKind, Ledger, Settlement};
+use crate::party_file::{KeySource, PartyFile, PartyFileFault};
+use crate::policy::retired_keys;
+use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, Signer, sign_policy_change};
+
+/// How often [`Account::wait_for_recovery`] reads the policy: the shortest recovery delay.
+const RECOVERY_POLL: Duration = Duration::from_secs(1);
+
+/// A committed key rotation.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Rotation {
+    /// The party's current policy.
+    pub status: PolicyStatus,
+    /// All of the party's changes. Keep a copy: an operator needs it if a restore loses a change.
+    pub changes: Vec<SignedPolicyChange>,
+    /// Set if the founding key was replaced and is still among the account's keys. A desk needs this secret in the party's
+    /// file, so store it before you destroy the founding key.
+    pub marker_secret: Option<[u8; 32]>,
+}
+
+impl Ledger {
+    /// Opens an account that signs under the party's current policy, or with its founding key while it has none. The account
+    /// follows policy changes for as long as its keys suffice, and logs a warning when a recovery starts.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// # use std::sync::Arc;
+    /// let (current, next) = (Arc::new(Key::from_seed([1; 32])), Arc::new(Key::from_seed([9; 32])));
+    /// let account = ledger.account_with_keys(alice.party(), vec![current, next]).await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 126 if the policy names none of the keys. Otherwise as [`Self::account`].
+    #[compiled_once]
+    pub async fn account_with_keys(&self, party: Party, keys: Vec<Arc<dyn KeySigner>>) -> Result<Account, Error> {
+        let current = policy_of(&self.policy(party).await?).keys();
+        if !keys.iter().any(|key| current.contains(&key.public_key())) {
+            return Err(retired_keys(ProblemKind::Forbidden, &party, "none of them is among its current keys").into());
+        }
+        self.account(PolicySigner::new(self.client(), party, keys)).await
+    }
+
+    /// Opens the account of a party file or a key file. A party file beside the key file takes precedence, so the same path
+    /// works after a rotation. The files are read only once.
+    ///
+    /// ```
+    /// # client::example!(ledger => {
+    /// # let directory = tempfile::tempdir()?;
+    /// # let path = directory.path().join("carol.key");
+    /// Key::from_seed([3; 32]).save(&path)?;
+    /// let carol = ledger.account_from_file(&path).await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if a file is unusable, and [`ErrorKind::Restored`] if the ledger has lost a change that the party
+    /// file records. Otherwise as [`Self::account_with_keys`].
+    pub async fn account_from_file(&self, path: impl AsRef<Path>) -> Result<Account, Error> {
+        self.open_file(std::path::absolute(path).map_err(Error::invalid)?).await
+    }
+
+    #[compiled_once]
+    async fn open_file(&self, path: PathBuf) -> Result<Account, Error> {
+        let account = match PartyFile::locate(&path)? {
+            Some(found) => {
+                let signer = PartyFile::load(&found)?.signer(self.client()).await?;
+                self.account_with_keys(signer.party(), signer.key_signers()).await?
+            }
+            None => self.account(Key::load(&path)?).await?,
+        };
+        account.state.file.get_or_init(|| path);
+        Ok(account)
+    }
+
+    /// Reads any party's signing policy and pending recovery.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// let status = ledger.policy(alice.party()).await?;
+    /// assert!(status.policy().is_none() && status.pending_recovery().is_none());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the cluster is unavailable. [`ErrorKind::Restored`] if it has lost a change that this connection has seen.
+    #[compiled_once]
+    pub async fn policy(&self, party: Party) -> Result<PolicyStatus, Error> {
+        self.read(self.0.timeout, || async { Ok(self.client().policy(&party, Consistency::Linearizable).await?) }).await
+    }
+
+    /// Submits a signed policy change, and returns the party's current policy. The call is safe to repeat. See
+    /// [`crate::Client::change_policy`] before you set a party's first policy.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// let new = Key::from_seed([9; 32]);
+    /// let mut change = ledger.policy(alice.party()).await?.set(Policy::single(new.public_key()))?;
+    /// alice.sign_policy_change(&mut change).await?;
+    /// sign_policy_change(&mut change, &new).await?;
+    /// assert_eq!(ledger.change_policy(&change).await?.revision(), 1);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 320 if the change lacks a signature or does not apply. After [`ErrorKind::OutcomeUnknown`], keep all keys and repeat.
+    #[compiled_once]
+    pub async fn change_policy(&self, change: &SignedPolicyChange) -> Result<PolicyStatus, Error> {
+        self.expect_open()?;
+        let outcome = timeout(self.0.timeout, self.client().change_policy(change)).await;
+        applied(outcome.map_err(|_elapsed| unknown_change(no_result(self.0.timeout)))?)
+    }
+
+    /// Waits for the delay of a party's pending recovery, and completes the recovery. This needs no keys, and also works on an
+    /// idle ledger. The timeout does not apply.
+    ///
+    /// ```
+    /// # client::example!(local, ledger, alice => {
+    /// # client::example::start_recovery(&ledger, &alice).await?;
+    /// # local.clock().advance(Duration::from_secs(60));
+    /// assert!(ledger.complete_recovery(alice.party()).await?.pending_recovery().is_none());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 320 if the recovery is vetoed, or if none is pending and the party's last change did not complete one.
+    #[compiled_once]
+    pub async fn complete_recovery(&self, party: Party) -> Result<PolicyStatus, Error> {
+        let change = match self.policy(party).await?.complete_recovery() {
+            Ok(change) => change,
+            // only a completion has no signatures
+            Err(refusal) => self
+                .client()
+                .policy_changes(&party)
+                .await?
+                .pop()
+                .filter(|last| last.signatures.is_empty())
+                .ok_or(refusal)?,
+        };
+        applied(self.client().change_policy_when_due(&change).await)
+    }
+}
+
+impl Account {
+    /// Replaces the key `old` with `new` in every role. The party keeps its id and holdings, and the account keeps working.
+    ///
+    /// **Store the new key durably first.** After a failure or a crash, open the account with both keys and repeat the call. See
+    /// [`crate::Client::change_policy`] before a party's first rotation, and [`Self::funded_proposals`] after a theft.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let (founding, new) = (alice.party().into(), std::sync::Arc::new(Key::from_seed([9; 32])));
+    /// alice.rotate_key(founding, new).await?;
+    /// alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the policy names both keys or neither, or if the account needs [`Self::rotate_key_in_file`]. Code 320
+    /// if the account's keys are not an admin quorum. Otherwise as [`Ledger::change_policy`].
+    #[compiled_once]
+    pub async fn rotate_key(&self, old: PublicKey, new: Arc<dyn KeySigner>) -> Result<Rotation, Error> {
+        if self.state.file.get().is_some() {
+            return Err(Error::invalid("the account's file would not list the new key: use `rotate_key_in_file`"));
+        }
+        let (change, marker_secret) = self.prepare_rotation(old, &new).await?;
+        self.finish_rotation(change, marker_secret, new).await
+    }
+
+    /// As [`Self::rotate_key`], for an account from [`Ledger::account_from_file`]. The party file gets the new key and the marker
+    /// secret before the change is submitted, so the same path opens the account after a crash. No key is deleted.
+    ///
+    /// ```
+    /// # client::example!(ledger => {
+    /// # use client::party_file::{KeySource, write_policy_key};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let [path, new] = ["carol.key", "carol-2.key"].map(|name| directory.path().join(name));
+    /// # Key::from_seed([3; 32]).save(&path)?;
+    /// let carol = ledger.account_from_file(&path).await?;
+    /// write_policy_key(&new, &Key::from_seed([9; 32]))?;
+    /// carol.rotate_key_in_file(carol.party().into(), KeySource::File(new)).await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the new key cannot be opened, or the party file cannot be written. Otherwise as [`Self::rotate_key`].
+    #[compiled_once]
+    pub async fn rotate_key_in_file(&self, old: PublicKey, new: KeySource) -> Result<Rotation, Error> {
+        let no_file = || Error::invalid("the account was not opened from a file: use `rotate_key`");
+        let (path, source) = (self.state.file.get().ok_or_else(no_file)?, new.clone());
+        let key = blocking(move || source.open()).await?;
+        let (change, marker_secret) = self.prepare_rotation(old, &key).await?;
+        let cluster = self.client().cluster().await?.identity.cluster;
+        edit_file(path.clone(), move |file| {
+            (file.ledger, file.marker_secret) = (Some(cluster), file.marker_secret.or(marker_secret));
+            if !file.keys.iter().any(|listed| listed.is_same(&new)) {
+                file.keys.push(new);
+            }
+        })
+        .await?;
+        let rotation = self.finish_rotation(change, marker_secret, key).await?;
+        let changes = rotation.changes.clone();
+        edit_file(path.clone(), |file| file.changes = changes).await.map_err(unknown_change)?;
+        Ok(rotation)
+    }
+
+    /// Signs a change of this party's policy with the account's keys that the current or the new policy names. Check the
+    /// change's content first.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// let status = ledger.policy(alice.party()).await?;
+    /// let mut change = status.set(Policy::single(alice.party().into()))?;
+    /// alice.sign_policy_change(&mut change).await?;
+    /// assert!(status.check(&change).is_ok());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the change is for another party or ledger, the account has no such key, or a key that is still needed fails.
+    #[compiled_once]
+    pub async fn sign_policy_change(&self, change: &mut SignedPolicyChange) -> Result<(), Error> {
+        let status = self.ledger().policy(self.party()).await?;
+        if (change.change.party, change.change.cluster) != (status.party, status.head.cluster) {
+            return Err(Error::invalid("the change is for another party or ledger: sign it with that party's account"));
+        }
+        let mut named = policy_of(&status).keys();
+        named.extend(change.change.action.policy().map(Policy::keys).unwrap_or_default());
+        let mut keys = self.state.signer.key_signers();
+        keys.retain(|key| named.contains(&key.public_key()));
+        let advice =
+            "the account has no key that can sign this change: open it with `account_with_keys` and current keys";
+        let mut result = if keys.is_empty() { Err(Error::invalid(advice)) } else { Ok(()) };
+        for key in keys {
+            if !matches!(status.check(change), Ok(()) | Err(ChangeRefusal::TooEarly { .. })) {
+                result = result.and(self.sign_with_key(change, &*key).await);
+            }
+        }
+        // a broken key must not prevent its own replacement
+        if status.check(change).is_ok() { Ok(()) } else { result }
+    }
+
+    /// Waits until a recovery of this party is pending. The timeout applies to each read, not to the wait.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// # client::example::start_recovery(&ledger, &alice).await?;
+    /// let recovery = alice.wait_for_recovery().await?;
+    /// eprintln!("the keys will be replaced in {:?}", recovery.remaining);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Ledger::policy`].
+    #[compiled_once]
+    pub async fn wait_for_recovery(&self) -> Result<RecoveryStatus, Error> {
+        loop {
+            if let Some(recovery) = self.ledger().policy(self.party()).await?.pending_recovery() {
+                return Ok(recovery);
+            }
+            sleep(RECOVERY_POLL).await;
+        }
+    }
+
+    /// Cancels the pending recovery, if there is one. The account's keys must be an admin quorum.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// # client::example::start_recovery(&ledger, &alice).await?;
+    /// assert!(alice.veto_recovery().await?.pending_recovery().is_none());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Code 320 if the party's last change has completed a recovery. Otherwise as [`Ledger::change_policy`].
+    #[compiled_once]
+    pub async fn veto_recovery(&self) -> Result<PolicyStatus, Error> {
+        let status = self.ledger().policy(self.party()).await?;
+        let Ok(mut change) = status.veto() else {
+            if self.client().policy_changes(&self.party()).await?.last().is_some_and(|last| last.signatures.is_empty())
+            {
+                let message = "the recovery has already completed: read the policy to see who controls the party";
+                return Err(Error::of(ErrorKind::Rejected, ProblemKind::Forbidden, message));
+            }
+            return Ok(status);
+        };
+        self.sign_policy_change(&mut change).await?;
+        self.ledger().change_policy(&change).await
+    }
+
+    /// The open proposals that this party has funded. They settle without its signature, so a rotation does not stop them. After a
+    /// theft, pass the [terms id](Settlement::terms) of any that you do not recognise to [`Self::withdraw`].
+    ///
+    /// ```
+    /// # client::example!(alice, bob, purchase => {
+    /// alice.propose("T-1", &purchase).await?;
+    /// assert_eq!((alice.funded_proposals().await?.len(), bob.funded_proposals().await?.len()), (1, 0));
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the cluster is unavailable.
+    #[compiled_once]
+    pub async fn funded_proposals(&self) -> Result<Vec<Settlement>, Error> {
+        self.ledger().read(self.timeout, || self.list_funded()).await
+    }
+
+    async fn sign_with_key(&self, change: &mut SignedPolicyChange, key: &dyn KeySigner) -> Result<(), Error> {
+        Ok(self.state.signer.call(sign_policy_change(change, key)).await?)
+    }
+
+    /// The signed change, unless the rotation has already committed, and the marker secret.
+    async fn prepare_rotation(
+        &self,
+        old: PublicKey,
+        new: &Arc<dyn KeySigner>,
+    ) -> Result<(Option<SignedPolicyChange>, Option<[u8; 32]>), Error> {
+        let status = self.ledger().policy(self.party()).await?;
+        let (policy, public) = (policy_of(&status), new.public_key());
+        let change = match [old, public].map(|key| policy.keys().contains(&key)) {
+            [true, false] => {
+                let mut change = status.set(policy.replacing(&old, public))?;
+                self.sign_with_key(&mut change, &**new).await?;
+                self.sign_policy_change(&mut change).await?;
+                status.check(&change)?;
+                Some(change)
+            }
+            [false, true] if self.has_had_key(old).await? => None,
+            [true, true] => {
+                return Err(Error::invalid(format_args!("the party already uses {public}: create a new key")));
+            }
+            [false, _] => return Err(Error::invalid(format_args!("the party does not use {old}: read its policy"))),
+        };
+        let signer = &*self.state.signer;
+        if old != self.party().into() || !signer.key_signers().iter().any(|key| key.public_key() == old) {
+            return Ok((change, None));
+        }
+        match self.client().marker_secret(signer).await {
+            Err(problem) if status.id().is_none() => Err(problem.into()),
+            // under a policy, the founding key may be the broken key that is being replaced
+            secret => Ok((change, secret.ok())),
+        }
+    }
+
+    /// Tells a repeated rotation from one whose keys were passed in the wrong order.
+    async fn has_had_key(&self, key: PublicKey) -> Result<bool, Error> {
+        let records = self.client().policy_records(&self.party()).await?;
+        Ok(key == self.party().into() || records.iter().any(|record| record.state.policy.keys().contains(&key)))
+    }
+
+    async fn finish_rotation(
+        &self,
+        change: Option<SignedPolicyChange>,
+        marker_secret: Option<[u8; 32]>,
+        new: Arc<dyn KeySigner>,
+    ) -> Result<Rotation, Error> {
+        // with both keys, the account works whether or not the change commits
+        self.state.signer.add_key(self.client(), new);
+        let status = match change {
+            Some(change) => self.ledger().change_policy(&change).await?,
+            None => self.ledger().policy(self.party()).await.map_err(unknown_change)?,
+        };
+        let changes = self.client().policy_changes(&self.party()).await.map_err(unknown_change)?;
+        Ok(Rotation { status, changes, marker_secret })
+    }
+}
+
+/// The policy, or its equivalent for a party that has none.
+fn policy_of(status: &PolicyStatus) -> Policy {
+    status.policy().cloned().unwrap_or_else(|| Policy::single(status.party.into()))
+}
+
+fn applied(outcome: ChangeOutcome) -> Result<PolicyStatus, Error> {
+    match outcome {
+        ChangeOutcome::Applied(status) => Ok(status),
+        ChangeOutcome::Refused(refusal) => Err(refusal.into()),
+        ChangeOutcome::Unknown(problem) => {
+            let error = Error::from(problem);
+            Err(if error.kind() == ErrorKind::Restored { error } else { unknown_change(error) })
+        }
+    }
+}
+
+fn unknown_change(cause: impl fmt::Display) -> Error {
+    let message =
+        format!("the policy may have changed, so keep the old and the new keys, and repeat the call. Cause: {cause}");
+    Error::of(ErrorKind::OutcomeUnknown, ProblemKind::OutcomeUnknown, message)
+}
+
+/// Edits the party file that belongs to a path, and creates it if necessary.
+async fn edit_file(path: PathBuf, edit: impl FnOnce(&mut PartyFile) + Send + 'static) -> Result<(), Error> {
+    blocking(move || {
+        let mut file = PartyFile::open(&path)?;
+        edit(&mut file);
+        file.save(&PartyFile::locate(&path)?.unwrap_or_else(|| PartyFile::beside(&path)))
+    })
+    .await
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, PartyFileFault> + Send + 'static,
+) -> Result<T, Error> {
+    Ok(tokio::task::spawn_blocking(work).await.map_err(|_stopped| Error::closed())??)
+}
+
+impl From<ChangeRefusal> for Error {
+    fn from(refusal: ChangeRefusal) -> Self {
+        if matches!(refusal, ChangeRefusal::Invalid(_)) {
+            return Self::invalid(refusal);
+        }
+        Self::of(ErrorKind::Rejected, ProblemKind::Forbidden, refusal)
+    }
+}
+
+impl From<PartyFileFault> for Error {
+    fn from(fault: PartyFileFault) -> Self {
+        if let PartyFileFault::Hsm(problem) | PartyFileFault::Ledger(problem) = fault {
+            problem.into()
+        } else if matches!(fault, PartyFileFault::RolledBack { .. }) {
+            Self::restored(fault)
+        } else {
+            Self::invalid(fault)
+        }
+    }
+}
+
+// Omits the marker secret.
+impl fmt::Debug for Rotation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Rotation").field("status", &self.status).finish_non_exhaustive()
+    }
+}
