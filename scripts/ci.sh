@@ -44,19 +44,21 @@ long_tests() { ./test --long; }
 
 compatibility() { scripts/check-compatibility; }
 
-# new_seeds SECONDS: an eighth of them each with split votes alone, governors, swaps, private ledgers and SDK applications, the rest as the seeds draw
-# A second argument gives so many of the seconds to desks, half of them to a settlement day.
+# new_seeds SECONDS: an eighth of them each with split votes alone, governors, swaps, private ledgers, SDK applications and signing policies, the rest as the seeds draw
+# A second argument gives so many of the seconds (less than a quarter) to desks, half of them to a settlement day.
 new_seeds() {
     local program="$target_dir/debug/seriatim-lab" reports code=0
     prepare --quick
     build_quickly seriatim-lab
     reports=$(mktemp)
-    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 * 3 / 8 - ${2:-0}))s" --json >"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 4 - ${2:-0}))s" --json >"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --governors --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --swaps --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --private --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --private --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --policies --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --policies --private --json >>"$reports" || code=$?
     for workload in ${2:+--desks --day}; do
         "$program" chaos sim --seed "$(date +%s)" --for "$(($2 / 2))s" "$workload" --json >>"$reports" || code=$?
     done
@@ -126,6 +128,18 @@ client_faults() {
     rm -rf "$target_dir/client-faults"
     "$program" chaos run --duration 5m --workloads bank --clients 2 --driver "$driver" --out "$target_dir/client-faults/blocking"
     "$program" chaos run --duration 5m --workloads bank --clients 2 --driver "$driver --asyncio" --out "$target_dir/client-faults/asyncio"
+}
+
+# Key rotation and recovery: 1,000 new seeds, and real processes with Ed25519 and P-256 keys.
+key_rotation() {
+    local program="$target_dir/debug/seriatim-lab"
+    prepare --quick
+    build_quickly seriatim
+    build_quickly seriatim-lab
+    "$program" chaos sim --seed "$(date +%s)" --count 500 --policies
+    "$program" chaos sim --seed "$(date +%s)" --count 500 --policies --private
+    rm -rf "$target_dir/key-rotation"
+    "$program" chaos run --duration 5m --workloads bank,policies --clients 2 --out "$target_dir/key-rotation"
 }
 
 fuzz_targets() { scripts/fuzz.sh; }

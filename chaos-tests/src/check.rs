@@ -11,6 +11,7 @@
 //! Deliberately absent: clusters, simulated or real, and any use of the ledger's own apply.
 
 pub mod pruning;
+pub mod policies;
 pub mod replay;
 pub mod order;
 pub mod linearizability;
@@ -25,8 +26,10 @@ pub mod sdk;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use ledger::batch::{BatchFault, BatchRecord};
 use ledger::entry::ConfigurationChange;
-use ledger::{Head, OutcomeRecord, Transaction};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Head, Limits, OutcomeRecord};
 
 pub use registers_edn::to_registers_edn;
 
@@ -55,6 +58,8 @@ pub enum Property {
     AppendOnly,
     /// Invariant 11: an attestation holds of the batch that it names.
     Attestations,
+    /// Invariant 12: every transaction and policy change in the log satisfies the signing policies at its position.
+    Policies,
     /// Every outcome follows from the transaction's place in the order.
     Outcomes,
     /// The order contains only transactions that were submitted and correctly signed.
@@ -133,6 +138,7 @@ impl Property {
             Self::Atomicity => "an atomic group commits completely or not at all",
             Self::AppendOnly => "heads are append-only",
             Self::Attestations => "every batch is attested, and every attestation matches its batches",
+            Self::Policies => "only a party's current keys sign for it or change its policy",
             Self::Outcomes => "every outcome matches serial execution in log order",
             Self::Authority => "only submitted and correctly signed transactions take effect",
             Self::Governors => "settings and Raft membership match what the governors signed",
@@ -168,6 +174,7 @@ impl Property {
             Self::Atomicity => "invariant 9",
             Self::AppendOnly => "invariant 10",
             Self::Attestations => "invariant 11",
+            Self::Policies => "invariant 12",
             Self::Outcomes => "outcomes",
             Self::Authority => "authority",
             Self::Governors => "governors",
@@ -219,12 +226,19 @@ pub struct OrderedBatch {
     /// The head after this batch.
     pub head: Head,
     /// The transactions that were ordered with it, in order; none for a change of the configuration.
-    pub transactions: Vec<Transaction>,
+    pub transactions: Vec<ReceivedTransaction>,
     /// The transactions' outcomes, in the same order.
     pub records: Vec<OutcomeRecord>,
     /// The configuration change, if it is one. The model uses only those of the kept history and of the protocol's version,
     /// so `None` is fine for a ledger that has neither.
     pub change: Option<ConfigurationChange>,
+}
+
+impl OrderedBatch {
+    pub(crate) fn decode(batch: &BatchRecord) -> Result<Self, BatchFault> {
+        let transactions = batch.transactions(&Limits::V1)?;
+        Ok(Self { head: batch.head, transactions, records: batch.records.clone(), change: batch.change.clone() })
+    }
 }
 
 /// The result of the checks: how many things they looked at, and the violations.
@@ -286,7 +300,7 @@ impl CheckResults {
 
     /// Every property that was checked or violated, with the number of checks and the violations.
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
-        let optional = [Property::Availability, Property::Coverage, Property::Governors];
+        let optional = [Property::Policies, Property::Availability, Property::Coverage, Property::Governors];
         Property::ALL.into_iter().chain(optional).chain(Property::OF_DESKS).filter_map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();

@@ -7,6 +7,7 @@
 
 pub(crate) mod export;
 pub mod sdk;
+pub(crate) mod policies;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -36,6 +36,7 @@ mod fault;
 mod nemesis;
 mod read_back;
 mod drivers;
+mod policies;
 mod run;
 mod deployment;
 

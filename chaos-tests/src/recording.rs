@@ -93,6 +93,9 @@ impl LedgerApi for RecordingNode {
         get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
+        list_policy_changes(ListPolicyChangesRequest) -> wire::ListPolicyChangesResponse;
+        get_policy_statement(GetPolicyStatementRequest) -> wire::GetPolicyStatementResponse;
         watch_updates(WatchUpdatesRequest) -> UpdateStream;
         watch_events(WatchEventsRequest) -> EventStream;
     }

@@ -38,6 +38,7 @@ mod replicas;
 mod panics;
 mod swaps;
 mod sdk;
+pub mod policies;
 mod edge_cases;
 mod privacy;
 mod desks;

@@ -1,4 +1,4 @@
-//! Replays a reported order on the naive ledger, and checks what that leaves out: heads, signatures and conservation.
+//! Replays a reported order on the naive ledger, and checks what that leaves out: heads, signatures, policies and conservation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,13 +8,14 @@ use ledger::digest::UnspentDigest;
 use ledger::governance::GovernedSettings;
 use ledger::merkle::{empty_root, node_hash};
 use ledger::protocol::Protocol;
-use ledger::signature::{SignatureClaim, transaction_message};
+use ledger::transaction::ReceivedTransaction;
 use ledger::{
     AssetType, AtomicGroupId, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId, Party, Quantity,
     RecordedOutcome, Reference, Rejection, Transaction, TransactionId,
 };
 use testing::model::{Model, ModelOutput, StateChange};
 
+use super::policies::{PolicyModel, has_valid_signatures};
 use super::pruning::PruningBounds;
 use super::{OrderedBatch, Property, PropertyViolation};
 
@@ -22,6 +23,7 @@ use super::{OrderedBatch, Property, PropertyViolation};
 #[derive(Debug)]
 pub struct OrderReplay {
     model: Model,
+    policies: PolicyModel,
     /// The live outputs by holder.
     held: BTreeMap<Party, BTreeSet<OutputId>>,
     /// The log's perfect subtrees from left to right: (leaves, root).
@@ -36,12 +38,13 @@ pub struct OrderReplay {
     partial: Option<PruningBounds>,
 }
 
-type RecordedTransaction<'a> = (&'a Transaction, &'a OutcomeRecord);
+type RecordedTransaction<'a> = (&'a ReceivedTransaction, &'a OutcomeRecord);
 
 impl Default for OrderReplay {
     fn default() -> Self {
         Self {
             model: Model::new(Protocol::default()),
+            policies: PolicyModel::default(),
             held: BTreeMap::new(),
             peaks: Vec::new(),
             unspent: UnspentDigest::default(),
@@ -71,6 +74,12 @@ impl OrderReplay {
     #[must_use]
     pub fn record(&self, id: &TransactionId) -> Option<&OutcomeRecord> {
         self.model.records.get(id)
+    }
+
+    /// The signing policies.
+    #[must_use]
+    pub const fn policies(&self) -> &PolicyModel {
+        &self.policies
     }
 
     /// The head of the last batch.
@@ -118,8 +127,9 @@ impl OrderReplay {
             let what = format!("{} outcomes for {} transactions", batch.records.len(), batch.transactions.len());
             return Err(PropertyViolation::new(Property::Outcomes, what));
         }
+        self.policies.apply(batch).map_err(|what| PropertyViolation::new(Property::Policies, what))?;
         let members: Vec<RecordedTransaction<'_>> = batch.transactions.iter().zip(&batch.records).collect();
-        let group = |member: &RecordedTransaction<'_>| member.0.body.atomic;
+        let group = |member: &RecordedTransaction<'_>| member.0.transaction().body.atomic;
         for unit in members.chunk_by(|left, right| group(left).is_some() && group(left) == group(right)) {
             if let (Some(bounds), Some((_, first))) = (&self.partial, unit.first()) {
                 let records = unit.iter().map(|(_, record)| *record);
@@ -146,13 +156,13 @@ impl OrderReplay {
         limits: &Limits,
     ) -> Result<(), PropertyViolation> {
         let latest = self.model.valid_until_max(time, limits);
-        if let Some((transaction, _)) = unit.iter().find(|(transaction, _)| transaction.body.valid_until > latest) {
+        if let Some((transaction, _)) = unit.iter().find(|(it, _)| it.transaction().body.valid_until > latest) {
             let what =
                 format!("{} is in the log, but may still be valid after its outcome is pruned", transaction.id());
             return Err(PropertyViolation::new(Property::OneOutcome, what));
         }
         self.groups += usize::from(unit.len() > 1);
-        let transactions: Vec<&Transaction> = unit.iter().map(|(transaction, _)| *transaction).collect();
+        let transactions: Vec<&Transaction> = unit.iter().map(|(received, _)| received.transaction()).collect();
         let rejections: Option<Vec<_>> = unit
             .iter()
             .map(|(_, record)| partial_group_rejection(unit, record).map(RecordedOutcome::Rejected))
@@ -190,20 +200,20 @@ impl OrderReplay {
 
     fn compare(
         &mut self,
-        transaction: &Transaction,
+        received: &ReceivedTransaction,
         record: &OutcomeRecord,
         outcome: RecordedOutcome,
         time: LogTime,
         grouped: bool,
     ) -> Result<(), PropertyViolation> {
-        let id = transaction.id();
+        let (id, valid_until) = (received.id(), received.transaction().body.valid_until);
         let is_repeated = self.model.records.contains_key(&id);
-        let expected = self.model.record(transaction, record.stamp.min(self.model.sequence()), time, outcome);
+        let expected = self.model.record(id, valid_until, record.stamp.min(self.model.sequence()), time, outcome);
         if *record != expected {
             let what = format!("{id} should have the outcome {expected:?}, but has {record:?}");
             return Err(PropertyViolation::new(violated_property(&record.outcome, &expected.outcome, grouped), what));
         }
-        if record.outcome.is_committed() && !is_signed(transaction) {
+        if record.outcome.is_committed() && !has_valid_signatures(received) {
             return Err(PropertyViolation::new(
                 Property::Authority,
                 format!("{id} took effect with invalid signatures"),
@@ -299,17 +309,6 @@ impl fmt::Display for AssetTotals {
     }
 }
 
-fn is_signed(transaction: &Transaction) -> bool {
-    let Transaction { body, signatures } = transaction;
-    let message = transaction_message(&body.id(), body.atomic.as_ref());
-    body.signers.len() == signatures.len()
-        && body
-            .signers
-            .iter()
-            .zip(signatures)
-            .all(|(signer, signature)| SignatureClaim { signer: *signer, message, signature: *signature }.holds())
-}
-
 /// The property that a wrong outcome breaks.
 fn violated_property(found: &RecordedOutcome, expected: &RecordedOutcome, grouped: bool) -> Property {
     let RecordedOutcome::Rejected(reason) = expected else {
@@ -333,7 +332,7 @@ fn violated_property(found: &RecordedOutcome, expected: &RecordedOutcome, groupe
 /// The rejection of a group of which only a part is here, because another member had been ordered before. Which member that
 /// was is taken from the record.
 fn partial_group_rejection(unit: &[RecordedTransaction<'_>], record: &OutcomeRecord) -> Option<Rejection> {
-    let group = unit.first()?.0.body.atomic?;
+    let group = unit.first()?.0.transaction().body.atomic?;
     let ids: Vec<TransactionId> = unit.iter().map(|(transaction, _)| transaction.id()).collect();
     if AtomicGroupId::of(&ids) == group {
         return None;

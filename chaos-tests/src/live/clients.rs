@@ -59,6 +59,8 @@ pub enum ClientWorkload {
     Forgeries,
     /// Settlements with each SDK contention strategy, starting from one unspent output.
     Strategies,
+    /// Key rotation, m-of-n signing and recovery, while a client keeps trying the old keys. Only for `chaos run`.
+    Policies,
 }
 
 impl ClientWorkload {
@@ -72,8 +74,8 @@ impl ClientWorkload {
             Self::Groups => &[TradeKind::Group],
             Self::Commands => &[TradeKind::Command],
             Self::Forgeries => &[TradeKind::Forgery],
-            // these have clients of their own (`strategies.rs`)
-            Self::Strategies => &[],
+            // these have clients of their own (`strategies.rs`, `policies.rs`)
+            Self::Strategies | Self::Policies => &[],
         }
     }
 }

@@ -13,6 +13,7 @@ use client::Client;
 use conformance::{DriverProcess, NoResponse, Response, Signal};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use ledger::identifier::canonical_bytes;
 use ledger::{Limits, Party};
 use rustix::process::kill_process_group;
 use seams::SystemClock;
@@ -130,8 +131,10 @@ impl DriverHistory {
             log.append(&batch, &self.parties)?;
             for received in batch.transactions(&Limits::V1)? {
                 let (id, transaction) = (received.id(), received.transaction());
-                if !context.has_submitted(&id) && transaction.body.signers.iter().all(|it| self.parties.contains(it)) {
-                    let members = vec![transaction.encode().into()];
+                let is_own = transaction.body.signers.iter().all(|it| self.parties.contains(it));
+                // Drivers never change a policy, and a change has no signers.
+                if is_own && received.policy_change().is_none() && !context.has_submitted(&id) {
+                    let members = vec![canonical_bytes(&received).into()];
                     let call = ClientCall::Submission { members, ids: vec![id], answers: vec![None] };
                     submissions.push(Operation { client: CLIENT, invoked: Duration::ZERO, answered: None, call });
                 }

@@ -113,7 +113,7 @@ pub(super) fn with_transactions(
                 findings.violation(Property::Authority, what);
                 return None;
             };
-            transactions.push(transaction.into_transaction());
+            transactions.push(transaction);
         }
         batches.push(OrderedBatch { head: *head, transactions, records: records.clone(), change: change.clone() });
     }

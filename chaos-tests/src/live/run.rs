@@ -25,7 +25,7 @@ use super::nemesis::{self, LiveNemesis};
 use super::network::{LiveNetwork, NetworkChoice};
 use super::watch::StatusWatcher;
 use super::workloads::{RunningWorkloads, write_histories};
-use super::{disk, name, read_back};
+use super::{disk, name, policies, read_back};
 use crate::check::availability::AvailabilityMonitor;
 use crate::check::{CheckResults, Property, attestations, order, registers};
 use crate::dice::{Dice, lock};
@@ -235,6 +235,10 @@ async fn under_faults(
         }
         None => None,
     };
+    let mut rotations = match options.workloads.contains(&ClientWorkload::Policies) {
+        true => Some(policies::start(&access, dice.branch(), began).await?),
+        false => None,
+    };
     let mut workloads =
         RunningWorkloads::start(&context, &access, options.clients, &options.workloads, Some(&monitor)).await?;
     workloads.start_balanced(&Access::plain([balancer.address.to_string()]), cluster.nodes.len(), &monitor)?;
@@ -287,6 +291,10 @@ async fn under_faults(
     links.heal().context("healing the network")?;
     let loaded = loaded_from..context.now();
     workloads.finish(false, &mut findings).await?;
+    if let Some(rotations) = &mut rotations {
+        rotations.finish(&mut findings).await;
+        rotations.tallies().iter().for_each(|(what, count)| progress(&format!("policies: {what} ({count})")));
+    }
     let drivers = match drivers {
         Some(drivers) => Some(drivers.finish(&options.directory, &mut findings).await?),
         None => None,
@@ -305,13 +313,23 @@ async fn under_faults(
     workloads.check(&journal, &mut findings);
     progress("checking");
     let batches = copies.first().map(|(_, reported)| reported.len());
-    let operations = match &drivers {
+    let mut operations = match &drivers {
         Some(drivers) => {
             let submissions = drivers.check(&clients::connect(&access)?, batches, &context, &mut findings).await;
             submissions.map(|submissions| Cow::Owned([journal.operations(), &submissions].concat()))
         }
         None => Some(Cow::Borrowed(journal.operations())),
     };
+    if let Some((rotations, batches)) = rotations.zip(batches) {
+        match policies::check(rotations, &clients::connect(&access)?, batches, &options.directory, &mut findings).await
+        {
+            Ok(submissions) => operations.iter_mut().for_each(|all| all.to_mut().extend_from_slice(&submissions)),
+            Err(fault) => {
+                findings.undecided(Property::Policies, format!("the log cannot be checked: {fault:#}"));
+                operations = None;
+            }
+        }
+    }
     read_back::compare(&copies, &mut findings);
     if let Some(((_, reported), operations)) = copies.first().zip(operations) {
         check_order(reported, &operations, &market, &mut findings);

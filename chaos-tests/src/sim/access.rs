@@ -194,6 +194,9 @@ impl LedgerApi for SimNodeApi {
     unary!(ledger_service: get_asset, GetAssetRequest, GetAssetResponse);
     unary!(ledger_service: get_asset_status, GetAssetRequest, AssetStatus);
     unary!(ledger_service: get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);
+    unary!(ledger_service: get_policies, GetPoliciesRequest, GetPoliciesResponse);
+    unary!(ledger_service: list_policy_changes, ListPolicyChangesRequest, ListPolicyChangesResponse);
+    unary!(ledger_service: get_policy_statement, GetPolicyStatementRequest, GetPolicyStatementResponse);
     unary!(ledger_service: get_cluster, GetClusterRequest, ClusterInfo);
     unary!(proofs_service: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse);
     unary!(proofs_service: get_attestation, GetAttestationRequest, GetAttestationResponse);

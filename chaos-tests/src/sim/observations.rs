@@ -157,7 +157,8 @@ impl Observations {
                 self.world.violation(Property::Governors, format!("batch {next}: {what}"));
                 *governance = None;
             }
-            let judged = ordered(&batch).map_err(|fault| PropertyViolation::new(Property::Outcomes, fault));
+            let judged = OrderedBatch::decode(&batch)
+                .map_err(|fault| PropertyViolation::new(Property::Outcomes, fault.to_string()));
             if let Err(violation) = judged.and_then(|batch| replayed.apply(&batch, &Limits::V1)) {
                 self.world.violation(violation.property, format!("batch {next}: {}", violation.what));
                 *model = None;
@@ -195,14 +196,4 @@ impl Observations {
         }
         faults
     }
-}
-
-pub(super) fn ordered(batch: &BatchRecord) -> Result<OrderedBatch, String> {
-    let transactions = batch.transactions(&Limits::V1).map_err(|fault| fault.to_string())?;
-    Ok(OrderedBatch {
-        head: batch.head,
-        transactions: transactions.into_iter().map(|received| received.into_transaction()).collect(),
-        records: batch.records.clone(),
-        change: batch.change.clone(),
-    })
 }

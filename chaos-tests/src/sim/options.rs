@@ -24,6 +24,8 @@ pub struct SimulationOptions {
     pub swaps: bool,
     /// Whether applications also use the settlement API, while their processes are killed, paused and duplicated.
     pub sdk: bool,
+    /// Whether parties also rotate their keys, while a client keeps trying the old keys.
+    pub policies: bool,
     /// Whether the ledger is private, or becomes so. Without desks, parties swap on it and an outsider asks for their business.
     pub private: bool,
     /// Whether the ledger has governors in any case. Some seeds have them anyway.
@@ -53,6 +55,7 @@ impl SimulationOptions {
             day: false,
             swaps: false,
             sdk: false,
+            policies: false,
             private: false,
             governors: false,
             stolen: Vec::new(),
@@ -78,6 +81,9 @@ impl SimulationOptions {
         }
         if self.sdk {
             command.push_str(" --sdk");
+        }
+        if self.policies {
+            command.push_str(" --policies");
         }
         if self.private {
             command.push_str(" --private");

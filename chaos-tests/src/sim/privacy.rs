@@ -79,7 +79,7 @@ pub(super) fn check_balances_hidden(world: &Simulation, observations: &Observati
         for (record, received) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {
             let (transaction, events) = (received.transaction(), record.events(&received));
             let ledger::Intent::Movements(movements) = &transaction.body.intent else { continue };
-            for input in movements.inputs.iter().filter(|_| !events.is_empty() && transaction.signatures.len() == 1) {
+            for input in movements.inputs.iter().filter(|_| !events.is_empty() && transaction.body.signers.len() == 1) {
                 let ledger::Contract::Position(held) = &input.contract else { continue };
                 let legs = events
                     .iter()

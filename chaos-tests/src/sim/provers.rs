@@ -346,8 +346,8 @@ fn deceive(record: Bytes) -> Bytes {
 fn spoil_signature(record: Bytes) -> Bytes {
     let spoiled = || {
         let batch = from_slice::<BatchRecord>(&record).ok()?;
-        let transaction = batch.transactions(&Limits::V1).ok()?.into_iter().next()?.into_transaction();
-        let signature = transaction.signatures.first()?.as_bytes();
+        let (_, claim) = batch.transactions(&Limits::V1).ok()?.first()?.claims().next()?;
+        let signature = claim.signature.as_bytes();
         let mut bytes = record.to_vec();
         *bytes.get_mut(record.windows(signature.len()).position(|window| window == signature)?)? ^= 1;
         Some(Bytes::from(bytes))

@@ -16,7 +16,7 @@ use crate::check::{CheckResults, OrderedBatch, Property, order, pruning};
 use crate::history::Operation;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;
-use crate::sim::observations::{Observations, ordered};
+use crate::sim::observations::Observations;
 use crate::sim::world::Simulation;
 
 /// Number of old heads whose consistency is proved, and of receipts that are verified, per replica.
@@ -59,7 +59,7 @@ pub(super) async fn check(
             world.violation(Property::Attestations, format!("node {id}: {what}"));
         }
     }
-    let ordered: Result<Vec<OrderedBatch>, String> = batches.iter().map(|batch| ordered(batch)).collect();
+    let ordered: Result<Vec<OrderedBatch>, _> = batches.iter().map(|batch| OrderedBatch::decode(batch)).collect();
     match ordered {
         Ok(ordered) => {
             let mut findings = CheckResults::default();
@@ -70,7 +70,7 @@ pub(super) async fn check(
                 model.iter().for_each(|model| compare_tables(world, *id, replica, model, &batches));
             }
         }
-        Err(fault) => world.violation(Property::Outcomes, fault),
+        Err(fault) => world.violation(Property::Outcomes, fault.to_string()),
     }
     check_log_time(world, &batches);
     for (id, replica) in &replicas {
@@ -135,7 +135,7 @@ fn compare(
     }
 }
 
-/// Compares a replica's holdings and outcomes with the model's. They must not depend on flushes, restarts or snapshots.
+/// Compares a replica's holdings, policies and outcomes with the model's. They must not depend on flushes, restarts or snapshots.
 fn compare_tables(
     world: &Simulation,
     id: NodeId,
@@ -151,6 +151,16 @@ fn compare_tables(
             reported.map(|holdings| holdings.outputs.iter().map(|output| output.id).collect::<BTreeSet<_>>());
         if reported.as_ref() != Ok(held) {
             let what = format!("node {id} says that {holder} holds {reported:?}, and it holds {held:?}");
+            world.violation(Property::EqualReplicas, what);
+        }
+    }
+    for party in model.policies().parties() {
+        world.count_checks(Property::EqualReplicas, 1);
+        let expected = model.policies().changes(party);
+        let changes = replica.state().policy_changes(party, 0, expected.len() + 1).unwrap_or_default();
+        let state = replica.state().policies(&[*party]).ok().and_then(|(mut states, ..)| states.pop()?);
+        if changes != expected || state.as_deref() != expected.last().map(|change| &change.state) {
+            let what = format!("the policy or the policy changes of {party} on node {id} differ from the model");
             world.violation(Property::EqualReplicas, what);
         }
     }

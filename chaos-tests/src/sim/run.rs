@@ -33,6 +33,7 @@ use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::operator::Operator;
 use crate::sim::options::SimulationOptions;
+use crate::sim::policies;
 use crate::sim::privacy::{self, Outsider};
 use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
@@ -251,12 +252,15 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     for client in clients.iter().take(1) {
         client.prepare(Instant::now() + RECOVERY_TIMEOUT).await;
     }
-    let has_swaps = options.swaps || (options.private && !options.sdk);
+    let has_swaps = options.swaps || (options.private && !options.sdk && !options.policies);
     let traders = if has_swaps { swaps::open(&world, &network, &cluster, &history).await } else { None };
     addresses.extend(traders.as_ref().map(|_| swaps::address()));
     let applications =
         if options.sdk { sdk::start(&world, &network, &cluster, &history, options.faults).await } else { None };
     addresses.extend(sdk::addresses().filter(|_| options.sdk));
+    let mut rotations =
+        if options.policies { policies::start(&world, &network, &cluster, options.private).await } else { None };
+    addresses.extend(options.policies.then(policies::address));
     let edges = EdgeConditions::draw(&options, &world, &network, &cluster, &history);
     addresses.extend(edges.address());
     if let Some(links) = &links {
@@ -299,6 +303,9 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     if let Some(applications) = applications {
         sdk::finish(&world, &cluster, applications).await;
     }
+    if let Some(rotations) = &mut rotations {
+        policies::finish(&world, &cluster, rotations).await;
+    }
     let swapped = match traders {
         Some(traders) => Some((swaps::recover(&world, &cluster, &traders).await, traders)),
         None => None,
@@ -314,7 +321,10 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     operator.inspect(tokio::task::JoinHandle::abort);
     provers.check().await;
     provers.end();
-    let operations = history.all();
+    let mut operations = history.all();
+    if let Some(rotations) = rotations {
+        operations.extend(policies::check(&world, &cluster, &rotations.into_history()));
+    }
     replicas::check(&world, &cluster, &observations, &operations).await;
     if let Some((ordered, traders)) = swapped {
         swaps::check(&world, &observations, &traders, ordered);
@@ -363,7 +373,7 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
     }
     ClusterOptions {
         keep_history_ms: forgets.then_some(KEEP_HISTORY_MS_MIN),
-        protocol: if separate_dice.chance(700) || options.swaps || options.sdk || options.private {
+        protocol: if separate_dice.chance(700) || options.swaps || options.sdk || options.private || options.policies {
             Protocol::NEWEST
         } else {
             Protocol::FIRST

@@ -162,6 +162,29 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::SupersededWithoutApproval
         | Flaw::ParallelRestoreUnchecked
         | Flaw::OriginalDiskRejected => None,
+        // a script finds these: see `scenarios::policies`
+        Flaw::FoundingKeyNotRetired
+        | Flaw::RetiredPolicyAccepted
+        | Flaw::RotationWaitsForNextBatch
+        | Flaw::ShortQuorumAccepted
+        | Flaw::ForeignKeysAccepted
+        | Flaw::SignerCheckEndsEarly
+        | Flaw::PolicySignatureUnchecked
+        | Flaw::SpendKeysChangePolicy
+        | Flaw::KeyPossessionUnchecked
+        | Flaw::UnreachableThresholdAccepted
+        | Flaw::PolicyChangeReplayed
+        | Flaw::RecoveryReplayed
+        | Flaw::RecoveryDelayIgnored
+        | Flaw::LeapCompletesRecovery
+        | Flaw::VetoIgnored
+        | Flaw::RetiredCredentialAccepted
+        | Flaw::StreamOutlivesRotation
+        | Flaw::UnauthorisedDuplicateAnswered
+        | Flaw::UnauthorisedIsFinal
+        | Flaw::StoredPoliciesOverlooked => None,
+        // the restore hold and the desks have their own scenarios
+        Flaw::RestoreNotHeld | Flaw::MarkerSecretRederived => None,
         // those who swap find these: see `SWAPPED`
         Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
         // applications on the settlement API find these: see `SDK`

@@ -9,6 +9,7 @@ mod day;
 mod desks;
 mod swaps;
 mod sdk;
+mod policies;
 mod edge_cases;
 mod privacy;
 mod governors;

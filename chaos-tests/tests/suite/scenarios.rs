@@ -5,6 +5,7 @@
 mod exclusion;
 mod leadership;
 mod paths;
+mod policies;
 mod pruning;
 mod repair;
 mod restore_hold;

@@ -142,8 +142,8 @@ fn seeds_that_failed_once_stay_sound() {
     let kept = include_str!("../kept_seeds.txt");
     for line in kept.lines().filter(|line| !line.starts_with('#')) {
         let (modes, numbers) = line.split_at(line.find(|it: char| it.is_ascii_digit()).unwrap());
-        let [desks, day, swaps, sdk, governors, private] =
-            ["desks", "day", "swaps", "sdk", "governors", "private"].map(|mode| modes.contains(mode));
+        let [desks, day, swaps, sdk, policies, governors, private] =
+            ["desks", "day", "swaps", "sdk", "policies", "governors", "private"].map(|mode| modes.contains(mode));
         let mut words = numbers.split(' ');
         let seed = words.next().unwrap().parse().unwrap();
         let steps = words.next().unwrap().parse().unwrap();
@@ -156,6 +156,7 @@ fn seeds_that_failed_once_stay_sound() {
             day,
             swaps,
             sdk,
+            policies,
             governors,
             private,
             kinds,

@@ -146,17 +146,17 @@ impl Model {
         (outcomes, applied)
     }
 
-    /// Gives a transaction the next place in the order.
+    /// Gives a transaction the next log position.
     pub fn record(
         &mut self,
-        transaction: &Transaction,
+        transaction: TransactionId,
+        valid_until: LogTime,
         stamp: Sequence,
         log_time: LogTime,
         outcome: RecordedOutcome,
     ) -> OutcomeRecord {
-        let record =
-            OutcomeRecord { sequence: self.sequence(), transaction: transaction.id(), stamp, log_time, outcome };
-        self.batch_expiry = self.batch_expiry.max(transaction.body.valid_until);
+        let record = OutcomeRecord { sequence: self.sequence(), transaction, stamp, log_time, outcome };
+        self.batch_expiry = self.batch_expiry.max(valid_until);
         self.records.insert(record.transaction, record.clone());
         record
     }
@@ -239,7 +239,7 @@ impl Model {
             }
         };
         for (member, outcome) in fresh.into_iter().zip(outcomes) {
-            self.record(member, submission.stamp, time, outcome);
+            self.record(member.id(), member.body.valid_until, submission.stamp, time, outcome);
         }
     }
 

@@ -43,6 +43,10 @@ impl Operator {
             self.cluster.strays().start(StrayOptions { identity, replica, disk, is_confined: false }).await?.ok()?;
         let serve = async {
             let api = self.approve_restore(&stray).await?;
+            if stray.replica.state().restore_hold().is_some() {
+                let api = api.clone();
+                stray.group.spawn(async move { api.resume(Vec::new()).await }).await.ok()?.ok()?;
+            }
             let size = stray.replica.state().head().size;
             while stray.replica.state().head().size == size {
                 self.submit_to(&stray, &api).await;

@@ -2,6 +2,7 @@
 
 use chaos_tests::check::{CheckResults, Property, order, registers};
 use chaos_tests::history::{ClientCall, Level, Operation, ReportedOutcome};
+use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, RecordedOutcome, Rejection};
 
 use super::scene::RecordedRun;
@@ -146,7 +147,7 @@ async fn a_corrupted_order_is_reported_under_the_property_that_it_breaks() {
     assert_eq!(corrupted(&first_lost_race), Some(Property::SingleSpend));
     let half_a_group = |scene: &mut RecordedRun| {
         for batch in &mut scene.batches {
-            let grouped = batch.transactions.iter().position(|transaction| transaction.body.atomic.is_some());
+            let grouped = batch.transactions.iter().position(|received| received.transaction().body.atomic.is_some());
             let Some(position) = grouped else { continue };
             if batch.records[position].outcome.is_committed() {
                 batch.records[position].outcome = RecordedOutcome::Rejected(Rejection::Malformed {});
@@ -178,7 +179,9 @@ async fn a_corrupted_order_is_reported_under_the_property_that_it_breaks() {
             .iter_mut()
             .filter(|batch| batch.records.first().is_some_and(|record| record.outcome.is_committed()));
         batches.next().is_some_and(|batch| {
-            batch.transactions[0].signatures.fill(ledger::Signature::from_bytes([9; 64]));
+            let mut forged = batch.transactions[0].transaction().clone();
+            forged.signatures.fill(ledger::Signature::from_bytes([9; 64]));
+            batch.transactions[0] = ReceivedTransaction::encode(forged).0;
             true
         })
     };

@@ -5,6 +5,7 @@ use chaos_tests::check::{CheckResults, OrderedBatch, Property, order};
 use ledger::entry::Configuration;
 use ledger::governance::GovernedSettings;
 use ledger::protocol::Protocol;
+use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, RecordedOutcome, Rejection};
 
 use super::scene::RecordedRun;
@@ -60,10 +61,11 @@ async fn pruning_explains_an_unknown_input_only_after_the_retention_period_and_n
         let mut replay = after_first(&batches, keep_ms);
         batches[1..index].iter().for_each(|batch| replay.apply(batch, &Limits::V1).unwrap());
         let mut late = batches[index].clone();
-        let (transaction, record) = (&mut late.transactions[0], &mut late.records[0]);
+        let (mut transaction, record) = (late.transactions[0].transaction().clone(), &mut late.records[0]);
         late.head.log_time = late.head.log_time.plus_millis(delay_ms);
         transaction.body.valid_until = late.head.log_time.plus_millis(1);
         (record.transaction, record.log_time, record.outcome) = (transaction.id(), late.head.log_time, outcome.clone());
+        late.transactions[0] = ReceivedTransaction::encode(transaction).0;
         let found = replay.apply(&late, &Limits::V1).err().map(|violation| violation.property);
         assert_eq!(found, expected, "{keep_ms:?}, {delay_ms}, {outcome:?}");
     }

@@ -12,6 +12,7 @@ use client::{Consistency, Outcome, SignedTransaction, Watch};
 use futures::StreamExt;
 use ledger::entry::ConfigurationChange;
 use ledger::protocol::Protocol;
+use ledger::transaction::ReceivedTransaction;
 use ledger::{Party, Transaction};
 
 /// A run: the order, and what its clients recorded.
@@ -91,7 +92,8 @@ impl RecordedRun {
                 let reported: Vec<Option<ReportedOutcome>> = outcomes.iter().map(reported).map(Some).collect();
                 assert!(journal.learn(ticket, at(now + 5), &reported).unwrap());
                 market.learn(&members, &reported);
-                submitted.extend(members.into_iter().map(|member| (member.id(), member)));
+                submitted
+                    .extend(members.into_iter().map(|member| (member.id(), ReceivedTransaction::encode(member).0)));
                 let party = market.some_holder();
                 let call = ClientCall::Read { party, level: Level::Linearizable, found: None };
                 let ticket = journal.invoke(2, at(now + 6), call);

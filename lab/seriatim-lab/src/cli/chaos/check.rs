@@ -57,7 +57,7 @@ pub(crate) struct CheckArguments {
     /// Limit on the average number of calls per second. The check's memory grows with the number of calls
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(150..), value_name = "CALLS")]
     rate: u32,
-    /// Client workloads to run; all by default
+    /// Client workloads to run; by default all except `policies`
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WORKLOAD,…")]
     workloads: Vec<ClientWorkload>,
     #[command(flatten)]
@@ -96,6 +96,11 @@ pub(crate) async fn run(arguments: CheckArguments) -> anyhow::Result<ExitCode> {
 
 /// Runs the check. Returns its report and its directory.
 async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, PathBuf)> {
+    anyhow::ensure!(
+        !arguments.workloads.contains(&ClientWorkload::Policies),
+        "signing policies are permanent, and would put every later restore of this ledger on hold: remove `policies` \
+         from --workloads, or use `seriatim chaos run`"
+    );
     let mut seen = BTreeSet::new();
     arguments.endpoints.retain(|address| seen.insert(address.clone()));
     let options = DeploymentOptions {
@@ -105,7 +110,7 @@ async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, Pat
         wait: arguments.wait,
         rate: arguments.rate,
         clients: usize::from(arguments.clients),
-        workloads: or_all(arguments.workloads),
+        workloads: or_all(arguments.workloads).into_iter().filter(|it| *it != ClientWorkload::Policies).collect(),
         directory: results::directory(arguments.out, "check")?,
         command: std::env::args_os()
             .skip(1)

@@ -42,6 +42,8 @@ Examples:
   seriatim chaos sim --swaps --count 500
   # adds applications that are killed, paused and duplicated
   seriatim chaos sim --sdk --count 500
+  # adds parties that rotate keys, and a client that tries the old keys
+  seriatim chaos sim --policies --count 500
   # ledgers with governors, and attackers with one stolen key
   seriatim chaos sim --governors --count 500
   # the same attack without governors (expected to fail)
@@ -74,8 +76,11 @@ pub(crate) struct SimArguments {
     /// by repeating their calls
     #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "governors", "steal"])]
     sdk: bool,
+    /// Also let parties rotate keys, sign with quorums and recover from lost keys, while a client keeps trying the old keys
+    #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "sdk"])]
+    policies: bool,
     /// Make every ledger private. Parties swap while an outsider tries to read their data. With --desks or --day, firms
-    /// use desks instead. With --sdk, applications use the settlement API instead
+    /// use desks instead. With --sdk or --policies, that workload replaces the swaps
     #[arg(long, conflicts_with_all = ["governors", "steal"])]
     private: bool,
     /// Configure governors on every ledger, and require two governor signatures and two validator certificates. Some
@@ -150,11 +155,15 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::from(2));
     };
     if options(arguments, arguments.seed).desks
-        && (arguments.governors || arguments.swaps || arguments.sdk || !arguments.steal.is_empty())
+        && (arguments.governors
+            || arguments.swaps
+            || arguments.sdk
+            || arguments.policies
+            || !arguments.steal.is_empty())
     {
         eprintln!(
-            "error: the desk simulation does not support governors, stolen keys, --swaps or --sdk: remove the desk \
-             faults from --faults"
+            "error: the desk simulation does not support governors, stolen keys, --swaps, --sdk or --policies: \
+             remove the desk faults from --faults"
         );
         return Ok(ExitCode::from(2));
     }
@@ -287,7 +296,8 @@ fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
         (false, false) if options.swaps => "swaps ",
         (false, false) => "",
     };
-    let line = format!("{kind}{} {} {}", options.seed, options.steps, kinds.join(","));
+    let policies = if options.policies { "policies " } else { "" };
+    let line = format!("{kind}{policies}{} {} {}", options.seed, options.steps, kinds.join(","));
     // a single write, because other processes may append to the same file
     file.write_all(format!("{}\n", line.trim_end()).as_bytes()).context("saving a failing seed")?;
     file.sync_data().context("saving a failing seed")
@@ -300,6 +310,7 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
         day: arguments.day,
         swaps: arguments.swaps,
         sdk: arguments.sdk,
+        policies: arguments.policies,
         private: arguments.private,
         governors: arguments.governors,
         stolen: arguments.steal.clone(),

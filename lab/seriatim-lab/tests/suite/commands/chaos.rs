@@ -162,6 +162,11 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     // every batch has an attestation that agrees with its evidence
     let attested = |verdict: &&Value| verdict["label"] == "invariant 11";
     assert!(verdicts.iter().find(attested).unwrap()["checked"].as_u64().unwrap() > 100, "{verdicts:#?}");
+    let authorised = verdicts.iter().find(|verdict| verdict["label"] == "invariant 12").unwrap();
+    assert!(
+        authorised["checked"].as_u64().unwrap() > 10 && errors.contains("a recovery completes"),
+        "{verdicts:#?}"
+    );
     // both histories have two events per call
     for file in ["history.jsonl", "history.edn"] {
         let history = std::fs::read_to_string(format!("{out}/{file}")).unwrap();

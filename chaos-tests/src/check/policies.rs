@@ -1,0 +1,198 @@
+//! Checks the responses to the clients that rotate keys. [`super::replay`] checks the log itself with the same model.
+
+mod model;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{Authorization, PolicyId, ReadCredential};
+use ledger::setting::Setting;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{EventKind, Head, OutcomeRecord, Party, Sequence, TransactionId};
+use proto::ProblemKind;
+use proto::convert::Decision;
+
+use super::{CheckResults, OrderedBatch, Property};
+use crate::history::policies::{Attempt, PolicyHistory, PolicyRead};
+use crate::history::{ClientCall, Operation, ReportedOutcome};
+pub use model::PolicyModel;
+pub(super) use model::has_valid_signatures;
+
+/// The client number of the workload's operations.
+const CLIENT: u64 = 4_000;
+
+/// Compares the history with the log, whose batches may omit unrelated transactions. Returns one operation for each transaction
+/// that was sequenced or acknowledged, for [`super::order`].
+pub(crate) fn check(batches: &[OrderedBatch], history: &PolicyHistory, findings: &mut CheckResults) -> Vec<Operation> {
+    let logged = batches.iter().flat_map(|batch| batch.transactions.iter().zip(&batch.records));
+    let mut log = PolicyLog::default();
+    for (received, record) in logged {
+        if let Some(sent) = history.transactions.get(&received.id()) {
+            log.transactions.insert(received.id(), (received, record));
+            log.first_sent.insert(record.sequence, sent.first_sent);
+        }
+    }
+    log.private_after = batches.iter().find(|it| it.change == Some(Setting::MakePrivate.change())).map(|it| it.head);
+    match batches.iter().try_for_each(|batch| log.model.apply(batch)) {
+        Ok(()) => {
+            findings.count_checks(Property::Policies, log.transactions.len());
+            history.attempts.iter().for_each(|attempt| log.check_attempt(attempt, findings));
+            history.reads.iter().for_each(|read| log.check_read(read, findings));
+            log.check_settlements(history, findings);
+        }
+        Err(what) => findings.violation(Property::Policies, what),
+    }
+    log.operations(history, findings)
+}
+
+/// The workload's part of the log.
+#[derive(Default)]
+struct PolicyLog<'a> {
+    model: PolicyModel,
+    transactions: BTreeMap<TransactionId, (&'a ReceivedTransaction, &'a OutcomeRecord)>,
+    first_sent: BTreeMap<Sequence, Duration>,
+    private_after: Option<Head>,
+}
+
+impl PolicyLog<'_> {
+    fn check_attempt(&self, attempt: &Attempt, findings: &mut CheckResults) {
+        let members = || attempt.members.iter().map(|(member, _)| member);
+        let signers: BTreeSet<&Party> = members().flat_map(|member| &member.transaction().body.signers).collect();
+        // The ledger decided at the known position, or after one of the changes that overlapped with the request.
+        let changes = signers.iter().flat_map(|party| self.model.changes(party)).map(|change| change.sequence);
+        let overlaps = |at: &Sequence| *at >= attempt.known_size && self.first_sent.get(at) <= Some(&attempt.answered);
+        let positions = changes.filter(overlaps).map(|at| at.plus(1)).chain([attempt.known_size]);
+        let is_signed = members().all(has_valid_signatures);
+        let authorised: BTreeSet<bool> = positions
+            .map(|at| is_signed && members().all(|member| self.model.check_signers(member, at).is_ok()))
+            .collect();
+
+        findings.count_checks(Property::TrueAnswers, attempt.members.len());
+        for (member, decision) in &attempt.members {
+            let (id, logged) = (member.id(), self.transactions.get(&member.id()).map(|(logged, _)| *logged));
+            let is_refused = match decision {
+                Decision::Sequenced { record, .. } => {
+                    let is_private = self.private_after.is_some_and(|head| record.sequence >= head.size);
+                    if is_private && logged != Some(member) && !authorised.contains(&true) {
+                        findings
+                            .violation(Property::Privacy, format!("an unauthorised copy of {id} revealed its outcome"));
+                    }
+                    false
+                }
+                Decision::Rejected(reason) => {
+                    // A sole signer knows whether it has signed again under a newer policy.
+                    let is_signed_again = |logged| signers.len() == 1 && policy_of(logged) > policy_of(member);
+                    if is_signed && logged.is_some_and(|logged| !is_signed_again(logged)) {
+                        let what = format!("{id} got a definite rejection, but is in the log. The rejection: {reason}");
+                        findings.violation(Property::TrueAnswers, what);
+                    }
+                    true
+                }
+                Decision::Unknown(problem) => problem.kind == ProblemKind::Forbidden,
+            };
+            if is_refused && member.policy_change().is_none() && !authorised.contains(&false) {
+                findings
+                    .violation(Property::TrueAnswers, format!("{id} was authorised, but was refused: {decision:?}"));
+            }
+        }
+    }
+
+    fn check_read(&self, read: &PolicyRead, findings: &mut CheckResults) {
+        let model = &self.model;
+        let is_true = match read {
+            PolicyRead::State { party, state, head, clock_ms, size_min } => {
+                (state.as_ref(), *clock_ms) == (model.state_at(party, head.size), model.clock_ms(head.batch))
+                    && head.size >= *size_min
+            }
+            PolicyRead::Change { party, revision, record } => {
+                record.as_deref() == model.changes(party).iter().find(|change| change.state.revision == *revision)
+            }
+            PolicyRead::Statement { party, position, statement: None } => model.state_at(party, *position).is_none(),
+            PolicyRead::Statement { party, position, statement: Some(stated) } => {
+                let applies = |at| {
+                    let found = model.state_at(party, at).map(|state| (state.id, &state.policy, state.since));
+                    found == Some((stated.id, &stated.policy, stated.since))
+                };
+                *position < stated.until && applies(*position) && applies(Sequence::new(stated.until.get() - 1))
+            }
+            PolicyRead::Private { call, credential, head } => {
+                return self.check_credential(call, credential, head, findings);
+            }
+        };
+        findings.count_checks(Property::Reads, 1);
+        if !is_true {
+            findings.violation(Property::Reads, format!("a policy read differs from the model: {read:?}"));
+        }
+    }
+
+    /// A credential may reveal any batch before the one that replaces its policy.
+    fn check_credential(&self, call: &str, credential: &ReadCredential, head: &Head, findings: &mut CheckResults) {
+        if self.private_after.is_none_or(|public| head.batch <= public.batch) {
+            return;
+        }
+        findings.count_checks(Property::Privacy, 1);
+        let Some(state) = self.model.state_at(&credential.content.party, head.size) else { return };
+        let readers = [&state.policy.spend.keys, &state.policy.admin.keys, &state.policy.readers];
+        let kind = match credential.policy_key {
+            Some((id, _)) if id.version > state.id.version => return,
+            Some((id, key)) if id == state.id && readers.iter().any(|keys| keys.contains(&key)) => return,
+            Some((id, _)) if id == state.id => "a key without read access",
+            Some(_) | None => "a revoked credential",
+        };
+        findings.violation(Property::Privacy, format!("{call} served {kind} at batch {}", head.batch));
+    }
+
+    /// Only the SDK pays and swaps. All other transactions of the workload issue.
+    fn check_settlements(&self, history: &PolicyHistory, findings: &mut CheckResults) {
+        let mut settled = BTreeMap::new();
+        let events = self.transactions.values().flat_map(|(received, record)| record.events(received));
+        for event in events.filter(|event| event.kind != EventKind::Issued) {
+            let (id, reference) = (event.transaction, event.references.first().map(|(_, it)| it.as_str().to_owned()));
+            findings.count_checks(Property::Once, 1);
+            let requested = reference.filter(|reference| history.settlements.contains_key(reference));
+            if requested.is_none_or(|reference| settled.insert(reference, id).is_some()) {
+                findings.violation(Property::Once, format!("{id} moves funds without a new, requested reference"));
+            }
+        }
+        for (reference, reported) in &history.settlements {
+            if let Some(id) = reported.filter(|id| settled.get(reference) != Some(id)) {
+                let what = format!("the SDK reported that {id} settled {reference}, but it did not");
+                findings.violation(Property::TrueAnswers, what);
+            }
+        }
+        for error in &history.failed_payments {
+            findings.violation(Property::TrueAnswers, format!("a funded payment with current keys failed: {error}"));
+        }
+    }
+
+    fn operations(&self, history: &PolicyHistory, findings: &mut CheckResults) -> Vec<Operation> {
+        let mut operations = Vec::new();
+        for (id, sent) in &history.transactions {
+            let logged = self.transactions.get(id).map(|(received, _)| Bytes::from(canonical_bytes(*received)));
+            if logged.as_ref().is_some_and(|bytes| !sent.copies.contains(bytes)) {
+                findings
+                    .violation(Property::Authority, format!("{id} is in the log with signatures that no client sent"));
+            }
+            if sent.outcomes.len() > 1 {
+                findings.violation(Property::Acknowledgements, format!("{id} has the outcomes {:?}", sent.outcomes));
+            }
+            let (answered, record) = sent.outcomes.first().cloned().unzip();
+            if let Some(bytes) = logged.or_else(|| answered.and(sent.copies.first().cloned())) {
+                let answers = vec![record.map(ReportedOutcome::Sequenced)];
+                let call = ClientCall::Submission { members: vec![bytes], ids: vec![*id], answers };
+                operations.push(Operation { client: CLIENT, invoked: sent.first_sent, answered, call });
+            }
+        }
+        operations
+    }
+}
+
+/// The policy under which the first signer has signed.
+fn policy_of(received: &ReceivedTransaction) -> Option<PolicyId> {
+    match *received.authorizations().next()? {
+        Authorization::Policy { id, .. } => Some(id),
+        Authorization::FoundingKey(_) => None,
+    }
+}

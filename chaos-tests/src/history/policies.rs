@@ -1,0 +1,57 @@
+//! The history of the clients that rotate keys.
+//!
+//! The main journal cannot hold their submissions: copies of one transaction have different signatures and get different
+//! responses, and an unauthorised copy never gets an outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ledger::policy::{PolicyRecord, PolicyState, PolicyStatement, ReadCredential};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Head, OutcomeRecord, Party, Sequence, TransactionId};
+use proto::convert::Decision;
+
+/// Everything that the clients have sent and received.
+#[derive(Debug, Default)]
+pub(crate) struct PolicyHistory {
+    pub(crate) transactions: BTreeMap<TransactionId, SentTransaction>,
+    /// The submissions that were sent without the SDK, and got a response.
+    pub(crate) attempts: Vec<Attempt>,
+    pub(crate) reads: Vec<PolicyRead>,
+    /// The transaction that the SDK has reported for each reference, once it has reported one.
+    pub(crate) settlements: BTreeMap<String, Option<TransactionId>>,
+    /// The SDK's definite errors for funded payments.
+    pub(crate) failed_payments: Vec<String>,
+}
+
+/// All submissions of one transaction id.
+#[derive(Debug, Default)]
+pub(crate) struct SentTransaction {
+    pub(crate) first_sent: Duration,
+    pub(crate) copies: BTreeSet<Bytes>,
+    /// Each different outcome that was reported, and when it was first reported.
+    pub(crate) outcomes: Vec<(Duration, OutcomeRecord)>,
+}
+
+/// One node's response to one transaction or atomic group.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    pub(crate) members: Vec<(ReceivedTransaction, Decision)>,
+    /// The largest log size that a client had seen before the request.
+    pub(crate) known_size: Sequence,
+    pub(crate) answered: Duration,
+}
+
+/// A successful read.
+#[derive(Debug)]
+pub(crate) enum PolicyRead {
+    /// A party's state, which must reflect at least `size_min` transactions.
+    State { party: Party, state: Option<PolicyState>, head: Box<Head>, clock_ms: u64, size_min: Sequence },
+    /// The change that the ledger lists under this revision.
+    Change { party: Party, revision: u64, record: Option<Box<PolicyRecord>> },
+    /// The statement about a party's policy at a log position.
+    Statement { party: Party, position: Sequence, statement: Option<PolicyStatement> },
+    /// A response or stream message that was obtained with a read credential.
+    Private { call: &'static str, credential: ReadCredential, head: Box<Head> },
+}

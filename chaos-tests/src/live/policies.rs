@@ -1,0 +1,47 @@
+//! Runs the clients of `workload/policies.rs` against real processes, and checks their history against a node's log.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use client::settle::Ledger;
+use client::{Access, Client, node_at};
+use futures::StreamExt;
+use tokio::time::{Instant, timeout};
+
+use super::cluster::CLUSTER;
+use super::read_back::STREAM_TIMEOUT;
+use crate::check::{CheckResults, OrderedBatch, policies};
+use crate::dice::Dice;
+use crate::history::{Operation, to_json_lines};
+use crate::workload::policies::{PolicyEnvironment, PolicyWorkload};
+
+pub(super) async fn start(access: &Access, dice: Dice, began: Instant) -> anyhow::Result<PolicyWorkload> {
+    let nodes = access.addresses.iter().map(|address| node_at(address, None)).collect::<Result<_, _>>()?;
+    let environment =
+        PolicyEnvironment { ledger: Ledger::builder(CLUSTER), nodes, dice, began, has_p256: true, is_private: false };
+    Box::pin(PolicyWorkload::start(environment)).await.context("starting the clients that rotate keys")
+}
+
+/// Checks the history against the first `batches` batches of a node. Returns the workload's operations, which the journal
+/// lacks, and writes them into the directory.
+pub(super) async fn check(
+    workload: PolicyWorkload,
+    node: &Client,
+    batches: usize,
+    directory: &Path,
+    findings: &mut CheckResults,
+) -> anyhow::Result<Vec<Operation>> {
+    let (history, mut log) = (workload.into_history(), Vec::new());
+    // Only the evidence shows which copy of a transaction was sequenced.
+    let mut evidence = node.evidence(1).await?;
+    while log.len() < batches {
+        let record = timeout(STREAM_TIMEOUT, evidence.next()).await.context("the evidence stream timed out")?;
+        let mut batch = OrderedBatch::decode(&record.context("the evidence stream ended")??)?;
+        batch.transactions.retain(|received| history.transactions.contains_key(&received.id()));
+        batch.records.retain(|record| history.transactions.contains_key(&record.transaction));
+        log.push(batch);
+    }
+    let (operations, file) = (policies::check(&log, &history, findings), directory.join("policies.jsonl"));
+    std::fs::write(&file, to_json_lines(&operations)).with_context(|| format!("writing {}", file.display()))?;
+    Ok(operations)
+}

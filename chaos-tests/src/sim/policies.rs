@@ -1,0 +1,141 @@
+//! Runs the clients of `workload/policies.rs` on a simulated cluster, with random steps or with a fixed script.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::LedgerApi;
+use client::settle::Ledger;
+use futures::future::select;
+use seams::Address;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::check::{CheckResults, OrderedBatch, Property, policies};
+use crate::dice::lock;
+use crate::history::Operation;
+use crate::history::policies::PolicyHistory;
+use crate::sim::access::SimNodeApi;
+use crate::sim::clock::NodeClock;
+use crate::sim::cluster::{CLUSTER_NAME, SimCluster};
+use crate::sim::network::SimNetwork;
+use crate::sim::privacy::make_private;
+use crate::sim::run::PRUNING_VALIDITY;
+use crate::sim::world::Simulation;
+use crate::workload::policies::{Owner, OwnerStep, PolicyConnection, PolicyEnvironment, PolicyWorkload};
+
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Long enough for an election, or for the nodes to exchange their clock readings.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
+/// One leap exceeds the script's recovery delay, but counts for only half of it.
+const LEAP_MS: i64 = 3 * 3_600_000;
+const LONG_DELAY: Duration = Duration::from_secs(2 * 3_600);
+
+/// Makes a healthy cluster private, and exercises every guard of signing policies on it, regardless of the seed. The results are
+/// among the world's findings. The nodes must flush often, so that they load policies from disk when they restart.
+///
+/// # Panics
+/// If the cluster does not respond.
+pub async fn run_script(world: &Simulation, network: &SimNetwork, cluster: &SimCluster) {
+    make_private(cluster.clone(), Duration::ZERO).await;
+    let connection = Box::pin(PolicyConnection::open(environment(world, network, cluster, true))).await;
+    let connection = connection.expect("the cluster is healthy");
+    let violation = async {
+        while world.violated().is_none() {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    if timeout(SCRIPT_TIMEOUT, select(Box::pin(script(&connection, cluster)), Box::pin(violation))).await.is_err() {
+        world.violation(Property::Recovery, format!("the script is stuck at: {}", connection.describe_retries()));
+    }
+    add_tallies(world, &lock(&connection.tallies));
+    check(world, cluster, &connection.take_history());
+}
+
+async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
+    // This party's only change is on disk long before the restart.
+    let mut dormant = Owner::new(connection);
+    dormant.recovery_delay = LONG_DELAY;
+    dormant.rotate().await;
+    let mut owner = Owner::new(connection);
+    for step in OwnerStep::ALL {
+        Box::pin(owner.take(step)).await;
+    }
+
+    cluster.nodes().into_iter().for_each(|id| _ = cluster.crash(id));
+    cluster.start_all().await;
+    sleep(SETTLING_TIME).await;
+    connection.advance_log_time().await;
+    dormant.try_founding_key().await;
+
+    dormant.start_recovery().await;
+    for _ in 0..2 {
+        dormant.try_completion().await;
+        cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(LEAP_MS, i64::MAX));
+        sleep(SETTLING_TIME).await;
+        connection.advance_log_time().await;
+    }
+    dormant.complete_recovery().await;
+}
+
+/// The address from which the clients call.
+pub(super) fn address() -> Address {
+    Address::new("policies:1")
+}
+
+pub(super) async fn start(
+    world: &Simulation,
+    network: &SimNetwork,
+    cluster: &SimCluster,
+    is_private: bool,
+) -> Option<PolicyWorkload> {
+    let started = Box::pin(PolicyWorkload::start(environment(world, network, cluster, is_private))).await;
+    started.inspect_err(|fault| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"))).ok()
+}
+
+/// Checks that the clients complete their work after the faults.
+pub(super) async fn finish(world: &Simulation, cluster: &SimCluster, workload: &mut PolicyWorkload) {
+    // Wrong clocks are a fault too: they delay the expiry of offers.
+    cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(0, 0));
+    let mut findings = CheckResults::default();
+    workload.finish(&mut findings).await;
+    world.add_findings(findings);
+    add_tallies(world, &workload.tallies());
+}
+
+/// Compares the history with the log. Returns its operations for the order check.
+pub(super) fn check(world: &Simulation, cluster: &SimCluster, history: &PolicyHistory) -> Vec<Operation> {
+    let observations = cluster.observations();
+    let batches = (1..=observations.newest()).map(|number| OrderedBatch::decode(&*observations.batch(number)?).ok());
+    let Some(batches) = batches.collect::<Option<Vec<_>>>() else {
+        world.mark_undecided("a batch was pruned before it could be checked".to_owned());
+        return Vec::new();
+    };
+    let mut findings = CheckResults::default();
+    let operations = policies::check(&batches, history, &mut findings);
+    world.add_findings(findings);
+    operations
+}
+
+fn add_tallies(world: &Simulation, tallies: &BTreeMap<&'static str, u64>) {
+    for (what, count) in tallies {
+        (0..*count).for_each(|_| world.tally(what));
+    }
+}
+
+fn environment(world: &Simulation, network: &SimNetwork, cluster: &SimCluster, is_private: bool) -> PolicyEnvironment {
+    let node = |id| -> Arc<dyn LedgerApi> {
+        Arc::new(SimNodeApi::new(network, cluster, &address(), id).without_certificate())
+    };
+    let ledger = Ledger::builder(CLUSTER_NAME).client(|client| {
+        let client = client.clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.branch()));
+        if cluster.forgets() { client.validity(PRUNING_VALIDITY) } else { client }
+    });
+    PolicyEnvironment {
+        ledger,
+        nodes: cluster.machines().into_iter().map(node).collect(),
+        dice: world.branch(),
+        began: Instant::now() - world.now(),
+        has_p256: false,
+        is_private,
+    }
+}

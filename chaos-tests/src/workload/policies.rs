@@ -1,0 +1,122 @@
+//! Parties that rotate their keys, in the simulator or against real processes.
+//!
+//! ```text
+//! owners (valid and invalid changes) ──┐
+//! a client that tries all earlier keys ┼─► connection ─► cluster
+//! SDK accounts that pay and swap ──────┘        └─► history ─► check::policies
+//! ```
+//! The clients do not judge responses. They repeat every valid request until it succeeds, and send each invalid one once.
+
+mod keys;
+mod connection;
+mod owner;
+mod accounts;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::check::{CheckResults, Property};
+use crate::dice::lock;
+use crate::history::policies::PolicyHistory;
+use accounts::Trader;
+pub(crate) use connection::{PolicyConnection, PolicyEnvironment};
+pub(crate) use owner::{Owner, OwnerStep};
+
+const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(400);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the clients may take to finish after the last fault. Recoveries wait while log time is ahead of the clocks.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The running clients. Dropping this value aborts them.
+pub(crate) struct PolicyWorkload {
+    connection: Arc<PolicyConnection>,
+    tasks: JoinSet<()>,
+}
+
+impl PolicyWorkload {
+    /// Funds two parties, and starts the clients.
+    pub(crate) async fn start(environment: PolicyEnvironment) -> anyhow::Result<Self> {
+        let connection = Box::pin(PolicyConnection::open(environment)).await?;
+        let (mut tasks, mut traders) = (JoinSet::new(), Vec::new());
+        let owners = [(); 2].map(|()| Owner::new(&connection));
+        for owner in &owners {
+            let opened = timeout(START_TIMEOUT, Box::pin(Trader::open(&connection, owner))).await;
+            traders.push(opened.context("funding a party timed out")??);
+        }
+        for (number, owner) in owners.into_iter().enumerate() {
+            let (trader, other) = (&traders[number], &traders[1 - number]);
+            tasks.spawn(trader.clone().keep_paying(format!("P{number}"), other.clone()));
+            tasks.spawn(keep_rotating(Arc::clone(&connection), owner, 0));
+        }
+        tasks.spawn(traders[0].clone().keep_swapping(traders[1].clone()));
+        tasks.spawn(keep_rotating(Arc::clone(&connection), Owner::new(&connection), 300));
+        tasks.spawn(keep_trying_old_keys(Arc::clone(&connection)));
+        Ok(Self { connection, tasks })
+    }
+
+    /// Checks that every client completes its work. Call it once the faults have ended.
+    pub(crate) async fn finish(&mut self, findings: &mut CheckResults) {
+        self.connection.is_stopping.store(true, Ordering::Relaxed);
+        findings.count_checks(Property::Recovery, self.tasks.len());
+        let joined = async {
+            while let Some(ended) = self.tasks.join_next().await {
+                if let Err(panic) = ended {
+                    findings.violation(Property::Soundness, format!("a client that rotates keys failed: {panic}"));
+                }
+            }
+        };
+        if timeout(RECOVERY_TIMEOUT, joined).await.is_err() {
+            let what = format!(
+                "requests with valid keys still fail {RECOVERY_TIMEOUT:?} after the last fault: {}",
+                self.connection.describe_retries()
+            );
+            findings.violation(Property::Recovery, what);
+        }
+        self.tasks.shutdown().await;
+        self.connection.ledger.close().await;
+    }
+
+    /// How often each kind of step has completed.
+    pub(crate) fn tallies(&self) -> BTreeMap<&'static str, u64> {
+        lock(&self.connection.tallies).clone()
+    }
+
+    /// Takes the history. Call it only after reading the log, because the SDK submits in the background.
+    pub(crate) fn into_history(self) -> PolicyHistory {
+        self.connection.take_history()
+    }
+}
+
+/// Takes random steps, and ends with a recovery. After each step, a new party takes over with the given probability.
+async fn keep_rotating(connection: Arc<PolicyConnection>, mut owner: Owner, replaced_per_mille: u32) {
+    while let Some(&step) = connection.dice.pick(&OwnerStep::ALL).filter(|_| connection.is_running()) {
+        sleep(connection.dice.pause(&THINK_TIME)).await;
+        Box::pin(owner.take(step)).await;
+        if connection.dice.chance(replaced_per_mille) {
+            owner = Owner::new(&connection);
+        }
+    }
+    Box::pin(owner.take(OwnerStep::Recover)).await;
+}
+
+/// Prefers the newest keys, so that its requests race with their rotation.
+async fn keep_trying_old_keys(connection: Arc<PolicyConnection>) {
+    while connection.is_running() {
+        sleep(connection.dice.pause(&THINK_TIME) / 2).await;
+        let keys = {
+            let used = lock(&connection.used_keys);
+            let skipped = if connection.dice.chance(600) { used.len().saturating_sub(4) } else { 0 };
+            connection.dice.pick(&used[skipped..]).cloned()
+        };
+        if let Some(keys) = keys {
+            connection.try_keys(&keys).await;
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! Sends the workload's requests to random nodes, and records the responses. It bypasses the SDK, which refuses to send most
+//! invalid requests.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use borsh::from_slice;
+use bytes::Bytes;
+use client::settle::{Ledger, LedgerBuilder};
+use client::{ClientBuilder, Consistency, Context, LedgerApi, Problem, ProblemKind, TransactionBuilder};
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{PolicyRecord, PolicyState, ReadCredential, SignedPolicyChange, SignedPolicyStatement};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{AssetType, Body, Head, LogTime, Party, Quantity, Sequence, UnsignedPass};
+use proto::convert::{Answer, Decision, SubmissionResult};
+use proto::wire;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::keys::{KeyRing, PartyKeys};
+use crate::dice::{Dice, lock};
+use crate::history::policies::{Attempt, PolicyHistory, PolicyRead, SentTransaction};
+use crate::recording::{RecordingNode, SubmissionJournal};
+use crate::workload::decoded;
+
+/// How long the client waits for a response, and the slightly shorter time that it gives the node.
+const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
+const NODE_TIMEOUT_MS: u32 = 1_300;
+const SDK_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(150);
+const STREAM_DURATION: Duration = Duration::from_secs(8);
+/// Counted from a log time in the past, so every ledger accepts it, whatever the clocks show.
+const VALIDITY_MS: u64 = ledger::entry::KEEP_HISTORY_MS_MIN;
+const CREDENTIAL_VALIDITY_MS: u64 = 12 * 3_600_000;
+
+/// The parts that differ between simulated and real clusters.
+pub(crate) struct PolicyEnvironment {
+    /// The SDK's settings, without endpoints.
+    pub(crate) ledger: LedgerBuilder,
+    pub(crate) nodes: Vec<Arc<dyn LedgerApi>>,
+    pub(crate) dice: Dice,
+    /// The origin of the times in the history.
+    pub(crate) began: Instant,
+    /// P-256 signatures are randomised, so simulations cannot use them.
+    pub(crate) has_p256: bool,
+    /// Whether the ledger is private, or will become private.
+    pub(crate) is_private: bool,
+}
+
+/// The state that the workload's clients share.
+pub(crate) struct PolicyConnection {
+    pub(super) ledger: Ledger,
+    pub(super) dice: Dice,
+    pub(super) ring: KeyRing,
+    /// A party that never sets a policy.
+    pub(super) counterparty: PartyKeys,
+    /// A spend quorum of every policy so far, and every founding key.
+    pub(super) used_keys: Mutex<Vec<PartyKeys>>,
+    pub(super) journal: Arc<PolicyJournal>,
+    pub(super) is_stopping: AtomicBool,
+    pub(crate) tallies: Mutex<BTreeMap<&'static str, u64>>,
+    pub(super) context: Context,
+    nodes: Vec<Arc<dyn LedgerApi>>,
+    /// The incarnation for read credentials. `None` if the ledger stays public.
+    incarnation: Option<[u8; 16]>,
+    /// The newest batch, log size and log time that a response has shown.
+    newest: Mutex<(u64, Sequence, LogTime)>,
+    /// When each kind of request was last repeated.
+    retries: Mutex<BTreeMap<String, Instant>>,
+}
+
+#[derive(Debug)]
+pub(super) struct PolicyJournal {
+    began: Instant,
+    pub(super) history: Mutex<PolicyHistory>,
+}
+
+impl SubmissionJournal for PolicyJournal {
+    fn sent(&self, members: &[Bytes]) {
+        for member in decoded(members) {
+            let first = || SentTransaction { first_sent: self.began.elapsed(), ..SentTransaction::default() };
+            lock(&self.history)
+                .transactions
+                .entry(member.id())
+                .or_insert_with(first)
+                .copies
+                .insert(member.bytes().clone());
+        }
+    }
+
+    fn answered(&self, answers: &[Answer]) {
+        for answer in answers {
+            if let Decision::Sequenced { record, .. } = &answer.decision
+                && let Some(sent) = lock(&self.history).transactions.get_mut(&answer.transaction)
+                && sent.outcomes.iter().all(|(_, known)| known != record)
+            {
+                sent.outcomes.push((self.began.elapsed(), record.clone()));
+            }
+        }
+    }
+}
+
+impl PolicyJournal {
+    fn read(&self, read: PolicyRead) {
+        lock(&self.history).reads.push(read);
+    }
+}
+
+impl PolicyConnection {
+    pub(crate) async fn open(environment: PolicyEnvironment) -> anyhow::Result<Arc<Self>> {
+        let PolicyEnvironment { ledger, nodes, dice, began, has_p256, is_private } = environment;
+        let journal = Arc::new(PolicyJournal { began, history: Mutex::default() });
+        let recorded = |node| -> Arc<dyn LedgerApi> { Arc::new(RecordingNode { node, journal: journal.clone() }) };
+        let nodes: Vec<_> = nodes.into_iter().map(recorded).collect();
+        let ledger = ledger.client(|client| nodes.iter().cloned().fold(client, ClientBuilder::node));
+        let ledger = ledger.timeout(SDK_TIMEOUT).connect().await?;
+        let ring = KeyRing::new(dice.branch(), has_p256);
+        // A small id, because owners draw keys until they sort after this party.
+        let counterparty = (0..8).map(|_| ring.new_party()).fold(ring.new_party(), Ord::min);
+        let head = ledger.client().position(Consistency::Linearizable).await?;
+        let incarnation = match is_private {
+            true => Some(ledger.client().prepare_pass(counterparty, STREAM_DURATION).await?.incarnation),
+            false => None,
+        };
+        let context = ledger.client().context().await?;
+        Ok(Arc::new(Self {
+            ledger,
+            dice,
+            ring,
+            counterparty: PartyKeys::founding(counterparty),
+            used_keys: Mutex::default(),
+            journal,
+            is_stopping: AtomicBool::new(false),
+            tallies: Mutex::default(),
+            context,
+            nodes,
+            incarnation,
+            newest: Mutex::new((head.batch, head.size, head.log_time)),
+            retries: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn take_history(&self) -> PolicyHistory {
+        std::mem::take(&mut lock(&self.journal.history))
+    }
+
+    /// The requests that have been repeated recently.
+    pub(crate) fn describe_retries(&self) -> String {
+        let retries = lock(&self.retries);
+        let recent = retries.iter().filter(|(_, at)| at.elapsed() < SDK_TIMEOUT * 3);
+        recent.map(|(what, _)| what.as_str()).take(5).collect::<Vec<_>>().join("; ")
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn tally(&self, what: &'static str) {
+        *lock(&self.tallies).entry(what).or_default() += 1;
+    }
+
+    /// Waits before a request is repeated.
+    pub(super) async fn back_off(&self, request: &str) {
+        lock(&self.retries).insert(request.to_owned(), Instant::now());
+        sleep(RETRY_PAUSE).await;
+    }
+
+    /// Commits a transaction, so that log time is current even on an idle ledger.
+    pub(crate) async fn advance_log_time(&self) {
+        self.commit(&self.counterparty).await;
+    }
+
+    pub(super) fn builder(&self) -> TransactionBuilder {
+        TransactionBuilder::new(Context { valid_until: self.valid_until(), nonce: self.dice.number(), ..self.context })
+    }
+
+    /// A new transaction that these parties must sign. Each issues an asset, so the transaction has no inputs to conflict over.
+    pub(super) fn body(&self, signers: &[Party]) -> Body {
+        let mut builder = self.builder();
+        for issuer in signers {
+            builder.issue(asset(*issuer, "NOTE"), self.counterparty.party, Quantity::new(1));
+        }
+        builder.prepare().expect("an issuance is valid").body().clone()
+    }
+
+    pub(super) fn issuance(&self, signer: &PartyKeys) -> ReceivedTransaction {
+        self.ring.transaction(&self.body(&[signer.party]), &[signer])
+    }
+
+    pub(super) fn relay(&self, signed: &SignedPolicyChange) -> ReceivedTransaction {
+        let group = self.context.identity.group;
+        ReceivedTransaction::encode_policy_change(signed.clone(), group, self.valid_until(), self.dice.number()).0
+    }
+
+    /// Submits new transactions until one commits, and returns it.
+    pub(super) async fn commit(&self, signer: &PartyKeys) -> ReceivedTransaction {
+        loop {
+            let transaction = self.issuance(signer);
+            if self.send(vec![transaction.clone()]).await[0].is_some() {
+                return transaction;
+            }
+            // A transaction that expired before the retained history gets no outcome, and so no current log time.
+            self.read_policy(signer.party, Consistency::Local).await;
+            self.back_off("an issuance").await;
+        }
+    }
+
+    /// Spends and reads once with keys that may have been replaced.
+    pub(super) async fn try_keys(&self, signer: &PartyKeys) {
+        self.read_holdings(signer).await;
+        self.read_policy(signer.party, Consistency::Local).await;
+        self.send(vec![self.issuance(signer)]).await;
+    }
+
+    /// Sends transactions in one request, so that they usually share a bundle. Neighbours in an atomic group form one
+    /// submission. Returns the batch of each transaction that is reported as committed.
+    pub(super) async fn send(&self, transactions: Vec<ReceivedTransaction>) -> Vec<Option<u64>> {
+        let group = |member: &ReceivedTransaction| member.transaction().body.atomic;
+        let units: Vec<_> =
+            transactions.chunk_by(|left, right| group(left).is_some() && group(left) == group(right)).collect();
+        let submissions = (1..)
+            .zip(&units)
+            .map(|(tag, unit)| wire::Submission { tag, transactions: unit.iter().map(encode).collect() });
+        let request = wire::SubmitRequest { submissions: submissions.collect(), timeout_ms: NODE_TIMEOUT_MS };
+        let known_size = lock(&self.newest).1;
+        let response = self.call(|node| node.submit(request.clone())).await.unwrap_or_default();
+        let mut batches = Vec::new();
+        for (index, unit) in units.into_iter().enumerate() {
+            let answers = response.results.get(index).and_then(|it| SubmissionResult::try_from(it).ok()?.answers.ok());
+            let Some(answers) = answers else {
+                batches.extend(unit.iter().map(|_| None));
+                continue;
+            };
+            batches.extend(answers.iter().map(|answer| {
+                let Decision::Sequenced { record, batch } = &answer.decision else { return None };
+                self.observe((*batch, record.sequence.plus(1), record.log_time));
+                record.outcome.is_committed().then_some(*batch)
+            }));
+            let members = unit.iter().cloned().zip(answers.into_iter().map(|answer| answer.decision)).collect();
+            let attempt = Attempt { members, known_size, answered: self.journal.began.elapsed() };
+            lock(&self.journal.history).attempts.push(attempt);
+        }
+        batches
+    }
+
+    /// The party's state and the recovery clock, if the read succeeds and the party has a policy.
+    pub(super) async fn read_policy(&self, party: Party, consistency: Consistency) -> Option<(PolicyState, u64)> {
+        let size_min = if consistency == Consistency::Local { Sequence::default() } else { lock(&self.newest).1 };
+        let request = wire::GetPoliciesRequest { parties: vec![encode(&party)], consistency: Some(consistency.into()) };
+        let response = self.call(|node| node.get_policies(request.clone())).await?;
+        let head: Box<Head> = from_slice(&response.head).ok()?;
+        let (state, clock_ms) = (from_slice::<PolicyState>(response.states.first()?).ok(), response.recovery_clock_ms);
+        self.observe((head.batch, head.size, head.log_time));
+        self.journal.read(PolicyRead::State { party, state: state.clone(), head, clock_ms, size_min });
+        Some((state?, clock_ms))
+    }
+
+    /// Reads a committed change, and a statement about the policy at or just after its log position.
+    pub(super) async fn read_change(&self, party: Party, revision: u64) -> Option<()> {
+        let consistency = Some(Consistency::Linearizable.into());
+        let request =
+            wire::ListPolicyChangesRequest { party: encode(&party), after_revision: revision - 1, consistency };
+        let response = self.call(|node| node.list_policy_changes(request.clone())).await?;
+        let record: Option<Box<PolicyRecord>> = response.records.first().and_then(|it| from_slice(it).ok());
+        self.journal.read(PolicyRead::Change { party, revision, record: record.clone() });
+
+        let position = record?.sequence.plus(self.dice.between(0..=1));
+        let request = wire::GetPolicyStatementRequest { party: encode(&party), sequence: position.get() };
+        let response = self.call(|node| node.get_policy_statement(request.clone())).await?;
+        let statement = from_slice::<SignedPolicyStatement>(&response.statement).ok().map(|signed| signed.statement);
+        self.journal.read(PolicyRead::Statement { party, position, statement });
+        Some(())
+    }
+
+    /// Reads a party's holdings from a node that may lag. Does nothing on a public ledger. Returns `None` on failure.
+    pub(super) async fn read_holdings(&self, signer: &PartyKeys) -> Option<()> {
+        let Some(credential) = self.credential(signer) else { return Some(()) };
+        let request = wire::ListHoldingsRequest {
+            owner: encode(&signer.party),
+            limit: 1,
+            consistency: Some(Consistency::Local.into()),
+            passes: vec![credential.encode().into()],
+            ..Default::default()
+        };
+        let head = from_slice(&self.call(|node| node.list_holdings(request.clone())).await?.head).ok()?;
+        self.journal.read(PolicyRead::Private { call: "ListHoldings", credential, head });
+        Some(())
+    }
+
+    /// Opens a party's streams on a private ledger, and records their messages in the background.
+    pub(super) async fn watch(&self, signer: &PartyKeys) -> Option<()> {
+        let (credential, from_batch) = (self.credential(signer)?, lock(&self.newest).0);
+        let (parties, passes) = (vec![encode(&signer.party)], vec![Bytes::from(credential.encode())]);
+        let events = wire::WatchEventsRequest {
+            from_batch,
+            parties: parties.clone(),
+            passes: passes.clone(),
+            with_unattributed: false,
+        };
+        let updates =
+            wire::WatchUpdatesRequest { from_batch, parties, passes, with_records: true, with_progress: true };
+        let events = self.call(|node| node.watch_events(events.clone())).await?;
+        let updates = self.call(|node| node.watch_updates(updates.clone())).await?;
+        let streams = [
+            ("WatchEvents", events.map_ok(|it| it.head).boxed()),
+            ("WatchUpdates", updates.map_ok(|it| it.head).boxed()),
+        ];
+        for (call, mut heads) in streams {
+            let journal = Arc::clone(&self.journal);
+            drop(tokio::spawn(timeout(STREAM_DURATION, async move {
+                while let Some(head) = heads.next().await.and_then(|head| from_slice(&head.ok()?).ok()) {
+                    journal.read(PolicyRead::Private { call, credential, head });
+                }
+            })));
+        }
+        Some(())
+    }
+
+    /// The same signer gets the same bytes for hours, so nodes find revoked credentials in their caches.
+    fn credential(&self, signer: &PartyKeys) -> Option<ReadCredential> {
+        let valid_until = self.context.valid_until.plus_millis(CREDENTIAL_VALIDITY_MS);
+        let content = UnsignedPass::new(self.context.identity.cluster, self.incarnation?, signer.party, valid_until);
+        Some(self.ring.credential(content, signer))
+    }
+
+    fn valid_until(&self) -> LogTime {
+        lock(&self.newest).2.plus_millis(VALIDITY_MS)
+    }
+
+    fn observe(&self, position: (u64, Sequence, LogTime)) {
+        let mut newest = lock(&self.newest);
+        *newest = position.max(*newest);
+    }
+
+    /// Calls one of the nodes that accept a connection.
+    async fn call<T>(&self, request: impl Fn(&dyn LedgerApi) -> BoxFuture<'static, Result<T, Problem>>) -> Option<T> {
+        let mut nodes = self.nodes.clone();
+        nodes.sort_by_cached_key(|_| self.dice.number());
+        for node in nodes {
+            match timeout(CALL_TIMEOUT, request(&*node)).await.ok()? {
+                Err(problem) if problem.kind == ProblemKind::Unreachable => {}
+                result => return result.ok(),
+            }
+        }
+        None
+    }
+}
+
+pub(super) fn asset(issuer: Party, symbol: &str) -> AssetType {
+    AssetType { issuer, symbol: symbol.parse().expect("the workload's symbols are valid") }
+}
+
+fn encode(value: &impl borsh::BorshSerialize) -> Bytes {
+    canonical_bytes(value).into()
+}

@@ -1,0 +1,110 @@
+//! The workload's private keys, which sign anything, valid or not.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use client::{Key, KeySigner};
+use ledger::policy::{
+    Authorization, KeySignatures, P256Key, PolicyId, PublicKey, Quorum, ReadCredential, authorization_message,
+};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Body, Party, Signature, UnsignedPass};
+
+use crate::dice::{Dice, lock};
+
+/// The keys with which a client signs for a party, and the policy that it names.
+#[derive(Debug, Clone)]
+pub(super) struct PartyKeys {
+    pub(super) party: Party,
+    pub(super) policy: Option<PolicyId>,
+    /// Never empty.
+    pub(super) keys: Vec<PublicKey>,
+}
+
+impl PartyKeys {
+    pub(super) fn founding(party: Party) -> Self {
+        Self { party, policy: None, keys: vec![party.into()] }
+    }
+}
+
+enum PrivateKey {
+    Ed25519(Arc<Key>),
+    P256(Arc<P256Key>),
+}
+
+pub(super) struct KeyRing {
+    dice: Dice,
+    has_p256: bool,
+    keys: Mutex<BTreeMap<PublicKey, PrivateKey>>,
+}
+
+impl KeyRing {
+    pub(super) fn new(dice: Dice, has_p256: bool) -> Self {
+        Self { dice, has_p256, keys: Mutex::default() }
+    }
+
+    pub(super) fn new_party(&self) -> Party {
+        let key = Key::from_seed(self.dice.key_seed());
+        let party = key.party();
+        lock(&self.keys).insert(party.into(), PrivateKey::Ed25519(Arc::new(key)));
+        party
+    }
+
+    pub(super) fn new_key(&self) -> PublicKey {
+        if !self.has_p256 || self.dice.chance(500) {
+            return self.new_party().into();
+        }
+        let key = P256Key::from_seed(self.dice.key_seed());
+        let public = key.public_key();
+        lock(&self.keys).insert(public, PrivateKey::P256(Arc::new(key)));
+        public
+    }
+
+    /// A random subset that just reaches the threshold.
+    pub(super) fn choose(&self, quorum: &Quorum) -> Vec<PublicKey> {
+        let mut keys = Vec::from_iter(quorum.keys.iter().copied());
+        keys.sort_by_cached_key(|_| self.dice.number());
+        keys.truncate(quorum.threshold.into());
+        keys
+    }
+
+    pub(super) fn sdk_signer(&self, key: &PublicKey) -> Arc<dyn KeySigner> {
+        match &lock(&self.keys)[key] {
+            PrivateKey::Ed25519(key) => key.clone(),
+            PrivateKey::P256(key) => key.clone(),
+        }
+    }
+
+    pub(super) fn sign_all(&self, keys: &[PublicKey], message: &[u8; 48]) -> KeySignatures {
+        keys.iter().map(|key| (*key, self.sign(key, message))).collect()
+    }
+
+    pub(super) fn authorization(&self, body: &Body, signer: &PartyKeys) -> Authorization {
+        let Some(id) = signer.policy else {
+            return Authorization::FoundingKey(self.sign(&signer.keys[0], &body.signed_message()));
+        };
+        let message = authorization_message(&body.id(), body.atomic.as_ref(), &signer.party, &id);
+        Authorization::Policy { id, signatures: self.sign_all(&signer.keys, &message) }
+    }
+
+    /// `signers` must be in the order of the body's signers.
+    pub(super) fn transaction(&self, body: &Body, signers: &[&PartyKeys]) -> ReceivedTransaction {
+        let authorizations = signers.iter().map(|signer| self.authorization(body, signer)).collect();
+        ReceivedTransaction::encode_authorized(body.clone(), authorizations).0
+    }
+
+    pub(super) fn credential(&self, content: UnsignedPass, signer: &PartyKeys) -> ReadCredential {
+        let key = signer.keys[0];
+        match signer.policy {
+            Some(id) => ReadCredential::new(content, id, key, self.sign(&key, &ReadCredential::message(&content, &id))),
+            None => content.with_signature(self.sign(&key, &content.message())).into(),
+        }
+    }
+
+    fn sign(&self, key: &PublicKey, message: &[u8; 48]) -> Signature {
+        match &lock(&self.keys)[key] {
+            PrivateKey::Ed25519(key) => key.signing_key().sign(message),
+            PrivateKey::P256(key) => key.sign(message),
+        }
+    }
+}

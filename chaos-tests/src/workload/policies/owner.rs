@@ -1,0 +1,324 @@
+//! A party that changes its policy, and makes every mistake that the ledger must refuse.
+//!
+//! No invalid change can become valid later, so a delayed request never alters the policy unexpectedly.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Consistency;
+use ledger::policy::{
+    Policy, PolicyAction, PolicyChange, PolicyId, PolicyState, PublicKey, Quorum, SignedPolicyChange,
+};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{AtomicGroupId, Body, Party};
+
+use super::connection::PolicyConnection;
+use super::keys::PartyKeys;
+use crate::dice::lock;
+
+/// A sequence of requests that leaves no recovery pending.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum OwnerStep {
+    InvalidChanges,
+    InvalidSpends,
+    Rotate,
+    Duplicate,
+    CoSign,
+    Veto,
+    Recover,
+    Read,
+}
+
+impl OwnerStep {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::InvalidChanges,
+        Self::InvalidSpends,
+        Self::Rotate,
+        Self::Duplicate,
+        Self::CoSign,
+        Self::Veto,
+        Self::Recover,
+        Self::Read,
+    ];
+}
+
+pub(crate) struct Owner {
+    /// The delay in the policies that the owner creates from now on.
+    pub(crate) recovery_delay: Duration,
+    pub(super) party: Party,
+    /// Each policy has three of these spend keys. The party's SDK account holds all of them.
+    pub(super) spend_keys: Quorum,
+    connection: Arc<PolicyConnection>,
+    state: Option<PolicyState>,
+    committed: Vec<SignedPolicyChange>,
+}
+
+impl Owner {
+    pub(crate) fn new(connection: &Arc<PolicyConnection>) -> Self {
+        let ring = &connection.ring;
+        // Signers are sorted, and the signer without a policy must come first.
+        let mut party = ring.new_party();
+        while party < connection.counterparty.party {
+            party = ring.new_party();
+        }
+        lock(&connection.used_keys).push(PartyKeys::founding(party));
+        Self {
+            recovery_delay: Duration::from_secs(1),
+            party,
+            spend_keys: Quorum::new(3, (0..5).map(|_| ring.new_key())),
+            connection: Arc::clone(connection),
+            state: None,
+            committed: Vec::new(),
+        }
+    }
+
+    /// Takes a step, after setting the first policy if necessary.
+    pub(crate) async fn take(&mut self, step: OwnerStep) {
+        if self.state.is_none() {
+            self.rotate().await;
+        }
+        match step {
+            OwnerStep::InvalidChanges => self.send_invalid_changes().await,
+            OwnerStep::InvalidSpends => self.send_invalid_spends().await,
+            OwnerStep::Rotate => self.rotate().await,
+            OwnerStep::Duplicate => self.send_duplicates().await,
+            OwnerStep::CoSign => self.co_sign().await,
+            OwnerStep::Veto => self.veto().await,
+            OwnerStep::Recover => {
+                self.start_recovery().await;
+                self.complete_recovery().await;
+            }
+            OwnerStep::Read => self.read().await,
+        }
+    }
+
+    /// Sends the rotation in one bundle with transactions under both policies, before and after it.
+    pub(crate) async fn rotate(&mut self) {
+        let (connection, old, policy) = (Arc::clone(&self.connection), self.spenders(), self.next_policy());
+        let id = PolicyId::of(&self.party, old.policy, &policy);
+        let new = PartyKeys { party: self.party, policy: Some(id), keys: connection.ring.choose(&policy.spend) };
+        let change = self.sign(PolicyAction::Set(policy), &self.policy().admin);
+        connection.read_holdings(&old).await;
+        connection.watch(&old).await;
+        let mut bundle = Vec::from([&new, &old, &old, &new].map(|signer| connection.issuance(signer)));
+        bundle.insert(2, connection.relay(&change));
+        let batches = connection.send(bundle).await;
+        if batches[2].is_some() && batches[2] == batches[4] {
+            connection.tally("old keys share a bundle with their rotation");
+        }
+        self.commit(change).await;
+        connection.try_keys(&old).await;
+        connection.tally("a rotation commits");
+    }
+
+    pub(crate) async fn start_recovery(&mut self) {
+        let action = PolicyAction::StartRecovery { attempt: self.attempts() + 1, policy: self.next_policy() };
+        self.commit(self.sign(action, &self.recovery_quorum())).await;
+    }
+
+    /// Tries once to complete the last recovery.
+    pub(crate) async fn try_completion(&self) {
+        self.connection.send(vec![self.connection.relay(&self.completion())]).await;
+    }
+
+    /// Starts trying before the delay has elapsed.
+    pub(crate) async fn complete_recovery(&mut self) {
+        let old = self.spenders();
+        self.connection.watch(&old).await;
+        self.commit(self.completion()).await;
+        self.connection.try_keys(&old).await;
+        self.connection.commit(&self.spenders()).await;
+        self.connection.tally("a recovery completes");
+    }
+
+    pub(crate) async fn try_founding_key(&self) {
+        self.connection.try_keys(&PartyKeys::founding(self.party)).await;
+    }
+
+    /// Vetoes a recovery, replays it, and tries to complete it after its delay.
+    async fn veto(&mut self) {
+        let connection = Arc::clone(&self.connection);
+        self.start_recovery().await;
+        let due_ms = self.state.as_ref().and_then(|state| state.pending.as_ref()).map_or(0, |it| it.due_ms);
+        let veto = PolicyAction::Veto { attempt: self.attempts() };
+        connection.send(vec![connection.relay(&self.sign(veto.clone(), &self.policy().spend))]).await;
+        self.commit(self.sign(veto, &self.policy().admin)).await;
+        let replays = self.committed.iter().rev().take(2).map(|change| connection.relay(change)).collect();
+        connection.send(replays).await;
+        while connection.read_policy(self.party, Consistency::Local).await.is_none_or(|(_, now_ms)| now_ms < due_ms) {
+            connection.back_off("waiting for the recovery clock").await;
+            connection.commit(&self.spenders()).await;
+        }
+        self.try_completion().await;
+        connection.tally("a recovery is vetoed");
+    }
+
+    async fn send_invalid_changes(&self) {
+        let (connection, current, next) = (&self.connection, self.policy(), self.new_policy());
+        let set = |policy: &Policy, quorum: &Quorum| self.sign(PolicyAction::Set(policy.clone()), quorum);
+        let mut unreachable = next.clone();
+        unreachable.spend.threshold = 4;
+        let mut unproved = set(&next, &current.admin);
+        unproved.signatures.retain(|key, _| !next.readers.contains(key));
+        let mut outdated = set(&current, &current.admin);
+        outdated.change.previous = None;
+        outdated.signatures =
+            connection.ring.sign_all(&connection.ring.choose(&current.admin), &outdated.change.message());
+        let mut forged = set(&current, &current.admin);
+        forged.signatures.clone_from(&outdated.signatures);
+        let recovery = PolicyAction::StartRecovery { attempt: self.attempts() + 1, policy: next.clone() };
+        let changes = [
+            set(&next, &current.spend),
+            set(&next, &self.recovery_quorum()),
+            set(&next, &Quorum::new(1, current.admin.keys.clone())),
+            set(&unreachable, &current.admin),
+            self.sign(recovery, &current.spend),
+            unproved,
+            outdated,
+            forged,
+        ];
+        let replayed = connection.dice.pick(&self.committed);
+        let relays = changes.iter().chain(replayed).map(|change| connection.relay(change)).collect();
+        connection.send(relays).await;
+    }
+
+    /// Sends invalid copies of two transactions, which must not block the valid copies that follow them.
+    async fn send_invalid_spends(&self) {
+        let (connection, valid) = (&self.connection, self.spenders());
+        let (ring, other) = (&connection.ring, &connection.counterparty);
+        let (alone, joint) = (connection.body(&[self.party]), connection.body(&[other.party, self.party]));
+        let foreign = self.signing_with(vec![ring.new_key(), ring.new_key()]);
+        let transactions = vec![
+            ring.transaction(&alone, &[&self.signing_with(vec![valid.keys[0]])]),
+            ring.transaction(&alone, &[&self.signing_with(ring.choose(&self.policy().admin))]),
+            ring.transaction(&alone, &[&PartyKeys::founding(self.party)]),
+            ReceivedTransaction::encode_authorized(alone.clone(), vec![ring.authorization(&joint, &valid)]).0,
+            ring.transaction(&joint, &[other, &foreign]),
+            ring.transaction(&alone, &[&valid]),
+            ring.transaction(&joint, &[other, &valid]),
+        ];
+        connection.send(transactions).await;
+    }
+
+    /// Resubmits a committed transaction with another subset of keys and with a foreign key, before and after a rotation.
+    async fn send_duplicates(&mut self) {
+        let connection = Arc::clone(&self.connection);
+        let original = connection.commit(&self.spenders()).await;
+        let signers = [self.spenders(), self.signing_with(vec![connection.ring.new_key()])];
+        let mut copies = Vec::from(signers.map(|it| connection.ring.transaction(&original.transaction().body, &[&it])));
+        copies.push(original);
+        connection.send(copies.clone()).await;
+        self.rotate().await;
+        connection.send(copies).await;
+    }
+
+    /// Rotates after signing a transaction and an atomic group with a counterparty, and then signs both again.
+    async fn co_sign(&mut self) {
+        let (connection, old) = (Arc::clone(&self.connection), self.spenders());
+        let (ring, other) = (&connection.ring, &connection.counterparty);
+        let joint = connection.body(&[other.party, self.party]);
+        let members = [other.party, self.party].map(|party| connection.body(&[party]));
+        let atomic = Some(AtomicGroupId::of(&members.each_ref().map(Body::id)));
+        let [first, second] = members.map(|body| Body { atomic, ..body });
+        self.rotate().await;
+        for own in [old, self.spenders()] {
+            let transactions = vec![
+                ring.transaction(&joint, &[other, &own]),
+                ring.transaction(&first, &[other]),
+                ring.transaction(&second, &[&own]),
+            ];
+            if connection.send(transactions).await.iter().all(Option::is_some) {
+                connection.tally("a rotated co-signer signs again");
+            }
+        }
+    }
+
+    async fn read(&self) {
+        let (connection, policy) = (&self.connection, self.policy());
+        connection.read_holdings(&self.signing_with(connection.ring.choose(&self.recovery_quorum()))).await;
+        for keys in [policy.readers, policy.admin.keys] {
+            let reader = self.signing_with(Vec::from_iter(keys));
+            while connection.read_holdings(&reader).await.is_none() {
+                connection.back_off("a read with a current credential").await;
+            }
+        }
+        while connection.read_change(self.party, connection.dice.between(1..=self.revision())).await.is_none() {
+            connection.back_off("a read of a policy change and its statement").await;
+        }
+    }
+
+    /// Relays a change until a read shows that it has committed.
+    async fn commit(&mut self, change: SignedPolicyChange) {
+        let connection = &self.connection;
+        self.state = loop {
+            connection.send(vec![connection.relay(&change)]).await;
+            let read = connection.read_policy(self.party, Consistency::Linearizable).await;
+            if let Some((state, _)) = read.filter(|(state, _)| state.revision > self.revision()) {
+                break Some(state);
+            }
+            connection.back_off("a policy change").await;
+            connection.advance_log_time().await;
+        };
+        lock(&connection.used_keys).push(self.spenders());
+        self.committed.push(change);
+    }
+
+    /// Signs with just enough keys of `quorum`, and with those that must sign for the new policy.
+    fn sign(&self, action: PolicyAction, quorum: &Quorum) -> SignedPolicyChange {
+        let ring = &self.connection.ring;
+        let mut keys = ring.choose(quorum);
+        if let Some(new) = action.policy() {
+            keys.extend(new.keys().difference(&self.policy().keys()));
+            keys.extend(ring.choose(&new.admin));
+        }
+        let (cluster, previous) = (self.connection.context.identity.cluster, self.state.as_ref().map(|it| it.id));
+        let mut signed = SignedPolicyChange::from(PolicyChange::new(cluster, self.party, previous, action));
+        signed.signatures = ring.sign_all(&keys, &signed.change.message());
+        signed
+    }
+
+    fn completion(&self) -> SignedPolicyChange {
+        self.sign(PolicyAction::CompleteRecovery { attempt: self.attempts() }, &Quorum::new(0, []))
+    }
+
+    /// A policy with new admin, recovery and read-only keys.
+    fn new_policy(&self) -> Policy {
+        let ring = &self.connection.ring;
+        Policy::new(Quorum::new(2, ring.choose(&self.spend_keys)), Quorum::new(2, [ring.new_key(), ring.new_key()]))
+            .with_recovery(Quorum::new(1, [ring.new_key()]), self.recovery_delay)
+            .with_readers([ring.new_key()])
+    }
+
+    /// Sometimes keeps the admin keys, so that the signatures of a replayed change would still suffice.
+    fn next_policy(&self) -> Policy {
+        let mut next = self.new_policy();
+        if self.state.is_some() && self.connection.dice.chance(500) {
+            next.admin = self.policy().admin;
+        }
+        next
+    }
+
+    fn spenders(&self) -> PartyKeys {
+        self.signing_with(self.connection.ring.choose(&self.policy().spend))
+    }
+
+    fn signing_with(&self, keys: Vec<PublicKey>) -> PartyKeys {
+        PartyKeys { party: self.party, policy: self.state.as_ref().map(|state| state.id), keys }
+    }
+
+    fn policy(&self) -> Policy {
+        self.state.as_ref().map_or_else(|| Policy::single(self.party.into()), |state| state.policy.clone())
+    }
+
+    fn recovery_quorum(&self) -> Quorum {
+        self.policy().recovery.expect("the owner has set a policy, which always has recovery keys").quorum
+    }
+
+    fn attempts(&self) -> u64 {
+        self.state.as_ref().map_or(0, |state| state.attempts)
+    }
+
+    fn revision(&self) -> u64 {
+        self.state.as_ref().map_or(0, |state| state.revision)
+    }
+}
