@@ -225,6 +225,10 @@ tests:
       - {series: 'seriatim_health_condition{condition="log_lines_dropped", effect="warning", component="node", instance="b"}', values: 1x60}
       - {series: 'seriatim_health_condition{condition="ledger_unreachable", effect="not_ready", component="prover", instance="p"}', values: 1x60}
       - {series: 'up{component="desk", instance="down"}', values: 0x60}
+      - {series: 'seriatim_desk_pending_recoveries{instance="well"}', values: 0x60}
+      - {series: 'seriatim_desk_pending_recoveries{instance="failing"}', values: 1x60}
+      - {series: 'seriatim_desk_blocked_parties{instance="well"}', values: 0x60}
+      - {series: 'seriatim_desk_blocked_parties{instance="failing"}', values: 1x60}
       - {series: 'up{component="desk", instance="well"}', values: 1x60}
       - {series: 'seriatim_health_ready{component="desk", instance="well"}', values: 1x60}
       - {series: 'seriatim_health_ready{component="desk", instance="failing"}', values: 0x60}
@@ -240,6 +244,8 @@ tests:
           - {labels: '{alertname="SeriatimProcessNotReady", instance="p"}', value: 1}
           - {labels: '{alertname="SeriatimDeskDown", instance="down"}', value: 1}
           - {labels: '{alertname="SeriatimDeskNotReady", instance="failing"}', value: 1}
+          - {labels: '{alertname="SeriatimDeskRecoveryPending", instance="failing"}', value: 1}
+          - {labels: '{alertname="SeriatimDeskPartyBlocked", instance="failing"}', value: 1}
           - {labels: '{alertname="SeriatimDeskErrors", instance="failing"}', value: 1}
 
   - name: a cluster that stays ready but cannot settle raises a critical alert, and a workaround raises a warning

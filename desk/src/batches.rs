@@ -89,5 +89,7 @@ impl ReadBatch {
 
 /// Whether a caller is in a transaction's audience.
 pub(crate) fn is_seen(sight: &Sight, (record, received): &Decided) -> bool {
-    !sight.is_confined() || record.audience(&received.transaction().body).any(|party| sight.includes(&party))
+    let changed = received.policy_change().map(|signed| signed.change.party);
+    !sight.is_confined()
+        || record.audience(&received.transaction().body).chain(changed).any(|party| sight.includes(&party))
 }

@@ -13,6 +13,7 @@ use rest::{HttpFailure, IdempotencyKeys};
 use crate::access_log::AccessLog;
 use crate::metrics::DeskCounters;
 use crate::node_watch::NodeWatch;
+use crate::policy_watch::PolicyWatch;
 use crate::proof_alarms::ProofAlarms;
 use crate::races::Races;
 use crate::sessions::Sessions;
@@ -53,6 +54,7 @@ pub struct Desk {
     pub(crate) races: Races,
     pub(crate) nodes: Arc<NodeWatch>,
     pub(crate) proof_alarms: ProofAlarms,
+    pub(crate) policies: PolicyWatch,
     pub(crate) trust: OnceLock<TrustWatch>,
 }
 
@@ -84,6 +86,7 @@ impl Desk {
             counters: Arc::default(),
             races: Races::new(&engine),
             proof_alarms: ProofAlarms::default(),
+            policies: PolicyWatch::new(&folder),
             nodes: NodeWatch::new(engine.client()),
             trust: OnceLock::new(),
             engine,
@@ -96,6 +99,7 @@ impl Desk {
         tokio::select! {
             fault = Box::pin(self.run_engine()) => fault,
             never = self.proof_alarms.poll_for_ever(self.engine.client()) => never,
+            never = Box::pin(self.policies.poll_for_ever(&self.engine)) => never,
             never = self.access_log.summarise_for_ever() => never,
         }
     }

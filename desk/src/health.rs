@@ -23,6 +23,7 @@ impl Desk {
                 "the access log cannot be written, so instructions are refused. See the desk's log for the cause";
             report.not_ready("access_log_failed", desk.access_log.has_failed_recently().then(|| unwritable.to_owned()));
             desk.proof_alarms.check_health(report);
+            desk.policies.check_health(report);
         })
     }
 

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use client::{Client, Signer};
-use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, RESULTS_FILE};
+use client::party_file::{KeySource, PartyFile};
+use client::{Client, KeySigner, Signer};
+use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, PartyFiles, RESULTS_FILE};
 use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
 
 use crate::desk::{Desk, DeskOptions};
@@ -26,6 +27,8 @@ const FILES: [(&str, &str, &str); 2] = [
 ];
 /// A key's entry is `key PARTY NAME`.
 const KEY_PREFIX: &str = "key ";
+/// A party file's entry is `party-file PARTY NAME`. The founding key is no substitute for it.
+const PARTY_FILE_PREFIX: &str = "party-file ";
 
 type Signers = BTreeMap<String, Arc<dyn Signer>>;
 
@@ -41,22 +44,40 @@ impl Desk {
     ) -> Result<Arc<Self>, DeskFault> {
         let (directory, signers) = (options.data_dir.clone(), options.keys.signers()?);
         let inventory = Inventory::in_directory(&directory);
-        let lost = find_lost(&inventory, &directory, &signers).map_err(unusable)?;
+        let mut party_files = BTreeSet::new();
+        for (name, file) in options.keys.party_files()? {
+            let file = file?;
+            party_files.extend(has_key(&*options.keys, &file).then(|| party_file_entry(&name, &file)));
+        }
+        let lost = find_lost(&inventory, &directory, &signers, &party_files).map_err(unusable)?;
         refuse_unless_accepted(&lost, accept_lost).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
 
-        let key_entries: Vec<String> = signers.iter().map(|(name, signer)| key_entry(name, &**signer)).collect();
-        let keys = Arc::new(RecordedKeys { service: options.keys, signers, inventory: inventory.clone() });
+        let key_entries: Vec<String> =
+            signers.iter().map(|(name, signer)| key_entry(name, &**signer)).chain(party_files.clone()).collect();
+        let keys = Arc::new(RecordedKeys {
+            service: options.keys,
+            signers,
+            party_files: Mutex::new(party_files),
+            inventory: inventory.clone(),
+        });
         let desk = Self::open(client, DeskOptions { keys, ..options })?;
         let files = FILES.map(|(file, ..)| file.to_owned());
         let updated = inventory.update(|entries| {
-            entries.retain(|entry| !entry.starts_with(KEY_PREFIX) && !files.contains(entry));
+            entries.retain(|entry| {
+                !entry.starts_with(KEY_PREFIX) && !entry.starts_with(PARTY_FILE_PREFIX) && !files.contains(entry)
+            });
             entries.extend(files.iter().filter(|file| directory.join(file).exists()).chain(&key_entries).cloned());
         });
         updated.map(|()| desk).map_err(unusable)
     }
 }
 
-fn find_lost(inventory: &Inventory, directory: &Path, signers: &Signers) -> io::Result<Vec<LostState>> {
+fn find_lost(
+    inventory: &Inventory,
+    directory: &Path,
+    signers: &Signers,
+    party_files: &BTreeSet<String>,
+) -> io::Result<Vec<LostState>> {
     let mut known = inventory.entries()?;
     // versions without an inventory created the results after the instructions
     if directory.join(RESULTS_FILE).exists() {
@@ -70,13 +91,34 @@ fn find_lost(inventory: &Inventory, directory: &Path, signers: &Signers) -> io::
     });
     // by party, because a key file may be renamed
     let parties: BTreeSet<String> = signers.values().map(|signer| signer.party().to_string()).collect();
-    let keys = known.iter().filter_map(|entry| entry.strip_prefix(KEY_PREFIX)?.split_once(' '));
-    let keys = keys.filter(|(party, _)| !parties.contains(*party)).map(|(party, name)| LostState {
+    let (present, expected) =
+        (names_by_party(party_files, PARTY_FILE_PREFIX), names_by_party(&known, PARTY_FILE_PREFIX));
+    let mut keys = names_by_party(&known, KEY_PREFIX);
+    keys.retain(|party, _| !parties.contains(*party) && !present.contains_key(party) && !expected.contains_key(party));
+    let keys = keys.iter().map(|(party, name)| format!("the key {name}.key of party {party}"));
+    let rotated = expected.iter().filter(|(party, _)| !present.contains_key(*party));
+    let rotated =
+        rotated.map(|(party, name)| format!("the party file {name}.party of party {party}, or all of its keys"));
+    let keys = keys.chain(rotated).map(|description| LostState {
         name: "keys",
-        description: format!("the key {name}.key of party {party}"),
+        description,
         consequence: "The desk then cannot move the funds of a party whose key is missing",
     });
     Ok(files.chain(keys).collect())
+}
+
+fn names_by_party<'a>(entries: &'a BTreeSet<String>, prefix: &str) -> BTreeMap<&'a str, &'a str> {
+    entries.iter().filter_map(|entry| entry.strip_prefix(prefix)?.split_once(' ')).collect()
+}
+
+/// Whether any key of a party file still exists. A key in an HSM is not lost while the HSM is unreachable.
+fn has_key(service: &dyn KeyService, file: &PartyFile) -> bool {
+    let is_absent = |source: &KeySource| matches!(source, KeySource::File(path) if is_missing(path));
+    file.keys.iter().any(|source| !is_absent(source) || service.open_key(source).is_ok())
+}
+
+fn party_file_entry(name: &str, file: &PartyFile) -> String {
+    format!("{PARTY_FILE_PREFIX}{} {name}", file.party)
 }
 
 /// SQLite would take a truncated file for a new database. Other errors are reported when the file is opened.
@@ -99,18 +141,37 @@ pub(crate) fn record(inventory: &Inventory, entry: &str) {
     }
 }
 
-/// Adds each new key to the inventory.
+/// Adds each new key and party file to the inventory.
 #[derive(Debug)]
 struct RecordedKeys {
     service: Arc<dyn KeyService>,
     /// A key service lists its keys only once.
     signers: Signers,
+    /// The entries of the party files that are recorded.
+    party_files: Mutex<BTreeSet<String>>,
     inventory: Inventory,
 }
 
 impl KeyService for RecordedKeys {
     fn signers(&self) -> Result<Signers, DeskFault> {
         Ok(self.signers.clone())
+    }
+
+    fn party_files(&self) -> Result<PartyFiles, DeskFault> {
+        let files = self.service.party_files()?;
+        let mut recorded = self.party_files.lock().unwrap_or_else(PoisonError::into_inner);
+        for (name, file) in files.iter().filter_map(|(name, file)| Some((name, file.as_ref().ok()?))) {
+            let entry = party_file_entry(name, file);
+            if !recorded.contains(&entry) && has_key(&*self.service, file) {
+                record(&self.inventory, &entry);
+                recorded.insert(entry);
+            }
+        }
+        Ok(files)
+    }
+
+    fn open_key(&self, source: &KeySource) -> Result<Arc<dyn KeySigner>, DeskFault> {
+        self.service.open_key(source)
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {

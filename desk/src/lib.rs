@@ -18,6 +18,7 @@ mod batches;
 mod races;
 mod node_watch;
 mod proof_alarms;
+mod policy_watch;
 mod uploads;
 mod trust;
 mod desk;
@@ -31,5 +32,5 @@ mod page;
 mod routes;
 
 pub use desk::{Desk, DeskOptions};
-pub use desk_engine::{DeskFault, KeyFolder, KeyService, StrategyChoice};
+pub use desk_engine::{DeskFault, KeyFolder, KeyService, PartyFiles, StrategyChoice};
 pub use problems::{LineReportView, file_failure};

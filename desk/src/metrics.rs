@@ -9,6 +9,7 @@ use seams::meters::{Counter, Durations};
 use service::metrics::{Metrics, MetricsWriter};
 
 use crate::desk::Desk;
+use crate::policy_watch::PolicyAlert;
 
 const STATUS_CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
@@ -40,7 +41,7 @@ pub(crate) struct DeskMetrics(pub(crate) Arc<Desk>);
 
 impl Metrics for DeskMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        let Desk { engine, counters, .. } = &*self.0;
+        let Desk { engine, counters, policies, .. } = &*self.0;
         let series = |label, value: &str, counter: &Counter| (vec![(label, value.to_owned())], counter.get());
         let requests: Vec<_> = STATUS_CLASSES
             .iter()
@@ -60,6 +61,10 @@ impl Metrics for DeskMetrics {
         let help = "Settlements read from the ledger that involve the desk's parties";
         writer.counter("desk_settlements", help, engine.pulse().settlements())?;
         writer.gauge("desk_journal_batch", "Last batch recorded in the desk's journal", engine.follower().reached())?;
+        let help = "Parties that the desk follows whose keys a pending recovery will replace";
+        writer.gauge("desk_pending_recoveries", help, policies.count(PolicyAlert::RecoveryPending))?;
+        let help = "Parties that the desk cannot act for because it lacks their current keys or marker secret";
+        writer.gauge("desk_blocked_parties", help, policies.count(PolicyAlert::Blocked))?;
         let help = "Time since the desk last received a batch or confirmed that it is current";
         writer.seconds_gauge("desk_ledger_silence", help, engine.follower().silence())
     }

@@ -166,5 +166,5 @@ fn prize_of(rejection: &Rejection, body: &Body) -> Option<(RacePrize, Option<Out
 }
 
 pub(crate) fn first_signer(sent: &ReceivedTransaction) -> Option<Party> {
-    sent.transaction().body.signers.first().copied()
+    sent.transaction().body.signers.first().copied().or_else(|| Some(sent.policy_change()?.change.party))
 }

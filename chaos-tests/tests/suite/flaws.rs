@@ -118,6 +118,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::RepeatedHoldUnmarked
         | Flaw::FileHoldStaysLocal
         | Flaw::MarkersEndAtPruned
+        | Flaw::MarkerSecretRederived
         | Flaw::InFlightPaymentIgnored
         | Flaw::UnseenAmendmentApproved
         | Flaw::AnyoneReleasesHold
@@ -183,8 +184,8 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::UnauthorisedDuplicateAnswered
         | Flaw::UnauthorisedIsFinal
         | Flaw::StoredPoliciesOverlooked => None,
-        // the restore hold and the desks have their own scenarios
-        Flaw::RestoreNotHeld | Flaw::MarkerSecretRederived => None,
+        // the restore hold has its own scenario
+        Flaw::RestoreNotHeld => None,
         // those who swap find these: see `SWAPPED`
         Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
         // applications on the settlement API find these: see `SDK`
@@ -295,7 +296,8 @@ fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
 }
 
 /// Bugs that a settlement day has to find, with the check and its words.
-const KEPT: [(Flaw, &[Property], &str); 24] = [
+const KEPT: [(Flaw, &[Property], &str); 25] = [
+    (Flaw::MarkerSecretRederived, &[AsWritten], "settles after a rotation"),
     (Flaw::RepeatedHoldUnmarked, &[AsWritten], "after a repeated hold"),
     (Flaw::FileHoldStaysLocal, &[AsWritten], "another desk's offer"),
     (Flaw::MarkersEndAtPruned, &[AsWritten], "markers were pruned"),

@@ -313,7 +313,9 @@ impl Client {
     }
 
     /// The newest policy that the client has seen of a party.
-    pub(crate) fn known_policy(&self, party: &Party) -> Option<Arc<PolicyState>> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_policy(&self, party: &Party) -> Option<Arc<PolicyState>> {
         self.shared.policies.lock().newest.get(party).cloned()
     }
 

@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use borsh::BorshDeserialize;
 use client::AddressBook;
+use client::party_file::{KeySource, PartyFile};
 use ledger::Head;
 use rusqlite::{Connection, OpenFlags};
 use serde::Serialize;
 
 use crate::base::disk::LOCK_TIMEOUT;
+use crate::base::disk::key_folder::KeyFolder;
 use crate::base::error::DeskFault;
 use crate::base::sqlite::{format_of, is_locked};
 use crate::history::journal::file::FILE;
@@ -93,6 +95,10 @@ pub struct DeskBackup {
     pub batch: u64,
     /// The number of its keys.
     pub keys: usize,
+    /// The number of PKCS#11 keys that its party files name. It contains neither those keys nor their PINs.
+    pub hsm_keys: usize,
+    /// The key files that its party files name, but that do not exist.
+    pub missing_keys: Vec<PathBuf>,
     /// The number of all its files.
     pub files: usize,
     /// Their size.
@@ -188,9 +194,45 @@ impl DeskBackup {
             let copy = if is_replaced { into.join(format!("{text}.unused")) } else { into.join(&name) };
             self.copy(&data_dir.join(&name), &copy)?;
         }
+        let key_folder =
+            elsewhere.iter().find(|(name, _)| *name == KEYS).map_or_else(|| data_dir.join(KEYS), |it| it.1.clone());
+        self.copy_policy_keys(&key_folder, &into.join(KEYS))?;
         let keys = names_in(&into.join(KEYS)).unwrap_or_default();
-        self.keys = keys.iter().filter(|name| name.extension().is_some_and(|extension| extension == "key")).count();
+        self.keys += keys.iter().filter(|name| name.extension().is_some_and(|extension| extension == "key")).count();
         sync(into)
+    }
+
+    /// Makes each party file of the backup self-contained. It may name key files outside the key directory, and a rotation may
+    /// have replaced it while the directory was copied.
+    fn copy_policy_keys(&mut self, from: &Path, into: &Path) -> Result<(), DeskFault> {
+        let unusable = |fault| DeskFault::Settings(format!("{fault}. No backup was created"));
+        for (name, original) in KeyFolder(from.to_owned()).party_paths()? {
+            let mut file = PartyFile::load(&original).map_err(unusable)?;
+            let name = PathBuf::from(match original.strip_prefix(from) {
+                Ok(own) => own.as_os_str().to_owned(),
+                Err(_linked) => format!("{}.party", KeyFolder::stem_of(&name)).into(),
+            });
+            for (index, source) in file.keys.iter_mut().enumerate() {
+                let KeySource::File(path) = source else {
+                    self.hsm_keys += 1;
+                    continue;
+                };
+                let beside = path.file_name().filter(|key| is_same_file(path, &from.join(key)));
+                // not `.key`, which could add a party
+                let copy = into.join(
+                    beside.map_or_else(|| name.with_extension(format!("key-{}-{index}", self.batch)), PathBuf::from),
+                );
+                if !path.exists() {
+                    self.missing_keys.push(path.clone());
+                } else if beside.is_none() || !copy.exists() {
+                    self.copy(path, &copy)?;
+                    self.keys += usize::from(beside.is_none());
+                }
+                *path = copy;
+            }
+            file.save(&into.join(&name)).map_err(unusable)?;
+        }
+        Ok(())
     }
 
     /// Copies a file or a folder, and what links lead to. What has gone meanwhile is left out.

@@ -39,7 +39,7 @@ pub use base::disk::memory::MemoryDisk;
 pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub use base::error::{APPROVAL_RESOURCE, DeskFault, EngineError, disk_failed, outcome_unknown};
 pub use base::expiry::expiry_duration;
-pub use base::keys::KeyService;
+pub use base::keys::{KeyService, PartyFiles};
 pub use base::pulse::{PULSE_SECONDS, Pulse, PulseSecond};
 pub use engine::{Engine, EngineOptions};
 pub use files::{
@@ -91,7 +91,7 @@ pub use settle::settings::CashTolerance;
 pub use settle::settings::DaySettings;
 pub use settle::settings::NettingRate;
 pub use settle::settler::{PendingInstruction, Settler};
-pub use settle::signing::{ExternalSigning, PreparedInstruction};
+pub use settle::signing::{ExternalSigning, PolicySignature, PreparedInstruction};
 pub use settle::strategies::StrategyChoice;
 pub use trades::{
     DateOrder, DecimalMark, FileQuestion, FileQuestions, LineStatus, QuestionReading, TableReading, workbook_limits,

@@ -24,12 +24,12 @@ pub(super) struct PartyView {
     name: String,
     /// The address that others use to pay the party. It includes a checksum.
     address: String,
-    /// The party's Ed25519 public key in hexadecimal.
+    /// The party's id in hexadecimal. It is the party's Ed25519 public key unless the party has a signing policy.
     key: String,
     /// Whether the desk holds the party's signing key.
     has_key: bool,
-    /// Present if the party's key or read credential is missing, its key was replaced, or the name has been reassigned
-    /// since the desk started. Includes the remedy.
+    /// Present if the party's key or read credential is missing, its key was replaced, a recovery of its keys is pending,
+    /// or the name has been reassigned since the desk started. Includes the remedy.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
@@ -38,12 +38,15 @@ impl PartyView {
     fn new(desk: &Desk, name: &str, party: Party) -> Self {
         let unreadable = desk.engine.names().expect_readable(&party).err();
         let lacks_pass = || unreadable.filter(|_| desk.engine.names().is_followed(&party)).map(|why| why.message);
+        let mut warnings = desk.policies.warnings(|other| *other == party);
+        warnings.extend(desk.engine.names().warning_of(name).or_else(lacks_pass));
+        warnings.dedup();
         Self {
             name: name.to_owned(),
             address: party.address(),
             key: party.to_string(),
             has_key: desk.engine.names().is_own(&party),
-            warning: desk.engine.names().warning_of(name).or_else(lacks_pass),
+            warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
         }
     }
 }

@@ -8,13 +8,15 @@ use axum::extract::State;
 use desk_engine::time_text;
 use ledger::identifier::canonical_bytes;
 use ledger::pass::VALIDITY_MS_MAX;
-use ledger::{LogTime, Pass, UnsignedPass};
+use ledger::policy::ReadCredential;
+use ledger::{LogTime, UnsignedPass};
 use proto::Problem;
 use rest::HttpFailure;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::guard::{JsonBody, MaySettle};
+use super::signing::SigningKeys;
 use super::{Answered, DeskState};
 use crate::access_log::AccessEntry;
 use crate::desk::Desk;
@@ -34,8 +36,11 @@ pub(super) struct PassRequest {
 pub(super) struct PreparedPassView {
     /// The content in hexadecimal. Append the signature to form the read credential.
     content: String,
-    /// The 48 bytes to sign with Ed25519, in hexadecimal.
+    /// The 48 bytes to sign, in hexadecimal. Use Ed25519, or ECDSA with SHA-256 for a P-256 key.
     message: String,
+    /// Present if the party has a signing policy. Name the key that signed when you add the credential.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy: Option<SigningKeys>,
     valid_until: String,
 }
 
@@ -49,18 +54,33 @@ pub(super) async fn prepare_pass(
     MaySettle(by): MaySettle,
     JsonBody(asked): JsonBody<PassRequest>,
 ) -> Answered<PreparedPassView> {
-    let unsigned = prepared(&desk, &by, &asked.party).await?;
+    let (unsigned, message, policy) = prepared(&desk, &by, &asked.party).await?;
     Ok(Json(PreparedPassView {
         content: hex::encode(canonical_bytes(&unsigned)),
-        message: hex::encode(unsigned.message()),
+        message: hex::encode(message),
+        policy,
         valid_until: time_text(unsigned.valid_until),
     }))
 }
 
-pub(crate) async fn prepared(desk: &Desk, by: &Principal, party: &str) -> Result<UnsignedPass, Problem> {
+/// The content of a credential, the message to sign, and the keys that may sign it if the party has a policy.
+pub(crate) async fn prepared(
+    desk: &Desk,
+    by: &Principal,
+    party: &str,
+) -> Result<(UnsignedPass, [u8; 48], Option<SigningKeys>), Problem> {
     let party = desk.engine.names().party("party", party)?;
     by.token.may_act_for(&party)?;
-    desk.engine.client().prepare_pass(party, Duration::from_millis(VALIDITY_MS_MAX)).await
+    let unsigned = desk.engine.client().prepare_pass(party, Duration::from_millis(VALIDITY_MS_MAX)).await?;
+    let Some(state) = desk.engine.signing().policy_of(&party).await? else {
+        return Ok((unsigned, unsigned.message(), None));
+    };
+    let readers = state.policy.keys().into_iter().filter(|key| state.policy.may_read(key));
+    Ok((
+        unsigned,
+        ReadCredential::message(&unsigned, &state.id),
+        Some(SigningKeys::new(state.id, 1, readers)),
+    ))
 }
 
 /// A signed read credential.
@@ -69,6 +89,8 @@ pub(crate) async fn prepared(desk: &Desk, by: &Principal, party: &str) -> Result
 pub(super) struct NewPass {
     /// The credential in hexadecimal, as printed by `seriatim wallet pass`.
     pass: String,
+    /// If `pass` is a prepared `content` followed by a signature, the entry of `policy.keys` that signed.
+    key: Option<String>,
 }
 
 /// The expiry of a party's stored read credential.
@@ -91,13 +113,18 @@ pub(super) async fn add_pass(
     MaySettle(by): MaySettle,
     JsonBody(new): JsonBody<NewPass>,
 ) -> Answered<KeptPassView> {
-    let (party, valid_until) = keep(&desk, &by, &new.pass).await?;
+    let (party, valid_until) = keep(&desk, &by, &new.pass, new.key.as_deref()).await?;
     Ok(Json(KeptPassView { party, valid_until: time_text(valid_until) }))
 }
 
 /// Returns the name of its party, and when that party's passes end.
-pub(crate) async fn keep(desk: &Arc<Desk>, by: &Principal, text: &str) -> Result<(String, LogTime), HttpFailure> {
-    let pass = text.parse::<Pass>().map_err(|fault| Problem::bad_request("pass", fault.to_string()))?;
+pub(crate) async fn keep(
+    desk: &Arc<Desk>,
+    by: &Principal,
+    text: &str,
+    key: Option<&str>,
+) -> Result<(String, LogTime), HttpFailure> {
+    let pass = desk.engine.signing().read_credential(text, key).await?;
     by.token.may_act_for(&pass.content.party)?;
     let party = desk.engine.names().book().party_text(&pass.content.party);
     let to = serde_json::json!({ "party": party, "valid_until": time_text(pass.content.valid_until) });

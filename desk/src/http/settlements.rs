@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use desk_engine::{
-    GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementRecord,
-    SettlementStatus, SettlementView, Sight, SoughtAmount,
+    GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementProofs,
+    SettlementRecord, SettlementStatus, SettlementView, Sight, SoughtAmount,
 };
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind};
@@ -148,6 +148,10 @@ pub(super) struct SettlementReceipt {
     earlier_transactions: Vec<String>,
     /// The asset descriptions, signed by the nodes, in hexadecimal.
     descriptions: String,
+    /// The signing policies that authorised the transactions, signed by the nodes, in hexadecimal. Absent if no signer
+    /// had a policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policies: Option<String>,
 }
 
 /// Get a settlement's receipt
@@ -163,7 +167,7 @@ pub(super) async fn get_receipt(
     let found = desk.engine.lookup().for_receipt(&by.token.sight(), &reference, asked.party).await?;
     let (proofs, events) = (desk.engine.proofs(), events_until(&desk, &found.record).await?);
     let (held, descriptions) = tokio::join!(proofs.receipts(&events), proofs.descriptions(&found.record));
-    let mut earlier = held?.transactions;
+    let SettlementProofs { transactions: mut earlier, statements, .. } = held?;
     let last = earlier.pop().expect("the proof of the last event is there");
     // the amounts must have the decimals that the receipt proves
     for signed in &descriptions {
@@ -175,6 +179,7 @@ pub(super) async fn get_receipt(
         transaction_canonical: hex::encode(last.transaction),
         earlier_transactions: earlier.iter().map(|proof| hex::encode(&proof.transaction)).collect(),
         descriptions: hex::encode(canonical_bytes(&descriptions)),
+        policies: (!statements.is_empty()).then(|| hex::encode(canonical_bytes(&statements))),
     }))
 }
 
@@ -191,6 +196,9 @@ pub(super) struct ProofView {
     canonical: String,
     /// The asset descriptions, signed by the nodes, in hexadecimal.
     descriptions: String,
+    /// The signing policies that authorised the transactions, signed by the nodes, in hexadecimal. Present in version 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policies: Option<String>,
 }
 
 /// Get a settlement's proof

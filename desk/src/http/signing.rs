@@ -3,7 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use client::Prepared;
-use desk_engine::{Instruction, SettlementRecord, SettlementView, outcome_unknown, time_text};
+use desk_engine::{Instruction, PolicySignature, SettlementRecord, SettlementView, outcome_unknown, time_text};
+use ledger::policy::{PolicyId, PublicKey};
 use ledger::{Body, Signature};
 use proto::Problem;
 use rest::HttpFailure;
@@ -29,10 +30,13 @@ pub(super) struct PreparedView {
     /// The transaction's canonical bytes in hexadecimal. A signer that does not trust the desk should decode them and
     /// compute `message` itself.
     body: String,
-    /// The 48 bytes to sign with Ed25519, in hexadecimal.
+    /// The 48 bytes to sign, in hexadecimal. Use Ed25519, or ECDSA with SHA-256 for a P-256 key.
     message: String,
-    /// The public keys that must sign, in hexadecimal.
+    /// The parties that must sign, in hexadecimal. For a party without a signing policy, this is its public key.
     signers: Vec<String>,
+    /// Present if the signer has a signing policy. Submit `policy_signatures` instead of `signatures`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy: Option<SigningKeys>,
     /// The time at which the transaction expires.
     valid_until: String,
     /// Warnings that the reference may already have settled, or that `merges` must be submitted first.
@@ -46,13 +50,31 @@ pub(super) struct PreparedView {
     merges: Vec<PreparedView>,
 }
 
+/// The keys of a signing policy that may sign a message.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct SigningKeys {
+    /// The policy's id.
+    id: String,
+    /// The number of different keys that must sign.
+    threshold: u8,
+    /// The public keys, each with the prefix `ed25519:` or `p256:`.
+    pub(crate) keys: Vec<String>,
+}
+
+impl SigningKeys {
+    pub(super) fn new(id: PolicyId, threshold: u8, keys: impl IntoIterator<Item = PublicKey>) -> Self {
+        Self { id: id.to_string(), threshold, keys: keys.into_iter().map(|key| key.to_string()).collect() }
+    }
+}
+
 async fn prepared_view(desk: &Desk, prepared: &Prepared) -> Answered<PreparedView> {
-    let body = prepared.body();
+    let (body, (message, state)) = (prepared.body(), desk.engine.signing().message_of(prepared).await?);
     Ok(Json(PreparedView {
         words: desk.engine.presenter().words(body).await?,
         transaction: prepared.id().to_string(),
         body: hex::encode(prepared.canonical_bytes()),
-        message: hex::encode(body.signed_message()),
+        message: hex::encode(message),
+        policy: state.map(|it| SigningKeys::new(it.id, it.policy.spend.threshold, it.policy.spend.keys)),
         signers: body.signers.iter().map(ToString::to_string).collect(),
         valid_until: time_text(body.valid_until),
         warnings: desk.engine.presenter().warnings_of(body).await,
@@ -105,8 +127,12 @@ pub(super) async fn prepare_description(
 pub(super) struct SignedBody {
     /// The `body` returned by `prepare`.
     body: String,
-    /// One 64-byte signature in hexadecimal for each entry in `signers`, in the same order.
+    /// One 64-byte signature in hexadecimal for each entry in `signers` that has no signing policy, in the same order.
+    #[serde(default)]
     signatures: Vec<String>,
+    /// For each signer that has a signing policy, the signatures of at least `policy.threshold` keys.
+    #[serde(default)]
+    policy_signatures: Vec<PolicySignature>,
 }
 
 /// A committed transaction.
@@ -131,7 +157,8 @@ pub(super) async fn submit(
     JsonBody(signed): JsonBody<SignedBody>,
 ) -> Answered<SubmittedView> {
     let signatures: Vec<&str> = signed.signatures.iter().map(String::as_str).collect();
-    let (body, batch, records) = submit_signed(&desk, &by, &signed.body, &signatures).await?;
+    let (body, batch, records) =
+        submit_signed(&desk, &by, &signed.body, &signatures, &signed.policy_signatures).await?;
     let settlements =
         desk.engine.presenter().views(&records, body.signers.first().copied()).await.map_err(outcome_unknown)?;
     Ok(Json(SubmittedView { transaction: body.id().to_string(), batch, settlements }))
@@ -143,6 +170,7 @@ pub(crate) async fn submit_signed(
     by: &Principal,
     body: &str,
     signatures: &[&str],
+    by_policy: &[PolicySignature],
 ) -> Result<(Body, u64, Vec<SettlementRecord>), HttpFailure> {
     let body = hex::decode(body.trim())
         .map_err(|fault| Problem::bad_request("body", format!("is not hexadecimal: {fault}")))?;
@@ -153,7 +181,7 @@ pub(crate) async fn submit_signed(
             .ok_or_else(|| Problem::bad_request(format!("signatures[{index}]"), "must be 128 hexadecimal digits"))
     };
     let signatures: Vec<Signature> = signatures.iter().enumerate().map(signature).collect::<Result<_, _>>()?;
-    let prepared = desk.engine.signing().signed(&body, &signatures).await.map_err(http_failure)?;
+    let prepared = desk.engine.signing().signed(&body, &signatures, by_policy).await.map_err(http_failure)?;
     prepared.required_signers().iter().try_for_each(|signer| by.token.may_act_for(signer))?;
     by.log(&AccessEntry::Submission { transaction: prepared.id().to_string() })?;
     let body = prepared.body().clone();

@@ -88,8 +88,9 @@ pub(super) async fn ask_for_pass(
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
-    let (desk, unsigned) = (&visit.desk, passes::prepared(&visit.desk, &visit.by, asked.required("party")?).await?);
-    let message = hex::encode(unsigned.message());
+    let desk = &visit.desk;
+    let (unsigned, message, policy) = passes::prepared(desk, &visit.by, asked.required("party")?).await?;
+    let message = hex::encode(message);
     let markup = html! {
         form #signing .card.narrow method="post" action="/passes" {
             h1 { "Sign this read credential" }
@@ -98,13 +99,16 @@ pub(super) async fn ask_for_pass(
                 (time(unsigned.valid_until, desk.engine.client().now())) " UTC. A read credential cannot move funds."
             }
             input type="hidden" name="content" value=(hex::encode(canonical_bytes(&unsigned)));
-            details #by-hand {
+            details #by-hand open[policy.is_some()] {
                 summary { "Sign elsewhere" }
-                p .hint { "Sign these bytes with Ed25519, and paste the signature in hexadecimal." }
+                p .hint { "Sign these bytes with the party's key, and paste the signature in hexadecimal." }
                 pre { (message) }
+                @if let Some(policy) = &policy {
+                    .field { label for="key" { "Key" } select #key name="key" { @for key in &policy.keys { option { (key) } } } }
+                }
                 .field {
                     label for="signature" { "Signature" }
-                    input #signature name="signature" data-signer=(unsigned.party) data-message=(message) autocomplete="off";
+                    input #signature name="signature" data-signer=[policy.is_none().then_some(unsigned.party)] data-message=(message) autocomplete="off";
                 }
             }
             p .wrong role="alert" data-failure {}
@@ -117,6 +121,6 @@ pub(super) async fn ask_for_pass(
 pub(super) async fn add_pass(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let text = [values.required("content")?, values.required("signature")?].concat();
-    passes::keep(&visit.desk, &visit.by, &text).await?;
+    passes::keep(&visit.desk, &visit.by, &text, values.get("key")).await?;
     Ok(Redirect::to("/parties").into_response())
 }

@@ -205,7 +205,10 @@ fn table(desk: &Desk, records: &[OutcomeRecord], transactions: &[ReceivedTransac
                         td { (place + 1) }
                         td { (short(record.transaction)) }
                         td { @if let Some(signer) = first_signer(sent) { (party_markup(desk, &signer)) } }
-                        td { (counted(settlements_in(&sent.transaction().body), "settlement", "settlements")) }
+                        td {
+                            @if sent.policy_change().is_some() { "signing policy change" }
+                            @else { (counted(settlements_in(&sent.transaction().body), "settlement", "settlements")) }
+                        }
                         td {
                             @match &record.outcome {
                                 RecordedOutcome::Committed { .. } => span .badge.settled { "committed" },

@@ -7,6 +7,9 @@ use super::parts::problem;
 use crate::desk::Desk;
 use crate::tokens::{AccessToken, TokenRight};
 
+/// More banners would hide the page. `GET /v1/parties` has all warnings.
+const POLICY_WARNINGS_MAX: usize = 5;
+
 const SECTIONS: [(&str, &str); 7] = [
     ("/", "Today"),
     ("/instructions", "Instructions"),
@@ -109,6 +112,9 @@ pub(super) fn main(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup 
                 (silent_nodes(&desk.nodes.silent()))
                 @if let Some(why) = desk.engine.reader().lacking_passes(&token.sight()) {
                     p .banner { bdi { (super::parts::sentence(&why)) } " See " a href="/parties" { "Parties" } "." }
+                }
+                @for warning in desk.policies.warnings(|party| token.sight().includes(party)).iter().take(POLICY_WARNINGS_MAX) {
+                    p .banner { bdi { (super::parts::sentence(warning)) } }
                 }
                 @if !token.is_confined && !desk.engine.names().warnings().is_empty() {
                     p .banner { "A key is missing, or a party name or asset symbol has been reassigned. See " a href="/parties" { "Parties" } "." }

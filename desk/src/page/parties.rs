@@ -258,7 +258,8 @@ fn parties(visit: &Visit) -> Markup {
                                     }
                                 }
                             }
-                            @if desk.engine.names().is_own(&party) { td { "at the desk" } }
+                            @if desk.engine.names().why_blocked(&party).is_some() { td .wrong { "unusable" } }
+                            @else if desk.engine.names().is_own(&party) { td { "at the desk" } }
                             @else if desk.engine.names().is_key_missing(&party) { td .wrong { "missing" } }
                             @else if desk.engine.names().is_followed(&party) { td data-key=(party) { "elsewhere" } }
                             @else { td { "held by the party" } }

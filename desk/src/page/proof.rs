@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use client::trust::{TrustFile, TrustedProvers};
 use client::{Consistency, InvalidProof, ProvedTransaction, TransactionProof, TrustedNodes};
 use desk_engine::SettlementRecord;
+use ledger::policy::SignedPolicyStatement;
 use ledger::receipt::ReceiptFault;
 use ledger::{Body, EventKind, Party, TransactionId};
 use maud::{Markup, html};
@@ -58,7 +59,11 @@ impl KeySource {
         })
     }
 
-    fn check(&self, proof: TransactionProof) -> Result<CheckedTransaction, Problem> {
+    fn check(
+        &self,
+        proof: TransactionProof,
+        statements: &[SignedPolicyStatement],
+    ) -> Result<CheckedTransaction, Problem> {
         let (nodes, provers) = match self {
             Self::Named { nodes, provers } => (nodes.clone(), provers.clone()),
             Self::Trusted(file) => {
@@ -73,7 +78,8 @@ impl KeySource {
                 (trust.nodes_for(signed).map_err(refused)?, trust.provers_for(&signed.head, &attestations))
             }
         };
-        Ok(CheckedTransaction { proved: proof.verify(&nodes, &provers.keys), proof, nodes: nodes.keys.len(), provers })
+        let proved = proof.verify_with_policies(&nodes, &provers.keys, statements);
+        Ok(CheckedTransaction { proved, proof, nodes: nodes.keys.len(), provers })
     }
 
     /// The flag that names a trust file.
@@ -109,8 +115,11 @@ fn quoted(text: &str) -> String {
 impl CheckedProofs {
     pub(super) async fn of(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
         let (source, proofs) = tokio::try_join!(KeySource::of(desk), desk.engine.proofs().of_settlement(events))?;
-        let transactions =
-            proofs.transactions.into_iter().map(|proof| source.check(proof)).collect::<Result<_, _>>()?;
+        let transactions = proofs
+            .transactions
+            .into_iter()
+            .map(|proof| source.check(proof, &proofs.statements))
+            .collect::<Result<_, _>>()?;
         Ok(Self { source, transactions, missed: proofs.missed })
     }
 

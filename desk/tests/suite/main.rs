@@ -30,6 +30,8 @@ mod results;
 mod rights;
 mod search;
 mod signing;
+mod rotation;
+mod policy_signing;
 mod unsolicited;
 mod statements;
 mod stored;

@@ -82,6 +82,9 @@ impl LedgerApi for VenueEndpoint {
         get_signed_description(GetAssetRequest) -> wire::GetSignedDescriptionResponse;
         get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;
+        get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
+        list_policy_changes(ListPolicyChangesRequest) -> wire::ListPolicyChangesResponse;
+        get_policy_statement(GetPolicyStatementRequest) -> wire::GetPolicyStatementResponse;
         watch_updates(WatchUpdatesRequest) -> UpdateStream;
         watch_events(WatchEventsRequest) -> EventStream;
     }

@@ -8,6 +8,7 @@
 //! The model has no matcher, queue or solver. It knows what each instruction may say by now, and holds the ledger against that.
 //!
 //! Faults that take a desk or the ledger back in time come in a second phase, `stops`, with two desks that share their keys.
+//! In a third phase, `rotations`, those keys change.
 
 mod written;
 mod transfers;
@@ -20,6 +21,7 @@ mod close;
 mod twins;
 mod stops;
 mod holds;
+mod rotations;
 mod run;
 
 pub(in crate::sim) use run::run;

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use client::{Client, Signer};
-use desk_engine::{DeskDisk, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, StrategyChoice};
+use client::party_file::{KeySource, PartyFile};
+use client::{Client, Key, KeySigner, Signer};
+use desk_engine::{DeskDisk, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, PartyFiles, StrategyChoice};
 use seams::{Address, TaskGroup};
 use tokio::time::sleep;
 
@@ -33,7 +34,7 @@ struct DeskHostInner {
     world: Simulation,
     venue: Venue,
     address: Address,
-    traders: &'static [Trader],
+    keys: Arc<FirmKeys>,
     clock: Arc<NodeClock>,
     strategy: &'static str,
     state: Mutex<HostState>,
@@ -54,12 +55,30 @@ struct HostState {
 }
 
 #[derive(Debug)]
-struct FirmKeys(&'static [Trader]);
+struct FirmKeys {
+    traders: &'static [Trader],
+    /// By name. Each replaces its party's founding key.
+    party_files: Mutex<BTreeMap<&'static str, PartyFile>>,
+}
+
+/// The key in a simulated key file.
+pub(super) fn key_at(source: &KeySource) -> Key {
+    Key::from_seed(*blake3::hash(source.to_string().as_bytes()).as_bytes())
+}
 
 impl KeyService for FirmKeys {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
         let signer = |trader: &Trader| -> Arc<dyn Signer> { Arc::new(trader.key()) };
-        Ok(self.0.iter().map(|trader| (trader.name().to_owned(), signer(trader))).collect())
+        let founded = self.traders.iter().filter(|trader| !lock(&self.party_files).contains_key(trader.name()));
+        Ok(founded.map(|trader| (trader.name().to_owned(), signer(trader))).collect())
+    }
+
+    fn party_files(&self) -> Result<PartyFiles, DeskFault> {
+        Ok(lock(&self.party_files).iter().map(|(name, file)| ((*name).to_owned(), Ok(file.clone()))).collect())
+    }
+
+    fn open_key(&self, source: &KeySource) -> Result<Arc<dyn KeySigner>, DeskFault> {
+        Ok(Arc::new(key_at(source)))
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
@@ -83,7 +102,7 @@ impl DeskHost {
             world: world.clone(),
             venue: venue.clone(),
             address: Address::new(name.to_owned()),
-            traders,
+            keys: Arc::new(FirmKeys { traders, party_files: Mutex::default() }),
             clock: Arc::new(NodeClock::new(world, CLOCK_SKEW)),
             strategy: world.pick(&STRATEGIES).copied().unwrap_or_default(),
             state: Mutex::new(state),
@@ -99,7 +118,22 @@ impl DeskHost {
     }
 
     pub(super) fn traders(&self) -> &'static [Trader] {
-        self.0.traders
+        self.0.keys.traders
+    }
+
+    pub(super) fn install_party_file(&self, trader: Trader, file: &PartyFile) {
+        lock(&self.0.keys.party_files).insert(trader.name(), file.clone());
+    }
+
+    /// Polls the signing policies in each of the machine's processes, as the desk around an engine does.
+    pub(super) async fn refresh_keys_for_ever(self) {
+        loop {
+            let process = self.state().process.clone();
+            if let Some((group, engine)) = process {
+                drop(group.spawn(async move { engine.names().refresh_keys().await }).await);
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
     }
 
     /// The parties whose balances all these machines hide on a private ledger.
@@ -162,7 +196,7 @@ impl DeskHost {
         let options = EngineOptions {
             disk: Arc::new(disk),
             data_dir: DATA_DIR.into(),
-            keys: Arc::new(FirmKeys(self.0.traders)),
+            keys: self.0.keys.clone(),
             address_book: Path::new(DATA_DIR).join("address-book.toml"),
             strategies: StrategyChoice { usual: self.0.strategy.parse()?, by_asset: Vec::new() },
             new_journal,

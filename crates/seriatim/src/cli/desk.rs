@@ -1,6 +1,7 @@
 //! `seriatim desk`.
 
 mod backup;
+mod marker_secret;
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -70,6 +71,7 @@ pub(super) struct DeskArgs {
 #[derive(Debug, Subcommand)]
 enum DeskCommand {
     Backup(backup::DeskBackupArgs),
+    NewMarkerSecret(marker_secret::NewMarkerSecretArgs),
 }
 
 service::settings! {
@@ -91,7 +93,7 @@ service::settings! {
         /// Directory for the journal, the outbox, tokens and the access log [default: data/desk]
         #[arg(long, env = "SERIATIM_DATA_DIR", value_name = "DIRECTORY")]
         data_dir: PathBuf,
-        /// Directory with a file NAME.key for each party that the desk acts for [default: <DATA_DIR>/keys]
+        /// Directory with a file NAME.key or NAME.party for each party that the desk acts for [default: <DATA_DIR>/keys]
         #[arg(long, env = "SERIATIM_KEYS", value_name = "DIRECTORY")]
         keys: PathBuf,
         /// Address book file, which maps names to parties and asset symbols to issuers [default:
@@ -207,8 +209,10 @@ impl DeskArgs {
     }
 
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
-        if let Some(DeskCommand::Backup(backup)) = self.command {
-            return backup.run().await;
+        match self.command {
+            Some(DeskCommand::Backup(backup)) => return backup.run().await,
+            Some(DeskCommand::NewMarkerSecret(command)) => return command.run(),
+            None => {}
         }
         let Some(config) = self.role.config::<DeskConfig>()? else { return Ok(ExitCode::SUCCESS) };
         role::observe("desk", config.log_format);

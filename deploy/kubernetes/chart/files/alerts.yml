@@ -107,6 +107,21 @@ groups:
         annotations:
           summary: "More than 5 % of requests to desk {{ $labels.instance }} are failing"
           description: Check the desk's access log for the failed requests and their error codes. It is safe to resubmit instructions.
+      - alert: SeriatimDeskRecoveryPending
+        # see: [policy alerts](../desk/operations.md#policy-alerts)
+        expr: seriatim_desk_pending_recoveries > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A recovery will replace the keys of a party at desk {{ $labels.instance }}"
+          description: The desk's log names the party. Unless its owner started the recovery, run `seriatim wallet policy veto` before the delay ends.
+      - alert: SeriatimDeskPartyBlocked
+        # see: [key rotation](../desk/operations.md#key-rotation)
+        expr: seriatim_desk_blocked_parties > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Desk {{ $labels.instance }} cannot act for one of its parties"
+          description: The desk's log names the party. Install its current party file and keys. If the owner did not rotate them, a key was stolen.
       - alert: SeriatimTwoLeadersInOneTerm
         expr: count_values by (cluster) ("term", seriatim_raft_term and on (instance) seriatim_raft_role{role="leader"} == 1) > 1
         labels: {severity: critical}

@@ -100,6 +100,11 @@ impl EngineError {
         matches!(self, Self::Problem(problem) if problem.effect() == Effect::Unknown)
     }
 
+    /// Whether the ledger has refused a key that was replaced. The desk verifies signatures, so error 126 has no other cause.
+    pub(crate) fn is_retired_key(&self) -> bool {
+        matches!(self, Self::Rejected(rejection) if matches!(**rejection, Rejection::SignatureInvalid { .. }))
+    }
+
     /// Whether the ledger's state has stood in the way. Then somebody else may have done the same first.
     pub(crate) fn is_conflict(&self) -> bool {
         match self {

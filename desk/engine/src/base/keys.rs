@@ -4,17 +4,37 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use client::Signer;
+use client::party_file::{KeySource, PartyFile};
+use client::{KeySigner, Signer};
 
 use crate::base::error::DeskFault;
 
+/// Party files by the names of their parties, or the reason why one cannot be read.
+pub type PartyFiles = BTreeMap<String, Result<PartyFile, DeskFault>>;
+
 /// Where keys are kept. Its calls may block. An HSM or a key service implements this, and [`Signer`] for each key.
 pub trait KeyService: Send + Sync + Debug + 'static {
-    /// All keys, by the names of their parties. Called once, at the start.
+    /// All founding keys, by the names of their parties. Called once, at the start.
     ///
     /// # Errors
     /// If a key cannot be used.
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault>;
+
+    /// The party files, whose keys take the place of a party's founding key. Called repeatedly, so that keys can rotate.
+    ///
+    /// # Errors
+    /// If the files cannot be listed.
+    fn party_files(&self) -> Result<PartyFiles, DeskFault> {
+        Ok(PartyFiles::new())
+    }
+
+    /// Opens a key that a party file names.
+    ///
+    /// # Errors
+    /// If the key is unavailable. The desk tries again later.
+    fn open_key(&self, source: &KeySource) -> Result<Arc<dyn KeySigner>, DeskFault> {
+        source.open().map_err(|fault| DeskFault::Settings(fault.to_string()))
+    }
 
     /// Makes a key that nobody has seen before, and keeps it durably under this name.
     ///

@@ -143,7 +143,8 @@ impl Follower {
     /// has [reached](Self::reached) them.
     pub fn has_all_of(&self, party: &Party, before_batch: u64) -> bool {
         // a key that the desk has just made has no past
-        let is_recorded = self.recorded.borrow().contains(party) || (self.is_verified() && self.names.is_own(party));
+        let is_new = || self.is_verified() && self.names.is_own(party) && !self.names.has_lapsed(party);
+        let is_recorded = self.recorded.borrow().contains(party) || is_new();
         let gaps = self.journal.gaps();
         is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
     }
@@ -272,6 +273,7 @@ impl Follower {
         self.journal.set_verified(true);
         self.reached.send_replace(next_batch - 1);
         self.is_own_ledger.send_replace(true);
+        self.names.note_followed(&followed.parties);
         self.set_outage(None);
         self.heard_at().get_or_insert_with(Instant::now);
         let (mut written_at, mut is_behind) = (Instant::now(), false);

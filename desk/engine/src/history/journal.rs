@@ -33,7 +33,7 @@ use crate::model::record::SettlementRecord;
 pub(crate) use former::former_parties;
 pub use gaps::{GapCause, HistoryPoint, JournalGap};
 pub(crate) use origin::ClusterLife;
-pub(crate) use proofs::{PendingProof, ProofPass, is_disputed};
+pub(crate) use proofs::{ArchivedProof, PendingProof, ProofPass, is_disputed};
 pub use search::{JournalPage, JournalSearch, ReferencePart, SettlementFilter, SoughtAmount};
 pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};

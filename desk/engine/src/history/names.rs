@@ -3,17 +3,21 @@
 //! Invariant: a name never changes its party silently. What a name stands for is on disk before anybody can use it.
 
 mod amount;
+mod marker_secret;
 mod memory;
+mod party_keys;
 mod passes;
 mod review;
+mod rotation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use client::{AddressBook, Client, NameFault, Signer, quoted_text};
+use client::party_file::PartyFile;
+use client::{AddressBook, Client, NameFault, PolicyStatus, Signer, quoted_text};
 use ledger::{AssetType, Party};
 use proto::Problem;
 use tokio::sync::watch;
@@ -21,14 +25,16 @@ use tokio::sync::watch;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, EngineError, disk_failed};
 use crate::base::keys::KeyService;
+use crate::base::shared_read::SharedRead;
 use memory::{NameMemory, RememberedName};
+use party_keys::PartyKeys;
 use review::{HOW_TO_CHANGE, NameReview, NameSources};
 pub use review::{NameWarning, WarningSubject};
 
 /// How often the address book's file is read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-type Signers = BTreeMap<Party, Arc<dyn Signer>>;
+type Signers = BTreeMap<Party, Arc<PartyKeys>>;
 
 /// The desk's own parties with their keys, the parties that it follows, and the address book.
 #[derive(Debug)]
@@ -49,6 +55,12 @@ pub struct Names {
     followed: watch::Sender<BTreeSet<Party>>,
     followed_file: PathBuf,
     passes_file: PathBuf,
+    secrets_folder: PathBuf,
+    policies: SharedRead<Result<Arc<[PolicyStatus]>, Problem>>,
+    key_changes: watch::Sender<u64>,
+    /// The faults of party files that were last logged. Locked during a reload.
+    file_faults: Mutex<Vec<String>>,
+    this: Weak<Self>,
 }
 
 #[derive(Debug)]
@@ -75,33 +87,44 @@ impl Names {
     ) -> Result<Arc<Self>, DeskFault> {
         let (followed_file, memory_file) = (folder.join("followed.txt"), folder.join("names.txt"));
         let (signers, elsewhere) = (keys.signers()?, read_followed(&**disk, &followed_file)?);
-        let own: BTreeMap<_, _> = signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
+        let mut own: BTreeMap<_, _> = signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
+        let party_files = read_party_files(&*keys, &mut own)?;
+        let mut founding: BTreeMap<_, _> = own.values().map(|party| (*party, None)).collect();
+        founding.extend(signers.into_values().map(|signer| (signer.party(), Some(signer))));
         let followed: BTreeSet<Party> = own.values().chain(&elsewhere).copied().collect();
         let (memory, is_memory_saved) = match disk.read_text(&memory_file) {
             Ok(text) => (text.parse().map_err(|why| DeskFault::file(&memory_file, why))?, true),
             Err(absent) if absent.kind() == ErrorKind::NotFound => (first_memory(&own, &followed, &former()?), false),
             Err(fault) => return Err(DeskFault::file(&memory_file, fault)),
         };
-        let names = Self {
+        let names = Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            secrets_folder: folder.join(marker_secret::DIRECTORY),
+            policies: SharedRead::default(),
+            key_changes: watch::Sender::default(),
+            file_faults: Mutex::default(),
             client: client.clone(),
             passes_file: folder.join("passes.txt"),
             disk: Arc::clone(disk),
             state: Mutex::new(NameState { keys: own, elsewhere, memory, is_memory_saved, changes: Vec::new() }),
             book: watch::Sender::default(),
             warnings: watch::Sender::default(),
-            signers: watch::Sender::new(signers.into_values().map(|signer| (signer.party(), signer)).collect()),
+            signers: watch::Sender::new(
+                founding.into_iter().map(|(party, key)| (party, PartyKeys::new(client, this, party, key))).collect(),
+            ),
             missing: watch::Sender::default(),
             followed: watch::Sender::new(followed),
             file,
             keys,
             memory_file,
             followed_file,
-        };
+        });
+        names.load_party_files(party_files);
         names.refresh(&mut names.lock())?;
         names.start_reading()?;
         // so that the journal has no gap when their keys are back
         names.followed.send_modify(|followed| followed.extend(names.missing.borrow().iter()));
-        Ok(Arc::new(names))
+        Ok(names)
     }
 
     fn lock(&self) -> MutexGuard<'_, NameState> {
@@ -216,7 +239,8 @@ impl Names {
     }
 
     pub(crate) fn signer(&self, party: &Party) -> Result<Arc<dyn Signer>, EngineError> {
-        let signer = self.signers.borrow().get(party).cloned();
+        self.expect_unblocked(party)?;
+        let signer = self.keys_of(party).map(|keys| -> Arc<dyn Signer> { keys });
         signer.ok_or_else(|| {
             let name = self.book().party_text(party);
             EngineError::NoKey(self.warning_of(&name).unwrap_or_else(|| format!("the desk holds no key for {name}")))
@@ -248,7 +272,8 @@ impl Names {
             false => disk_failed("key store", fault).into(),
         })?;
         let party = signer.party();
-        self.client.read_for(Arc::clone(&signer));
+        let signer = PartyKeys::new(&self.client, &self.this, party, Some(signer));
+        self.client.read_for(signer.clone());
         // the key first, so that the follower knows that the party has no past; both before anybody learns of the party
         self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
         self.followed.send_if_modified(|followed| followed.insert(party));
@@ -308,6 +333,21 @@ impl Names {
             }
         }
     }
+}
+
+/// Reads all party files, and adds their parties to those of the founding keys.
+fn read_party_files(keys: &dyn KeyService, own: &mut BTreeMap<String, Party>) -> Result<Vec<PartyFile>, DeskFault> {
+    let mut files = Vec::new();
+    for (name, file) in keys.party_files()? {
+        let file = file?;
+        if *own.entry(name.clone()).or_insert(file.party) != file.party {
+            return Err(DeskFault::Settings(format!(
+                "{name}.key and {name}.party belong to different parties: rename one of the files"
+            )));
+        }
+        files.push(file);
+    }
+    Ok(files)
 }
 
 /// Remembers the keys that the desk had already, and the parties that it had and has no longer.

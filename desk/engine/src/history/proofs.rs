@@ -10,12 +10,13 @@ use client::verdict::ProofFile;
 use client::{Client, Consistency, TransactionProof};
 use futures::{StreamExt, TryStreamExt, stream};
 use ledger::description::SignedDescription;
+use ledger::policy::SignedPolicyStatement;
 use ledger::{Hash, Limits, NoteId, Sequence, TransactionId};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::follower::{Follower, kept_beginning};
-use crate::history::journal::{Journal, PendingProof, ProofPass, is_disputed};
+use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofPass, is_disputed};
 use crate::model::record::SettlementRecord;
 
 /// Transactions in one round, which ends with one commit of the journal.
@@ -35,6 +36,8 @@ const REST_MAX: Duration = Duration::from_secs(2);
 pub struct SettlementProofs {
     /// Those that are at hand, oldest first. That of the last transaction is among them.
     pub transactions: Vec<TransactionProof>,
+    /// The statements of the signing policies that authorised those transactions.
+    pub statements: Vec<SignedPolicyStatement>,
     /// The earlier events whose transactions were pruned before the desk had their proofs.
     pub missed: Vec<SettlementRecord>,
 }
@@ -82,18 +85,16 @@ impl ProofKeeper {
     /// # Errors
     /// With 308, if it was pruned before the desk had it. If no node answers, and the desk does not have it.
     pub async fn of_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
-        self.event_proof(record, true).await
+        Ok(self.event_proof(record, true).await?.proof)
     }
 
-    async fn event_proof(&self, record: &SettlementRecord, is_attested: bool) -> Result<TransactionProof, Problem> {
+    async fn event_proof(&self, record: &SettlementRecord, is_attested: bool) -> Result<ArchivedProof, Problem> {
         let kept = self.journal.proof_at(record.sequence()).await?;
-        let kept = kept.filter(|proof| proof.receipt.record.transaction == record.transaction);
+        let kept = kept.filter(|kept| kept.proof.receipt.record.transaction == record.transaction);
         if let Some(kept) = kept.as_ref().filter(|_| self.follower.outage().is_some()) {
             return Ok(kept.clone());
         }
-        let (client, id) = (&self.client, &record.transaction);
-        let fetched = if is_attested { client.transaction_proof(id).await } else { client.unattested_proof(id).await };
-        fetched.or_else(|problem| match kept {
+        self.proof_from_ledger(&record.transaction, is_attested).await.or_else(|problem| match kept {
             Some(kept) => Ok(kept),
             None if is_pruned(&problem) => Err(Problem {
                 message: format!(
@@ -106,6 +107,12 @@ impl ProofKeeper {
             }),
             None => Err(problem),
         })
+    }
+
+    async fn proof_from_ledger(&self, id: &TransactionId, is_attested: bool) -> Result<ArchivedProof, Problem> {
+        let client = &self.client;
+        let proof = if is_attested { client.transaction_proof(id).await } else { client.unattested_proof(id).await }?;
+        Ok(ArchivedProof { statements: client.policy_statements(std::slice::from_ref(&proof)).await?, proof })
     }
 
     /// The proofs of a settlement, whose events these are, oldest first.
@@ -135,7 +142,11 @@ impl ProofKeeper {
         let mut proofs = SettlementProofs::default();
         for (number, (record, proof)) in (1..).zip(events.iter().zip(found)) {
             match proof {
-                Ok(proof) => proofs.transactions.push(proof),
+                Ok(ArchivedProof { proof, mut statements }) => {
+                    proofs.transactions.push(proof);
+                    statements.retain(|new| proofs.statements.iter().all(|known| known.statement != new.statement));
+                    proofs.statements.extend(statements);
+                }
                 Err(missed) if is_pruned(&missed) && number < events.len() => proofs.missed.push((*record).clone()),
                 Err(problem) => return Err(problem),
             }
@@ -154,7 +165,8 @@ impl ProofKeeper {
             last.references.first().map(|(party, reference, _)| *NoteId::of_reference(party, reference).as_bytes());
         let subject = last.terms.map(|terms| *terms.as_bytes()).or(payment).ok_or_else(absent)?;
         let (proofs, descriptions) = futures::join!(self.of_settlement(events), self.descriptions(last));
-        Ok(ProofFile::collected(Hash::from_bytes(subject), proofs?.transactions, descriptions))
+        let SettlementProofs { transactions, statements, .. } = proofs?;
+        Ok(ProofFile::collected(Hash::from_bytes(subject), transactions, descriptions).with_policies(statements))
     }
 
     /// The signed descriptions of a settlement's assets. There are none while no node answers: a kept proof holds without them.
@@ -228,8 +240,8 @@ impl ProofKeeper {
         Ok(open)
     }
 
-    async fn retained_proof(&self, transaction: &TransactionId) -> Result<Option<TransactionProof>, Problem> {
-        match self.client.transaction_proof(transaction).await {
+    async fn retained_proof(&self, transaction: &TransactionId) -> Result<Option<ArchivedProof>, Problem> {
+        match self.proof_from_ledger(transaction, true).await {
             Err(problem) if is_pruned(&problem) => Ok(None),
             proof => proof.map(Some),
         }
@@ -252,7 +264,7 @@ impl ProofKeeper {
         let is_wanted = |next: &PendingProof| next.attestations.is_some_and(|kept| kept < required);
         if let Some((proofs, next)) = self.fetch(ProofPass::Attestations, &pending, is_wanted).await? {
             let dispute = dispute.map(|earlier| DisputedProof { next, ..earlier }).or_else(|| {
-                let record = &proofs.iter().find(|proof| is_disputed(proof))?.receipt.record;
+                let record = &proofs.iter().find(|proof| is_disputed(proof))?.proof.receipt.record;
                 Some(DisputedProof { transaction: record.transaction, sequence: record.sequence, next })
             });
             self.journal.keep_proofs(ProofPass::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
@@ -271,11 +283,11 @@ impl ProofKeeper {
         pass: ProofPass,
         pending: &[PendingProof],
         is_wanted: impl Fn(&PendingProof) -> bool,
-    ) -> Result<Option<(Vec<TransactionProof>, Sequence)>, Problem> {
+    ) -> Result<Option<(Vec<ArchivedProof>, Sequence)>, Problem> {
         let Some(last) = pending.last() else { return Ok(None) };
         let wanted: Vec<PendingProof> = pending.iter().copied().filter(is_wanted).collect();
         let fetches = stream::iter(wanted).map(|next| async move { self.retained_proof(&next.transaction).await });
-        let found: Vec<Option<TransactionProof>> = fetches.buffered(FETCHES_MAX).try_collect().await?;
+        let found: Vec<Option<ArchivedProof>> = fetches.buffered(FETCHES_MAX).try_collect().await?;
         let mut next = last.sequence.plus(1);
         if found.iter().any(Option::is_none) {
             let kept = kept_beginning(&self.client).await?;

@@ -100,13 +100,17 @@ impl Executor {
         // details may tell a party what its counterparty holds
         let failure =
             if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
+        // the instruction waits for the party's new keys
+        let is_own = |entry: &QueuedInstruction| entry.details.signers().iter().all(|party| self.names.is_own(party));
+        let is_rotation =
+            error.is_retired_key() || (matches!(error, EngineError::NoKey(_)) && attempt.entries.iter().all(is_own));
         let suspension = match is_forgotten {
             true => Some(
                 "the instruction was submitted, but the ledger has pruned the outcome. Reconcile it with \
                 the counterparty"
                     .to_owned(),
             ),
-            false => (is_permanent(&error) && compared == Ok(false))
+            false => (is_permanent(&error) && !is_rotation && compared == Ok(false))
                 .then(|| format!("the settlement attempt failed with {failure}")),
         };
         sleep(if error.is_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;

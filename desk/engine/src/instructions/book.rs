@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flaws::{Flaw, is_planted};
-use ledger::{Leg, LogTime, NoteId, SettlementReference, TermsId};
+use ledger::{Leg, LogTime, NoteId, Party, SettlementReference, TermsId};
 use tokio::sync::oneshot;
 
 use super::entry::{DESK, InstructionEnd, KeptState, QueuedInstruction};
@@ -326,6 +326,12 @@ impl Book {
         }
     }
 
+    /// A party that must sign for these entries, but whose current keys or marker secret the desk lacks.
+    pub(super) fn blocked_signer(&self, members: &[u64]) -> Option<Party> {
+        let entries = members.iter().filter_map(|member| self.entries.get(member));
+        entries.flat_map(|open| open.entry.details.signers()).find(|party| self.names.why_blocked(party).is_some())
+    }
+
     fn may_proceed(&self, open: &OpenEntry) -> bool {
         self.obstacle(&open.entry).is_none()
             && open.stops == 0
@@ -417,7 +423,8 @@ impl Book {
     /// Lets the members wait in the queues if they wait only for funds, and else not.
     fn enqueue(&mut self, number: u64, members: &[u64]) {
         let open: Vec<&OpenEntry> = members.iter().filter_map(|member| self.entries.get(member)).collect();
-        let is_ready = open.iter().all(|open| self.may_submit(open) && !open.may_settle());
+        let is_ready = open.iter().all(|open| self.may_submit(open) && !open.may_settle())
+            && self.blocked_signer(members).is_none();
         let priority = open.iter().map(|open| open.entry.details.priority).min();
         let rank = priority.zip(members.iter().copied().min()).filter(|_| is_ready);
         let wanted = rank.and_then(|rank| Some((rank, self.paid_legs(number)?)));
@@ -452,6 +459,7 @@ impl Book {
             _ if entry.is_offered && self.may_stay_offered(open) => KeptState::Unmatched,
             _ if entry.is_offered => KeptState::Settling,
             (Some(obstacle), _) => obstacle,
+            (None, _) if self.blocked_signer(&members).is_some() => KeptState::OnHold,
             (None, _) if open.is_pooled && !entry.makes_offers() => KeptState::Unmatched,
             (None, Some(rank)) if self.queues.is_lacking(rank) => KeptState::LackingFunds,
             (None, _) => KeptState::Settling,

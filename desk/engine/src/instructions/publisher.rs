@@ -59,12 +59,13 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) async fn publish_for_ever(&self) -> ! {
+        let mut key_changes = self.names.watch_key_changes();
         loop {
             // without its key, a party's changes stay pending
             let entries: Vec<QueuedInstruction> = self.state.with_book(|book| {
                 let pending = book.to_publish.iter().filter_map(|number| Some(&book.entries.get(number)?.entry));
                 pending
-                    .filter(|it| it.details.signers().iter().all(|party| self.names.is_own(party)))
+                    .filter(|it| it.details.signers().iter().all(|party| self.names.can_act_for(party)))
                     .take(ROUND_MAX)
                     .cloned()
                     .collect()
@@ -74,12 +75,17 @@ impl Publisher {
                 .references()
                 .cancelled
                 .values()
-                .filter(|it| self.names.is_own(&it.party))
+                .filter(|it| self.names.can_act_for(&it.party))
                 .take(ROUND_MAX)
                 .cloned()
                 .collect();
             if entries.is_empty() && cancellations.is_empty() {
-                self.state.wake_publisher.notified().await;
+                tokio::select! {
+                    // neither loses anything when it is cancelled
+                    biased;
+                    () = self.state.wake_publisher.notified() => {}
+                    _changed = key_changes.changed() => {}
+                }
                 continue;
             }
             match Box::pin(self.round(&entries, cancellations)).await {

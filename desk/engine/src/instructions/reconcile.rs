@@ -89,9 +89,14 @@ impl Reconciler {
         for marker in events.iter().filter(|record| is_marker(&record.legs)) {
             let Some(subject) = self.controls.subject_of(marker).await? else { continue };
             let entry = self.state.with_book(|book| Some(book.entries.get(book.by_note.get(&subject)?)?.entry.clone()));
-            self.read_controls(entry.as_slice()).await?;
+            self.read_controls(entry.filter(|entry| !self.is_blocked(entry)).as_slice()).await?;
         }
         Ok(())
+    }
+
+    /// Whether the instruction waits for a party's keys. Its markers are read when they arrive.
+    fn is_blocked(&self, entry: &QueuedInstruction) -> bool {
+        self.controls.names().is_any_blocked(&entry.details.signers())
     }
 
     /// The markers of each of an instruction's references.
@@ -129,15 +134,20 @@ impl Reconciler {
         timeout(CLAIM_TIMEOUT, claim).await.ok().flatten().ok_or_else(|| outcome_unknown(why))
     }
 
-    /// Offers that were made or have ended in a gap are no new events.
-    pub(super) async fn read_after_gap(&self) -> Result<(), Problem> {
+    /// Offers that were made or have ended in a gap are no new events. Nor is anything that happened while a party was blocked.
+    pub(super) async fn read_after_gap(&self, have_keys_changed: bool) -> Result<(), Problem> {
         let adoptions = self.journal.adoptions();
         self.read_offers().await?;
         let offered: Vec<QueuedInstruction> = self.state.with_book(|book| {
             // the gap may hide markers
             book.to_publish.extend(book.entries.keys());
             book.wakes_publisher = true;
-            book.entries.values().map(|open| &open.entry).filter(|entry| entry.is_offered).cloned().collect()
+            book.entries
+                .values()
+                .map(|open| &open.entry)
+                .filter(|entry| entry.is_offered || have_keys_changed)
+                .cloned()
+                .collect()
         });
         for entry in offered.chunks(1) {
             match self.compare(entry).await {
@@ -145,6 +155,13 @@ impl Reconciler {
                 Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => {}
                 compared => _ = compared?,
             }
+        }
+        if have_keys_changed {
+            self.state.with_book(|book| {
+                offered.iter().for_each(|entry| _ = book.touch(entry.number));
+                book.queues.funds.suspect_all();
+                book.queues.reseed_all();
+            });
         }
         self.adoptions_read.store(adoptions, Ordering::Relaxed);
         Ok(())
@@ -156,7 +173,11 @@ impl Reconciler {
         for entry in entries {
             found.push((entry.number, self.on_record(entry).await?));
         }
-        self.read_controls(entries).await?;
+        for entry in entries {
+            if !self.is_blocked(entry) {
+                self.read_controls(std::slice::from_ref(entry)).await?;
+            }
+        }
         self.state.with_book(|book| {
             for (number, (used, offered)) in &found {
                 used.iter().chain(offered).for_each(|record| book.apply(record));
@@ -180,8 +201,9 @@ impl Reconciler {
         let mut is_forgotten = false;
         for sent in kept.iter().filter(is_own) {
             let mut outcome = self.client.submit(sent).await;
-            if let Outcome::Unknown { token, .. } = &outcome {
-                outcome = self.client.resolve(token).await;
+            // after error 126, a copy with newer signatures may still commit
+            if matches!(outcome, Outcome::Unknown { .. }) || outcome.is_unauthorised() {
+                outcome = self.client.resolve(&sent.unresolved()).await;
             }
             match outcome {
                 Outcome::Committed { .. } | Outcome::Rejected { .. } => {}

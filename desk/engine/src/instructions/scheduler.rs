@@ -41,13 +41,14 @@ pub(super) struct Scheduler {
 
 impl Scheduler {
     pub(super) async fn schedule_for_ever(self: &Arc<Self>) -> ! {
+        let mut key_changes_read = 0;
         loop {
             while self.state.with_book(|book| book.entries.is_empty())
                 && self.reconciler.events_read.lock().await.is_none()
             {
                 self.state.wake.notified().await;
             }
-            if let Err(problem) = self.schedule_while_open().await {
+            if let Err(problem) = self.schedule_while_open(&mut key_changes_read).await {
                 tracing::warn!(%problem, "queued instructions are waiting for the journal");
                 sleep(RETRY_PAUSE).await;
             }
@@ -66,13 +67,16 @@ impl Scheduler {
         }
     }
 
-    async fn schedule_while_open(self: &Arc<Self>) -> Result<(), Problem> {
+    async fn schedule_while_open(self: &Arc<Self>, key_changes_read: &mut u64) -> Result<(), Problem> {
         let mut reached = self.follower.watch_reached();
         let (mut swept_at, mut swept_batch, mut open_at) = (Instant::now(), 0, Instant::now());
         while open_at.elapsed() < LINGER {
             let batch = *reached.borrow_and_update();
-            if self.journal.adoptions() != self.reconciler.adoptions_read.load(Ordering::Relaxed) {
-                Box::pin(self.reconciler.read_after_gap()).await?;
+            let key_changes = *self.executor.names.watch_key_changes().borrow();
+            let have_keys_changed = key_changes != *key_changes_read;
+            if have_keys_changed || self.journal.adoptions() != self.reconciler.adoptions_read.load(Ordering::Relaxed) {
+                Box::pin(self.reconciler.read_after_gap(have_keys_changed)).await?;
+                *key_changes_read = key_changes;
             }
             self.reconciler.read_events().await?;
             let (attempts, reads, has_more) = self.state.with_book(|book| {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ledger::{EventKind, Leg, NoteId, Quantity};
+use ledger::{EventKind, Leg, NoteId, Party, Quantity};
 use proto::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -162,6 +162,8 @@ pub(super) struct InstructionSnapshot {
     pub(super) entry: QueuedInstruction,
     state: KeptState,
     failure: Option<String>,
+    /// The party whose keys it waits for, if nothing else stops it.
+    blocked: Option<Party>,
     /// The date of its match.
     partner_date: Option<SettlementDate>,
     /// Each with the reference of the payer's instruction that it waits behind.
@@ -171,7 +173,15 @@ pub(super) struct InstructionSnapshot {
 
 impl InstructionSnapshot {
     pub(super) fn ended(entry: QueuedInstruction) -> Self {
-        Self { state: entry.state, entry, failure: None, partner_date: None, shortfalls: Vec::new(), near: Vec::new() }
+        Self {
+            state: entry.state,
+            entry,
+            failure: None,
+            blocked: None,
+            partner_date: None,
+            shortfalls: Vec::new(),
+            near: Vec::new(),
+        }
     }
 
     /// `None` if it has ended.
@@ -189,6 +199,7 @@ impl InstructionSnapshot {
             entry: open.entry.clone(),
             state: open.counted.state,
             failure: open.failure.clone(),
+            blocked: book.blocked_signer(&book.members(number)).filter(|_| book.obstacle(&open.entry).is_none()),
             partner_date: members(number).find_map(|entry| entry.details.date),
             shortfalls: shortfalls.into_iter().map(|short| (short, behind(&short))).collect(),
             near: near.into_iter().flatten().filter_map(named).collect(),
@@ -322,6 +333,12 @@ impl Renderer {
     async fn reason(&self, sight: &Sight, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
         let entry = &snapshot.entry;
         let other = self.names.book().party_text(&entry.details.counterparty());
+        if let Some(party) = snapshot.blocked.filter(|_| snapshot.state == KeptState::OnHold) {
+            let why = self.names.why_blocked(&party).filter(|_| sight.includes(&party));
+            return Ok(why.unwrap_or_else(|| {
+                format!("the desk is waiting for the keys of {}", self.names.book().party_text(&party))
+            }));
+        }
         Ok(match (snapshot.state, &entry.end) {
             (_, Some((InstructionEnd::Settled { is_netted: false, .. }, _))) => {
                 "the instruction has settled".to_owned()

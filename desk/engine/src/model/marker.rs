@@ -14,7 +14,7 @@ pub(crate) const MARKER_PREFIX: &str = "seriatim.marker:";
 pub(crate) const NAME_BYTES: usize = 16;
 pub(crate) const CONTENT_BYTES: usize = 62;
 
-pub(crate) fn marker_asset(issuer: Party) -> AssetType {
+fn marker_asset(issuer: Party) -> AssetType {
     AssetType { issuer, symbol: SYMBOL.parse::<Symbol>().expect("the symbol is valid") }
 }
 

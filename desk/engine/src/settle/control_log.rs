@@ -115,7 +115,11 @@ impl ControlLog {
     }
 
     /// The markers about one of a party's references, as far as the journal has come. The ledger fills its gaps.
+    /// Fails for a blocked party, whose markers the desk may be unable to find.
     pub(crate) async fn read(&self, party: Party, subject: NoteId) -> Result<ControlChain, Problem> {
+        if let Some(why) = self.names.why_blocked(&party) {
+            return Err(Problem::new(ProblemKind::Forbidden, why));
+        }
         let (mut chain, has_gaps) = (ControlChain::default(), self.lookup.has_gaps(&party));
         if !(has_gaps || self.journal.markers().has_any(&party)) || !self.names.is_own(&party) {
             return Ok(chain);
@@ -148,7 +152,7 @@ impl ControlLog {
     /// The reference that an event is about, if it is a marker of one of the desk's parties.
     pub(crate) async fn subject_of(&self, record: &SettlementRecord) -> Result<Option<NoteId>, Problem> {
         let party = record.references.first().map(|(party, ..)| *party);
-        let Some(party) = party.filter(|party| is_marker(&record.legs) && self.names.is_own(party)) else {
+        let Some(party) = party.filter(|party| is_marker(&record.legs) && self.names.can_act_for(party)) else {
             return Ok(None);
         };
         Ok(content_of(&self.key(party).await?, record).map(|it| it.subject))
@@ -179,7 +183,9 @@ impl ControlLog {
             }
             signed.push(self.client.sign_with(&*signer, transaction.prepare()?.sign(&other)?).await?.finish()?);
         }
-        for outcome in futures::future::join_all(signed.iter().map(|it| self.client.submit(it))).await {
+        let outcomes = futures::future::join_all(signed.iter().map(|it| self.client.submit(it))).await;
+        for (sent, outcome) in signed.iter().zip(outcomes) {
+            let outcome = self.client.reauthorize(sent, std::slice::from_ref(&signer), outcome).await;
             self.follower.until_reached(committed(outcome)?.1).await;
         }
         Ok(())
@@ -187,16 +193,12 @@ impl ControlLog {
 
     async fn key(&self, party: Party) -> Result<MarkerKey, Problem> {
         let cell = Arc::clone(self.keys.lock().unwrap_or_else(PoisonError::into_inner).entry(party).or_default());
-        let derive = || Box::pin(async { MarkerKey::derive(&self.client, &*self.names.signer(&party)?).await });
-        cell.get_or_try_init(derive).await.copied().map_err(|error: EngineError| {
-            if let EngineError::Problem(problem) = error {
-                return *problem;
-            }
-            Problem::new(
-                ProblemKind::Internal,
-                format!("the party's stops cannot be read ({error}): check its key service"),
-            )
-        })
+        let find = || Box::pin(async { self.names.marker_secret(&party).await.map(MarkerKey) });
+        cell.get_or_try_init(find).await.copied()
+    }
+
+    pub(crate) fn names(&self) -> &Names {
+        &self.names
     }
 
     fn current_at(&self) -> MutexGuard<'_, Option<Instant>> {

@@ -70,16 +70,17 @@ impl DirectSender {
         let signed = prepared.finish()?;
         self.outbox.keep(&signed).await.map_err(|fault| disk_failed("outbox", fault))?;
         let outcome = self.client.submit(&signed).await;
+        let outcome = self.client.reauthorize(&signed, std::slice::from_ref(signer), outcome).await;
         match &outcome {
             Outcome::Committed { batch, .. } => {
                 self.follower.until_reached(*batch).await;
                 self.outbox.drop_known(&signed.id());
             }
-            Outcome::Rejected { .. } => self.outbox.drop_known(&signed.id()),
-            // the next process must not send what was reported as not having happened
-            Outcome::Refused { .. } => {
+            // the next process must not send or sign what was reported as not having happened
+            Outcome::Refused { .. } | Outcome::Rejected { rejection: Rejection::SignatureInvalid { .. }, .. } => {
                 self.outbox.withdraw(&signed.id()).await.map_err(|fault| disk_failed("outbox", fault))?
             }
+            Outcome::Rejected { .. } => self.outbox.drop_known(&signed.id()),
             Outcome::Unknown { .. } => {}
         }
         Ok((outcome, body))

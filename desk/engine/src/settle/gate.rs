@@ -204,6 +204,7 @@ impl SettlementGate {
         // an earlier request may have settled it
         self.controls.catch_up().await.map_err(outcome_unknown)?;
         for reference in used {
+            self.controls.names().expect_unblocked(&reference.party)?;
             if self.stop_of(reference).await?.is_some() && !is_planted(Flaw::ImmediateIgnoresStop) {
                 Box::pin(self.refuse_if_still_stopped(reference)).await?;
             }

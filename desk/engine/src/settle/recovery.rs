@@ -6,6 +6,7 @@ use std::time::Duration;
 use client::strategy::Outbox;
 use client::{Client, Consistency, Outcome, SignedTransaction};
 use futures::future::try_join_all;
+use futures::{StreamExt, stream};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Note, Party, SettlementReference};
 use proto::ProblemKind;
@@ -19,6 +20,8 @@ use crate::history::journal::Journal;
 use crate::history::names::Names;
 use crate::settle::strategies::Strategies;
 
+/// Transactions of the outbox that are resubmitted concurrently.
+const RESUBMISSIONS_MAX: usize = 64;
 /// The pause before the ledger is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// After this long without an answer, the desk says what to check.
@@ -60,6 +63,10 @@ impl Recovery {
     }
 
     pub(crate) async fn run(&self) -> Result<(), DeskFault> {
+        // the follower reports an unreachable ledger
+        while self.names.has_party_files() && self.names.refresh_keys().await.is_err() {
+            sleep(RETRY_PAUSE).await;
+        }
         // first, so that nothing is sent to another ledger than the journal's. An empty ledger needs no catching up
         self.catch_up().await;
         self.follower.until_ledger_is_verified().await;
@@ -88,6 +95,9 @@ impl Recovery {
     /// Brings the transactions of the outbox to an outcome. Returns them, each with whether the ledger has forgotten it.
     async fn finish(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         loop {
+            if self.names.has_party_files() {
+                Box::pin(self.sign_again()).await?;
+            }
             let found =
                 self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
             if found.iter().all(|(_, outcome)| outcome.is_definite() || is_forgotten(outcome)) {
@@ -100,10 +110,8 @@ impl Recovery {
     /// The same without sending anything, for an outbox that may be of another history, or from a backup. Whoever gave these
     /// instructions has had no answer, or one that must stay true.
     async fn look_up(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
-        let outbox = self.outbox.clone();
-        let kept = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
         let mut found = Vec::new();
-        'kept: for sent in kept.map_err(|fault| DeskFault::file(&fault.path, fault.source))? {
+        'kept: for sent in self.stored().await? {
             let signers =
                 ReceivedTransaction::decode(sent.bytes()).map(|received| received.into_transaction().body.signers);
             let client = self.client.reading_as(signers.unwrap_or_default());
@@ -129,6 +137,25 @@ impl Recovery {
         Ok(found)
     }
 
+    /// Resubmits the outbox, with new signatures where a rotation has retired them. Otherwise a swap would delay the start until
+    /// it expires.
+    async fn sign_again(&self) -> Result<(), DeskFault> {
+        let signers: Vec<_> =
+            self.names.own_parties().iter().filter_map(|party| self.names.signer(party).ok()).collect();
+        let (client, signers) = (&self.client, &signers);
+        let resubmit = |sent: SignedTransaction| async move {
+            drop(client.reauthorize(&sent, signers, client.submit(&sent).await).await);
+        };
+        stream::iter(self.stored().await?).for_each_concurrent(RESUBMISSIONS_MAX, resubmit).await;
+        Ok(())
+    }
+
+    async fn stored(&self) -> Result<Vec<SignedTransaction>, DeskFault> {
+        let outbox = self.outbox.clone();
+        let kept = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
+        kept.map_err(|fault| DeskFault::file(&fault.path, fault.source))
+    }
+
     /// Waits until the journal has everything that the ledger has acknowledged so far.
     async fn catch_up(&self) {
         let newest = loop {
@@ -151,8 +178,9 @@ impl Recovery {
     async fn watch_open_proposals(&self) -> Result<(), DeskFault> {
         let open = self.journal.open_proposals().await.map_err(DeskFault::Journal)?;
         for (_, locked) in open.iter().flat_map(|record| &record.allocations) {
-            let Ok(signer) = self.names.signer(&locked.return_to) else { continue };
-            while self.strategies.of(&signer, &[locked.asset]).await.is_err() {
+            while let Ok(signer) = self.names.signer(&locked.return_to)
+                && self.strategies.of(&signer, &[locked.asset]).await.is_err()
+            {
                 sleep(RETRY_PAUSE).await;
             }
         }

@@ -2,6 +2,8 @@
 //!
 //! Nothing is kept in between, so any desk can send what another has prepared.
 
+mod policies;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +31,8 @@ use crate::settle::decimals::DecimalsGuard;
 use crate::settle::direct::{committed, described_otherwise, events};
 use crate::settle::proposals::{Proposals, cancellation};
 use crate::settle::resolver::{Commitment, DeskOperation, Resolution};
+
+pub use policies::PolicySignature;
 
 /// How long a prepared transaction stays valid, in milliseconds: time for a person to read and sign it.
 const VALID_MS: u64 = 15 * 60 * 1_000;
@@ -165,19 +169,34 @@ impl ExternalSigning {
         }
     }
 
-    /// The transaction of these bytes with its signatures, which are in the order of its signers.
+    /// The transaction of these bytes with its signatures. `signatures` are those of the signers without a policy, in order.
     ///
     /// # Errors
     /// If the bytes are no valid transaction, or a signature is missing or false.
-    pub async fn signed(&self, body: &[u8], signatures: &[Signature]) -> Result<Prepared, EngineError> {
-        let mut prepared = Prepared::decode(body, &self.client.context().await?)?;
-        let signers = prepared.required_signers().to_vec();
+    pub async fn signed(
+        &self,
+        body: &[u8],
+        signatures: &[Signature],
+        by_policy: &[PolicySignature],
+    ) -> Result<Prepared, EngineError> {
+        let prepared = Prepared::decode(body, &self.client.context().await?)?;
+        let (mut prepared, signers) = self.add_policy_signatures(prepared, by_policy).await?;
         if signatures.len() != signers.len() {
-            let why = format!("{} provided, but the transaction has {} signers", signatures.len(), signers.len());
+            let why = format!(
+                "{} provided, but the transaction has {} signers without `policy_signatures`",
+                signatures.len(),
+                signers.len()
+            );
             return Err(Problem::bad_request("signatures", why).into());
         }
         for (signer, signature) in signers.into_iter().zip(signatures) {
-            prepared = prepared.add_signature(signer, *signature)?;
+            prepared = match prepared.add_signature(signer, *signature) {
+                Err(_) if self.policy_of(&signer).await?.is_some() => {
+                    let why = "cannot be used, because the party has a signing policy: send `policy_signatures`";
+                    return Err(Problem::bad_request("signatures", why).into());
+                }
+                signed => signed?,
+            };
         }
         Ok(prepared)
     }

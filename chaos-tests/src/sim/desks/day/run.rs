@@ -34,6 +34,8 @@ const STEP: Duration = Duration::from_millis(750);
 const OPENING: Duration = Duration::from_secs(5);
 /// The ledger is read this often, which is how exactly the model knows when something has settled.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
+/// The share of seeds that end with key rotations.
+const ROTATIONS_PER_MILLE: u32 = 333;
 /// Time zones, with the minutes by which the second day begins there before the simulator's usual calendar does.
 const ZONES: [(&str, u64); 3] = [("America/Los_Angeles", 0), ("UTC", 480), ("Asia/Kathmandu", 825)];
 
@@ -106,6 +108,9 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     let stopped = cluster.stopped();
     venue.present(|era| era.cluster.end());
     sleep(Duration::from_millis(1)).await;
+    if world.violated().is_none() && world.chance(ROTATIONS_PER_MILLE) {
+        Box::pin(super::rotations::run(&world, &options, zone)).await;
+    }
     SeedReport { operations, acknowledged, batches, stopped, ..SeedReport::of(&options, artifacts) }
 }
 

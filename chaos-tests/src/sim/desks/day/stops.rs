@@ -26,7 +26,7 @@ const SETTLING: Duration = Duration::from_millis(1_200);
 const DAY_MILLIS: i64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum StopKind {
+pub(super) enum StopKind {
     Hold,
     Cancellation,
     CancellationByFile,
@@ -105,7 +105,7 @@ impl Twins {
     }
 
     /// Stops an unfunded payment at the first desk, whose disk is copied just before. Returns when the stop is shared.
-    async fn queue_and_stop(&self, payment: &KeptRequest, kind: StopKind) {
+    pub(super) async fn queue_and_stop(&self, payment: &KeptRequest, kind: StopKind) {
         if matches!(kind, StopKind::MissingApproval | StopKind::UnseenAmendment) {
             self.configure(0, &approval_of_all(payment)).await;
         }
@@ -134,7 +134,7 @@ impl Twins {
     }
 
     /// Funds the original payment, and sends it again by random routes.
-    async fn retry_everywhere(&self, payment: &KeptRequest) {
+    pub(super) async fn retry_everywhere(&self, payment: &KeptRequest) {
         self.fund(Trader::Alice, &payment.reference, 100).await;
         for desk in [1, 0, 1] {
             self.send(desk, self.one_of(&Route::ALL), payment).await;
@@ -305,7 +305,7 @@ impl Twins {
     }
 }
 
-fn renamed(payment: &KeptRequest, prefix: &str) -> KeptRequest {
+pub(super) fn renamed(payment: &KeptRequest, prefix: &str) -> KeptRequest {
     KeptRequest { reference: format!("{prefix}{}", payment.reference), ..payment.clone() }
 }
 

@@ -42,7 +42,7 @@ pub(super) struct Twins {
     pub(super) dice: Dice,
     pub(super) venue: Venue,
     pub(super) desks: [DeskHost; 2],
-    wallet: DeskHost,
+    pub(super) wallet: DeskHost,
     zone: &'static str,
 }
 

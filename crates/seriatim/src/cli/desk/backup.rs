@@ -57,13 +57,21 @@ impl DeskBackupArgs {
         };
         let copy = move || desk_engine::back_up(&data_dir, given, &target, &progress::backup("Backing up the desk"));
         let backup = tokio::task::spawn_blocking(copy).await??;
-        if backup.keys == 0 {
+        for path in &backup.missing_keys {
+            eprintln!(
+                "A party file names {}, which does not exist. Restore that key unless it is retired.",
+                path.display()
+            );
+        }
+        if backup.hsm_keys > 0 {
+            eprintln!("The backup does not contain the keys that are in an HSM. Back them up with the vendor's tools.");
+        } else if backup.keys == 0 {
             eprintln!("The backup contains no keys. If the desk has keys, specify their directory with --keys.");
         }
         if json {
             println!("{}", serde_json::to_string(&backup)?);
         } else {
-            let desk_engine::DeskBackup { directory, batch, keys, files, bytes } = backup;
+            let desk_engine::DeskBackup { directory, batch, keys, files, bytes, .. } = backup;
             let size = BinaryBytes(bytes);
             println!("{}: the journal up to batch {batch}; keys: {keys}; {files} files, {size}", directory.display());
         }

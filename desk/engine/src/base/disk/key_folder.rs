@@ -4,16 +4,18 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use client::party_file::{KeySource, PartyFile, is_policy_key};
 use client::{AddressBook, Key, Signer};
+use ledger::Party;
 use seams::OsEntropy;
 
 use super::DeskDisk;
 use super::local::LocalDisk;
 use crate::base::error::DeskFault;
-use crate::base::keys::KeyService;
+use crate::base::keys::{KeyService, PartyFiles};
 
 /// The characters that are valid in a name but not on every file system, each with its escape and its one-byte substitute. No name
 /// contains `%` or a substitute.
@@ -22,7 +24,7 @@ const ESCAPES: [(&str, &str, &str); 4] = [("/", "%2F", "~"), (":", "%3A", "="), 
 const STEM_BYTES_MAX: usize = 255 - ".key".len();
 
 /// A folder of files as `seriatim wallet keygen` writes them. `alice.key` holds the key of the party `alice`, and `A%2FS.key` that
-/// of `A/S`.
+/// of `A/S`. After a rotation, `alice.party` names the current keys. A policy key file is not a party.
 #[derive(Debug)]
 pub struct KeyFolder(pub PathBuf);
 
@@ -42,7 +44,7 @@ impl KeyFolder {
     }
 
     /// Uses the substitutes only if the escapes would make the file name too long.
-    fn stem_of(name: &str) -> String {
+    pub(crate) fn stem_of(name: &str) -> String {
         let escaped = ESCAPES.iter().fold(name.to_owned(), |text, (sign, escape, _)| text.replace(sign, escape));
         if escaped.len() <= STEM_BYTES_MAX {
             return escaped;
@@ -55,8 +57,28 @@ impl KeyFolder {
         File::open(&self.0).ok().filter(|folder| folder.lock().is_ok())
     }
 
-    /// The key files, each with its name.
-    fn files(&self) -> Result<Vec<(String, PathBuf)>, DeskFault> {
+    /// The party files by name, including those beside the target of a link to a key file.
+    pub(crate) fn party_paths(&self) -> Result<BTreeMap<String, PathBuf>, DeskFault> {
+        // scripts keep a party's id in a file of this name
+        let is_id = |path: &Path| seams::files::read_text(path).is_ok_and(|text| text.trim().parse::<Party>().is_ok());
+        let links = self.files(".key", |path| path.is_symlink() && !is_policy_key(path))?.into_iter();
+        let linked = links.filter_map(|(name, path)| Some((name, PartyFile::locate(&path).ok()??)));
+        Ok(linked.chain(self.files(".party", |path| !is_id(path))?).collect())
+    }
+
+    fn founding_key_paths(&self) -> Result<Vec<(String, PathBuf)>, DeskFault> {
+        // `alice.key` may have been replaced by an ordinary key file that `alice.party` lists
+        let is_replacement = |path: &Path| {
+            PartyFile::load(&PartyFile::beside(path)).is_ok_and(|file| {
+                file.keys.contains(&KeySource::File(path.to_owned()))
+                    && Key::load(path).is_ok_and(|key| key.party() != file.party)
+            })
+        };
+        self.files(".key", |path| !is_policy_key(path) && !is_replacement(path))
+    }
+
+    /// The selected files with this suffix, each with its name.
+    fn files(&self, suffix: &str, is_selected: impl Fn(&Path) -> bool) -> Result<Vec<(String, PathBuf)>, DeskFault> {
         let entries = match fs::read_dir(&self.0) {
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => None,
             entries => Some(entries.map_err(|fault| DeskFault::file(&self.0, fault))?),
@@ -65,7 +87,10 @@ impl KeyFolder {
         for entry in entries.into_iter().flatten() {
             let path = entry.map_err(|fault| DeskFault::file(&self.0, fault))?.path();
             let file = path.file_name().unwrap_or_default().to_string_lossy();
-            let Some(stem) = file.strip_suffix(".key").filter(|stem| !stem.starts_with('.')) else { continue };
+            let Some(stem) = file.strip_suffix(suffix).filter(|stem| !stem.starts_with('.')) else { continue };
+            if !is_selected(&path) {
+                continue;
+            }
             files.push((Self::name_of(stem).map_err(|fault| DeskFault::file(&path, fault))?, path));
         }
         Ok(files)
@@ -76,7 +101,7 @@ impl KeyService for KeyFolder {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
         let _lock = self.lock();
         let (mut signers, mut seen) = (BTreeMap::<String, Arc<dyn Signer>>::new(), BTreeMap::new());
-        for (name, path) in self.files()? {
+        for (name, path) in self.founding_key_paths()? {
             if let Some(other) = seen.insert(AddressBook::name_key(&name).unwrap_or_default(), path.clone()) {
                 let why = format!(
                     "{} has the same name apart from letter case or spelling: move one of the files away",
@@ -91,17 +116,25 @@ impl KeyService for KeyFolder {
             };
             signers.insert(name, Arc::new(Key::load(&path).map_err(unusable)?));
         }
-        if signers.is_empty() {
+        if signers.is_empty() && self.party_paths()?.is_empty() {
             tracing::info!(folder = %self.0.display(), "no NAME.key files found: the desk cannot act for any party until a key is created");
         }
         Ok(signers)
+    }
+
+    fn party_files(&self) -> Result<PartyFiles, DeskFault> {
+        let load = |(name, path): (String, PathBuf)| {
+            (name, PartyFile::load(&path).map_err(|fault| DeskFault::Settings(fault.to_string())))
+        };
+        Ok(self.party_paths()?.into_iter().map(load).collect())
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
         let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
         LocalDisk.create_folder(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
         let _lock = self.lock();
-        if let Some((_, path)) = self.files()?.into_iter().find(|(other, _)| AddressBook::is_same_name(other, &name)) {
+        let mut existing = self.founding_key_paths()?.into_iter().chain(self.party_paths()?);
+        if let Some((_, path)) = existing.find(|(other, _)| AddressBook::is_same_name(other, &name)) {
             return Err(DeskFault::InUse(path));
         }
         let stem = Self::stem_of(&name);

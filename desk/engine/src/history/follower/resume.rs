@@ -34,10 +34,11 @@ impl Follower {
     pub(super) async fn resume(
         &self,
         followed: &mut FollowedLedger,
-        mut parties: BTreeSet<Party>,
+        parties: BTreeSet<Party>,
     ) -> Result<Resumption, Interruption> {
         let life = continuity::life_of(&self.client).await?;
-        parties.retain(|party| self.client.can_read_for(party));
+        let (parties, unreadable): (BTreeSet<Party>, BTreeSet<Party>) =
+            parties.into_iter().partition(|party| self.client.can_read_for(party));
         let newest = self.client.position(Consistency::Linearizable).await?;
         let before = self.journal.life().await.map_err(journal_failed)?;
         let mut next = self.verified_end(followed, before.as_ref(), &life, &newest).await?;
@@ -47,6 +48,13 @@ impl Follower {
                 "cannot follow the party: the ledger is private, and the desk has no valid read credential"
             );
             self.journal.note_lapse(party, next).await.map_err(journal_failed)?;
+        }
+        // when the current keys of such a party arrive, the journal needs its whole history
+        for party in unreadable.into_iter().filter(|party| self.names.is_own(party)) {
+            self.names.note_unfollowed(&party);
+            if self.journal.lapse_of(party).await.map_err(journal_failed)?.is_none() {
+                self.journal.note_lapse(party, HistoryPoint::BEGINNING).await.map_err(journal_failed)?;
+            }
         }
         for party in &parties - &followed.parties {
             if let Some(from) = self.journal.lapse_of(party).await.map_err(journal_failed)? {

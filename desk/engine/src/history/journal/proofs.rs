@@ -1,7 +1,11 @@
 //! The proofs that the journal keeps, and how far they have been fetched.
 
+use std::io;
+
+use borsh::{BorshDeserialize, BorshSerialize};
 use client::TransactionProof;
 use ledger::identifier::canonical_bytes;
+use ledger::policy::SignedPolicyStatement;
 use ledger::{Sequence, TransactionId};
 use proto::Problem;
 use rusqlite::{OptionalExtension, Result, params};
@@ -10,6 +14,29 @@ use super::Journal;
 use super::tables::JournalTables;
 use crate::base::sqlite::integer;
 use crate::model::record::{SettlementRecord, first_position_of};
+
+/// A transaction's proof, with the statements of the signing policies that authorised the transaction.
+#[derive(Debug, Clone)]
+pub(crate) struct ArchivedProof {
+    pub(crate) proof: TransactionProof,
+    /// Not stored if empty, so that the rows of parties without a policy keep their format.
+    pub(crate) statements: Vec<SignedPolicyStatement>,
+}
+
+impl BorshSerialize for ArchivedProof {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        self.proof.serialize(writer)?;
+        if self.statements.is_empty() { Ok(()) } else { self.statements.serialize(writer) }
+    }
+}
+
+impl BorshDeserialize for ArchivedProof {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
+        let (proof, mut rest) = (TransactionProof::deserialize_reader(reader)?, Vec::new());
+        reader.read_to_end(&mut rest)?;
+        Ok(Self { proof, statements: if rest.is_empty() { Vec::new() } else { borsh::from_slice(&rest)? } })
+    }
+}
 
 /// The two passes over the journal's transactions. Receipts exist at once, and attestations when the provers have caught up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +65,12 @@ pub(crate) struct PendingProof {
 }
 
 /// Whether a proof includes a REFUTED or INCONCLUSIVE verdict, which may be superseded later.
-pub(crate) fn is_disputed(proof: &TransactionProof) -> bool {
+pub(crate) fn is_disputed(ArchivedProof { proof, .. }: &ArchivedProof) -> bool {
     proof.attestations.iter().any(|(attestation, _)| !attestation.findings.verdict.is_proved())
 }
 
 impl Journal {
-    pub(crate) async fn proof_at(&self, sequence: Sequence) -> Result<Option<TransactionProof>, Problem> {
+    pub(crate) async fn proof_at(&self, sequence: Sequence) -> Result<Option<ArchivedProof>, Problem> {
         self.run(move |tables| tables.proof_at(sequence)).await
     }
 
@@ -62,14 +89,15 @@ impl Journal {
     pub(crate) async fn keep_proofs(
         &self,
         pass: ProofPass,
-        proofs: Vec<TransactionProof>,
+        proofs: Vec<ArchivedProof>,
         next: Sequence,
     ) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
-            for proof in proofs {
+            for archived @ ArchivedProof { proof, .. } in &proofs {
                 let attestations = u16::try_from(proof.attestations.len()).unwrap_or(u16::MAX);
-                let row = params![integer(proof.receipt.record.sequence.get()), attestations, canonical_bytes(&proof)];
+                let row =
+                    params![integer(proof.receipt.record.sequence.get()), attestations, canonical_bytes(archived)];
                 tables.execute("INSERT OR REPLACE INTO proofs VALUES (?, ?, ?)", row)?;
             }
             let query = format!("UPDATE proved SET {} = ?", pass.column());
@@ -81,7 +109,7 @@ impl Journal {
 }
 
 impl JournalTables<'_> {
-    fn proof_at(&self, sequence: Sequence) -> Result<Option<TransactionProof>> {
+    fn proof_at(&self, sequence: Sequence) -> Result<Option<ArchivedProof>> {
         self.one("SELECT proof FROM proofs WHERE sequence = ?", [integer(sequence.get())])
     }
 

@@ -2,7 +2,8 @@
 
 use std::io::ErrorKind;
 
-use ledger::{LogTime, Party, Pass};
+use ledger::policy::ReadCredential;
+use ledger::{LogTime, Party};
 use proto::Problem;
 use proto::privacy::PassRefusal;
 
@@ -13,11 +14,11 @@ impl Names {
     /// Gives the client the desk's signers, and the passes that it has kept.
     pub(super) fn start_reading(&self) -> Result<(), DeskFault> {
         self.signers.borrow().values().for_each(|signer| self.client.read_for(signer.clone()));
-        let added = self.kept_passes()?.into_iter().try_for_each(|pass| self.client.add_pass(pass));
+        let added = self.kept_passes()?.into_iter().try_for_each(|pass| self.client.add_read_credential(pass));
         added.map_err(|fault| DeskFault::file(&self.passes_file, fault))
     }
 
-    fn kept_passes(&self) -> Result<Vec<Pass>, DeskFault> {
+    fn kept_passes(&self) -> Result<Vec<ReadCredential>, DeskFault> {
         let text = match self.disk.read_text(&self.passes_file) {
             Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
             text => text.map_err(|fault| DeskFault::file(&self.passes_file, fault))?,
@@ -31,7 +32,7 @@ impl Names {
     ///
     /// # Errors
     /// If the pass is invalid, its party is not followed, or it cannot be kept.
-    pub fn add_pass(&self, pass: Pass) -> Result<LogTime, Problem> {
+    pub fn add_pass(&self, pass: ReadCredential) -> Result<LogTime, Problem> {
         let invalid = |why: &dyn std::fmt::Display| Problem::bad_request("pass", why.to_string());
         let (party, now) = (pass.content.party, self.client.now());
         let ledger = self.client.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
@@ -48,11 +49,11 @@ impl Names {
         let mut kept = self.kept_passes().map_err(|fault| disk_failed("read credential file", fault))?;
         kept.retain(|known| known.content.check(cluster, incarnation, now).is_ok());
         let of_party = kept.extract_if(.., |known| known.content.party == party).chain([pass]);
-        let longest = of_party.max_by_key(|it| it.content.valid_until).unwrap_or(pass);
+        let longest = of_party.max_by_key(|it| (policy_version(it), it.content.valid_until)).unwrap_or(pass);
         let lines: String = kept.iter().chain([&longest]).map(|pass| pass.to_string() + "\n").collect();
         self.disk.write_text(&self.passes_file, &lines).map_err(|fault| disk_failed("read credential file", fault))?;
         let was_readable = self.client.can_read_for(&party);
-        self.client.add_pass(longest).map_err(|fault| invalid(&fault))?;
+        self.client.add_read_credential(longest).map_err(|fault| invalid(&fault))?;
         // the follower has left the party out
         self.followed.send_if_modified(|_| !was_readable);
         Ok(longest.content.valid_until)
@@ -66,11 +67,11 @@ impl Names {
         if self.client.can_read_for(party) {
             return Ok(());
         }
-        let why = format!(
+        let why = self.why_blocked(party).unwrap_or_else(|| format!(
             "the ledger is private, and the desk has no valid read credential for {}: add one with POST /v1/passes, \
              or under Parties in the web UI",
             self.book().party_text(party)
-        );
+        ));
         // not 401, which would tell the caller to sign in again
         Err(Problem { kind: proto::ProblemKind::Forbidden, ..PassRefusal::Needed.problem(why) })
     }
@@ -81,4 +82,9 @@ impl Names {
         followed.retain(|party| !self.client.can_read_for(party));
         followed
     }
+}
+
+/// The version of the policy under which a credential was signed; 0 for the founding key.
+fn policy_version(credential: &ReadCredential) -> u64 {
+    credential.policy_key.map_or(0, |(id, _)| id.version)
 }

@@ -33,7 +33,7 @@ impl Book {
         };
         let found = self.queues.window(proceeds);
         self.queues.note_window(&found);
-        let is_own = |leg: &Leg| leg.payer != leg.receiver && self.names.is_own(&leg.receiver) && can_lend(leg);
+        let is_own = |leg: &Leg| leg.payer != leg.receiver && self.names.can_act_for(&leg.receiver) && can_lend(leg);
         let candidates = found.ranks.iter().filter_map(|rank| self.candidate(*rank));
         let candidates: Vec<_> = candidates.filter(|it| it.trade.is_some() && it.legs.iter().all(is_own)).collect();
         let mut accounts = BTreeMap::<Account, NettingAccount>::new();

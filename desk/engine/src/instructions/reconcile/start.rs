@@ -25,8 +25,11 @@ impl Reconciler {
         if self.doubt == Some(RestoreKind::NewJournal) {
             entries.extend(self.scan_unsettled(StoreScan::Ended(KeptState::Settled)).await?);
         }
-        let found = stream::iter(entries)
-            .map(|entry| async { Ok((self.on_record(&entry).await?, self.chains_of(&entry).await?, entry)) });
+        let found = stream::iter(entries).map(|entry| async {
+            let recorded = self.on_record(&entry).await?;
+            let chains = if self.is_blocked(&entry) { None } else { Some(self.chains_of(&entry).await?) };
+            Ok((recorded, chains, entry))
+        });
         let found: Vec<_> = found.buffered(LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
         if !found.is_empty() {
             // the scheduler tries again
@@ -64,7 +67,7 @@ impl Reconciler {
                     book.save(number);
                 }
                 book.insert(entry);
-                book.merge_controls(number, &chains);
+                chains.iter().for_each(|chains| book.merge_controls(number, chains));
                 if was_settled {
                     book.edit(number, DESK, "found that the ledger no longer has its settlement", |_entry| {});
                 }

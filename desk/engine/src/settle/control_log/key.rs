@@ -1,13 +1,11 @@
 //! The secret with which a party's desks name and encrypt its markers, and format 1 of their content.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use client::{Client, Context, Signer, TransactionBuilder};
 use ledger::identifier::canonical_bytes;
-use ledger::{LogTime, NoteId, SettlementReference};
+use ledger::{NoteId, SettlementReference};
 
-use crate::base::error::EngineError;
 use crate::model::control::{Control, ControlChain};
-use crate::model::marker::{CONTENT_BYTES, MARKER_PREFIX, NAME_BYTES, marker_asset, marker_reference};
+use crate::model::marker::{CONTENT_BYTES, MARKER_PREFIX, NAME_BYTES, marker_reference};
 
 const FORMAT: u8 = 1;
 /// Content is padded to a multiple of this, so that its length says little about its kind.
@@ -32,7 +30,7 @@ impl MarkerContent {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct MarkerKey([u8; 32]);
+pub(super) struct MarkerKey(pub(super) [u8; 32]);
 
 impl std::fmt::Debug for MarkerKey {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -41,26 +39,6 @@ impl std::fmt::Debug for MarkerKey {
 }
 
 impl MarkerKey {
-    /// Derives it from the party's signature of a fixed transaction, which has always been expired and is never sent.
-    pub(super) async fn derive(client: &Client, signer: &dyn Signer) -> Result<Self, EngineError> {
-        let context = client.context().await?;
-        let (party, mut transaction) =
-            (signer.party(), TransactionBuilder::new(Context { valid_until: LogTime::ZERO, nonce: 0, ..context }));
-        let prepared = transaction.grant(marker_asset(party), party).prepare()?;
-        let first = client.sign_with(signer, prepared.clone()).await?.finish()?;
-        let second = client.sign_with(signer, prepared).await?.finish()?;
-        let material: &[u8] = if first.bytes() == second.bytes() {
-            first.bytes()
-        } else {
-            tracing::warn!(
-                party = party.address(),
-                "the key service randomises signatures, so whoever sees this party's markers can read them"
-            );
-            party.as_bytes()
-        };
-        Ok(Self(blake3::derive_key("seriatim desk marker key 1", material)))
-    }
-
     /// The name of a subject's marker, counted from 0. Without the key, names cannot be predicted or linked.
     pub(super) fn name(&self, subject: &NoteId, number: u64) -> [u8; NAME_BYTES] {
         let mut name = [0; NAME_BYTES];
@@ -121,7 +99,7 @@ mod tests {
     /// Desks of different versions have to find and read each other's markers.
     #[tokio::test]
     async fn keys_names_and_content_never_change() {
-        let key = MarkerKey::derive(&LocalLedger::new("desk").client(), &Key::from_seed([1; 32])).await.unwrap();
+        let key = MarkerKey(LocalLedger::new("desk").client().marker_secret(&Key::from_seed([1; 32])).await.unwrap());
         let control = Control {
             cancelled_by: Some("a".to_owned()),
             holds: [(HoldLevel::Desk, Hold { by: "b".to_owned(), source: HoldSource::File })].into(),

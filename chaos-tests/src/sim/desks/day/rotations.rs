@@ -1,0 +1,156 @@
+//! The third phase of a day: Alice rotates her keys while her desks have stopped, queued and in-flight settlements.
+//!
+//! The model is that of `stops`: a stopped payment is not on the ledger, and every other one gets there once. The phase has its
+//! own cluster, because the second phase may leave one that prunes markers within seconds.
+
+use std::time::Duration;
+
+use client::party_file::{KeySource, PartyFile};
+use client::{ChangeOutcome, Client, Consistency, KeySigner, sign_policy_change};
+use desk_engine::{KeptAction, KeptChange, KeptRequest};
+use ledger::policy::{Policy, Quorum};
+use ledger::protocol::Protocol;
+use tokio::time::{sleep, timeout};
+
+use super::clerks::{ADMINISTRATOR, RETRY_PAUSE};
+use super::stops::{StopKind, renamed};
+use super::twins::{Route, Twins};
+use crate::check::Property;
+use crate::sim::cluster::ClusterOptions;
+use crate::sim::desks::hosts::{DeskHost, key_at};
+use crate::sim::desks::orders::Trader;
+use crate::sim::desks::run::{RECOVERY_TIMEOUT, draw_cluster};
+use crate::sim::desks::venue::Venue;
+use crate::sim::options::SimulationOptions;
+use crate::sim::privacy;
+use crate::sim::world::{Simulation, TraceEvent};
+
+pub(super) async fn run(world: &Simulation, options: &SimulationOptions, zone: &'static str) {
+    let cluster = ClusterOptions { protocol: Protocol::NEWEST, keep_history_ms: None, ..draw_cluster(world) };
+    let venue = Venue::open(world, cluster).await;
+    if options.private {
+        privacy::make_private(venue.present(|era| era.cluster.clone()), Duration::ZERO).await;
+    }
+    let (twins, tasks) = (Twins::new(world, &venue, zone), seams::TaskGroup::new());
+    let polls = twins.desks.clone().map(|desk| tokio::spawn(desk.refresh_keys_for_ever()));
+    let scenes = async {
+        let (client, mut file) =
+            (tasks.scope(async { twins.wallet.client() }).await, PartyFile::new(Trader::Alice.party()));
+        twins.desks[0].start().await;
+        file.keys.push(KeySource::File(Trader::Alice.name().into()));
+        file.marker_secret = Some(client.marker_secret(&Trader::Alice.key()).await.ok()?);
+        for _ in (0..2).take_while(|_| world.violated().is_none()) {
+            Box::pin(twins.rotate_under_load(&client, &mut file, options.faults)).await?;
+        }
+        Some(())
+    };
+    let ended = timeout(RECOVERY_TIMEOUT * 2, Box::pin(scenes)).await;
+    twins.check(Property::Recovery, ended == Ok(Some(())), || {
+        format!("a scene with a rotation does not end: {ended:?}")
+    });
+    polls.iter().for_each(tokio::task::JoinHandle::abort);
+    tasks.abort_all();
+    twins.desks.iter().for_each(|desk| _ = desk.crash());
+    venue.present(|era| era.cluster.end());
+    sleep(Duration::from_millis(1)).await;
+}
+
+impl Twins {
+    async fn rotate_under_load(&self, client: &Client, file: &mut PartyFile, has_faults: bool) -> Option<()> {
+        let (stopped, queued, cash) = (self.new_payment().await, self.new_payment().await, self.new_payment().await);
+        let kind = self.one_of(&[StopKind::Hold, StopKind::Cancellation]);
+        self.queue_and_stop(&stopped, kind).await;
+        self.queue(0, &queued).await;
+        self.fund(Trader::Alice, &cash.reference, 1_000).await;
+        self.fund(Trader::Carol, &queued.reference, 100).await;
+        let swap = KeptRequest {
+            action: KeptAction::Swap,
+            counterparty: Some("carol".to_owned()),
+            receive: Some(queued.deliver.replacen("100", "1", 1)),
+            ..renamed(&cash, "S")
+        };
+        let are_keys_late = self.dice.chance(500);
+        let crash = async {
+            sleep(Duration::from_millis(self.dice.between(0..=150))).await;
+            if has_faults && self.dice.chance(500) {
+                self.restart(0, |_crash| {}).await;
+            }
+        };
+        let (rotated, ..) = futures::join!(
+            Box::pin(self.rotate(client, file, are_keys_late)),
+            Box::pin(self.send(0, Route::Immediate, &cash)),
+            Box::pin(self.send(0, Route::Queued, &swap)),
+            Box::pin(crash)
+        );
+        rotated?;
+        self.fund(Trader::Alice, &queued.reference, 100).await;
+        if are_keys_late {
+            self.expect_unsettled(&queued, "with a retired key").await;
+            self.fund(Trader::Carol, &cash.reference, 100).await;
+            let other = KeptRequest { party: "carol".to_owned(), ..renamed(&cash, "O") };
+            self.send(0, Route::Immediate, &other).await;
+            self.expect_settled(&other.reference, "while another party's keys are missing").await;
+            self.world.tally("a desk waits for rotated keys");
+        }
+        self.desks[0].install_party_file(Trader::Alice, file);
+        self.send_until_settled(0, Route::Queued, &swap).await;
+        self.expect_settled(&queued.reference, "after its party's new keys arrived").await;
+        self.send_until_settled(0, Route::Immediate, &cash).await;
+        self.expect_settled(&cash.reference, "across a rotation").await;
+
+        self.start_fresh_desk(file, &renamed(&cash, "N")).await;
+        self.retry_everywhere(&stopped).await;
+        self.expect_unsettled(&stopped, "after a rotation").await;
+        if kind == StopKind::Hold {
+            self.queue(1, &stopped).await;
+            self.change(1, ADMINISTRATOR, &stopped, KeptChange::Release).await;
+            self.expect_settled(&stopped.reference, "after its release with new keys").await;
+        }
+        self.world.tally("a stop outlasts a rotation");
+        Some(())
+    }
+
+    /// Sets a 2-of-3 policy with new keys. Unless they are late, the first desk gets them beforehand, as it does from the wallet.
+    async fn rotate(&self, client: &Client, file: &mut PartyFile, are_keys_late: bool) -> Option<()> {
+        sleep(Duration::from_millis(self.dice.between(0..=40))).await;
+        let new = [(); 3].map(|()| KeySource::File(self.dice.number().to_string().into()));
+        let quorum = Quorum::new(2, new.iter().map(|source| key_at(source).public_key()));
+        let status = client.policy(&file.party, Consistency::Linearizable).await.ok()?;
+        let mut change = status.set(Policy::new(quorum.clone(), quorum)).ok()?;
+        file.keys.extend(new.clone());
+        for source in &file.keys {
+            sign_policy_change(&mut change, &key_at(source)).await.ok()?;
+        }
+        if !are_keys_late {
+            self.desks[0].install_party_file(Trader::Alice, file);
+        }
+        while !matches!(client.change_policy(&change).await, ChangeOutcome::Applied(_)) {
+            sleep(RETRY_PAUSE).await;
+        }
+        self.world.record(&TraceEvent::Note(&format!("alice has rotated; her keys are late: {are_keys_late}")));
+        file.keys = new.into_iter().skip(1).collect();
+        file.changes.push(change);
+        Some(())
+    }
+
+    /// Starts the second desk on an empty disk and without the founding key. It settles only once it has the marker secret.
+    async fn start_fresh_desk(&self, file: &PartyFile, payment: &KeptRequest) {
+        let mut first = file.clone();
+        first.marker_secret.take_if(|_| self.dice.chance(400));
+        self.desks[1].install_party_file(Trader::Alice, &first);
+        self.restart(1, DeskHost::lose_disk).await;
+        if first.marker_secret.is_none() {
+            self.send(1, self.one_of(&Route::ALL), payment).await;
+            self.expect_unsettled(payment, "after a rotation, at a desk without the marker secret").await;
+            self.desks[1].install_party_file(Trader::Alice, file);
+        }
+        self.send_until_settled(1, Route::Immediate, payment).await;
+    }
+
+    async fn send_until_settled(&self, desk: usize, route: Route, request: &KeptRequest) {
+        while self.settlements_of(&request.reference) == 0 {
+            self.send(desk, route, request).await;
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Finds and stores the secret with which a party's desks name and encrypt its holds and cancellations.
+//!
+//! Invariant: a desk never uses a second secret for a party, because that would hide the markers of the first.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use client::{PolicySigner, Signer};
+use flaws::{Flaw, is_planted};
+use ledger::Party;
+use proto::{Problem, ProblemKind};
+
+use super::Names;
+use super::party_keys::public_keys;
+
+/// The directory of the desk's copies, in its data directory.
+pub(super) const DIRECTORY: &str = "marker-secrets";
+
+impl Names {
+    /// The secret from the party file, from the desk's own copy, or from the founding key.
+    pub(crate) async fn marker_secret(&self, party: &Party) -> Result<[u8; 32], Problem> {
+        let keys = self.keys_of(party).ok_or_else(|| refusal("the desk holds no key for the party"))?;
+        let (in_file, opened) = {
+            let state = keys.state();
+            (state.file.as_ref().map(|file| file.marker_secret), state.keys.clone())
+        };
+        if is_planted(Flaw::MarkerSecretRederived) && in_file.is_some() {
+            return Ok(*blake3::hash(&ledger::identifier::canonical_bytes(&public_keys(&opened))).as_bytes());
+        }
+        // the founding key yields a different secret on each ledger
+        let name = format!("{}.{}", party.address(), self.client.cluster().await?.identity.cluster);
+        let path = self.secrets_folder.join(&name);
+        let stored = keys.marker_secret.get().copied().or_else(|| self.stored_secret(&path));
+        let secret = match in_file.and_then(|secret| secret.or(stored)) {
+            Some(secret) => secret,
+            None => {
+                let listed = opened.into_values().find(|key| key.public_key() == (*party).into());
+                let listed = listed
+                    .map(|key| -> Arc<dyn Signer> { Arc::new(PolicySigner::new(&self.client, *party, vec![key])) });
+                let missing = "its party file has no marker secret, so its holds and cancellations cannot be read. Copy \
+                    `marker_secret` from another party file of this party. If no copy exists, run `seriatim desk \
+                    new-marker-secret`";
+                self.client.marker_secret(&*keys.founding.clone().or(listed).ok_or_else(|| refusal(missing))?).await?
+            }
+        };
+        let used = *keys.marker_secret.get_or_init(|| in_file.and(stored).unwrap_or(secret));
+        if used != secret {
+            return Err(refusal(&format!(
+                "its party file has a different marker secret than this desk has used, which would hide holds and \
+                 cancellations. Set `marker_secret` to the content of {DIRECTORY}/{name} in the data directory"
+            )));
+        }
+        let store = |()| self.disk.write_text(&path, &(hex::encode(secret) + "\n"));
+        if stored.is_none()
+            && let Err(error) = self.disk.create_folder(&self.secrets_folder).and_then(store)
+        {
+            tracing::warn!(%error, file = %path.display(), "a copy of the marker secret cannot be stored");
+        }
+        Ok(secret)
+    }
+
+    fn stored_secret(&self, path: &Path) -> Option<[u8; 32]> {
+        hex::decode(self.disk.read_text(path).ok()?.trim()).ok()?.try_into().ok()
+    }
+}
+
+fn refusal(why: &str) -> Problem {
+    Problem::new(ProblemKind::Forbidden, format!("{why} (docs/desk/operations.md#marker-secret)"))
+}

@@ -1,0 +1,211 @@
+//! Follows key rotations: reloads the party files, and compares their keys with the signing policies on the ledger.
+//!
+//! A party is *blocked* while the desk lacks its spend quorum or its marker secret. Its instructions are refused or wait. On a
+//! private ledger, the desk also stops sending a revoked read credential, which would fail the reads of all other parties.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::party_file::PartyFile;
+use client::{Consistency, PolicySigner, PolicyStatus, Signer};
+use ledger::Party;
+use ledger::policy::Policy;
+use proto::Problem;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::Names;
+use super::party_keys::{PartyKeys, ReadAccess};
+use crate::base::error::EngineError;
+
+/// How long a refresh waits for a key service. One that hangs must not hide a pending recovery.
+const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Names {
+    /// Reloads the party files, and blocks or unblocks parties. Returns the policies of all followed parties. Call it regularly.
+    ///
+    /// # Errors
+    /// If no node responds.
+    pub async fn refresh_keys(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
+        self.policies.answer(Box::pin(self.compare_with_ledger())).await
+    }
+
+    async fn compare_with_ledger(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
+        let parties: Vec<Party> = self.followed.borrow().iter().copied().collect();
+        let mut is_confirmation = false;
+        loop {
+            let names = self.this.upgrade();
+            let reload = self.disk.run(move || names.iter().for_each(|names| names.reload_party_files()));
+            drop(timeout(KEY_SERVICE_TIMEOUT, reload).await);
+            let statuses: Arc<[PolicyStatus]> = self.client.policies(&parties, Consistency::Linearizable).await?.into();
+            let mut found = Vec::new();
+            for status in &*statuses {
+                if let Some(keys) = self.keys_of(&status.party) {
+                    found.push((status, self.assess(&keys, status).await, keys));
+                }
+            }
+            // a whole rotation may have happened between reading the files and reading the ledger
+            let blocks =
+                found.iter().any(|(_, (obstacle, _), keys)| obstacle.is_some() && keys.state().obstacle.is_none());
+            if blocks && !std::mem::replace(&mut is_confirmation, true) {
+                continue;
+            }
+            for (status, (obstacle, can_read), keys) in found {
+                self.set_obstacle(status, &keys, obstacle, can_read);
+            }
+            return Ok(statuses);
+        }
+    }
+
+    /// While a party file is invalid or missing, its last valid content stays in use.
+    fn reload_party_files(&self) {
+        let Ok(mut reported) = self.file_faults.try_lock() else { return };
+        let (mut files, mut faults) = (Vec::new(), Vec::new());
+        for file in self.keys.party_files().map_or_else(|fault| vec![Err(fault)], |all| all.into_values().collect()) {
+            match file {
+                Ok(file) if self.is_own(&file.party) => files.push(file),
+                Ok(file) => faults.push(format!("{} is a new party: restart the desk to use it", file.party.address())),
+                Err(fault) => faults.push(fault.to_string()),
+            }
+        }
+        for fault in faults.iter().filter(|fault| !reported.contains(fault)) {
+            tracing::warn!(fault, "a party file is ignored");
+        }
+        *reported = faults;
+        self.load_party_files(files);
+    }
+
+    /// Of several files for one party, the one with the newest policy counts.
+    pub(super) fn load_party_files(&self, mut files: Vec<PartyFile>) {
+        files.sort_by_key(|file| file.changes.len());
+        for (party, file) in files.into_iter().map(|file| (file.party, file)).collect::<BTreeMap<_, _>>() {
+            if let Some(keys) = self.keys_of(&party) {
+                keys.load(&self.client, &*self.keys, file);
+            }
+        }
+    }
+
+    /// Returns why the desk cannot act for a party, and whether it holds a key that may read.
+    async fn assess(&self, keys: &PartyKeys, status: &PolicyStatus) -> (Option<String>, bool) {
+        let file = keys.state().file.as_ref().map(|file| (file.ledger, file.changes.len()));
+        if file.is_none() && status.id().is_none() {
+            return (None, true);
+        }
+        let (ledger, changes) = file.unwrap_or_default();
+        let held: BTreeSet<_> = keys.key_signers().iter().map(|key| key.public_key()).collect();
+        let founding = Policy::single(status.party.into());
+        let policy = status.policy().unwrap_or(&founding);
+        let (count, threshold) = (policy.spend.keys.intersection(&held).count(), policy.spend.threshold);
+        let obstacle = if ledger.is_some_and(|ledger| ledger != status.head.cluster) {
+            Some("its party file is for a different ledger. Install the party file for this ledger".to_owned())
+        } else if usize::try_from(status.revision()).is_ok_and(|revision| revision < changes) {
+            Some(
+                "the ledger has lost changes to its signing policy, so a revoked key may be valid again. Ask the \
+                ledger's operator to run `seriatim admin reapply`"
+                    .to_owned(),
+            )
+        } else if count < usize::from(threshold) {
+            Some(format!(
+                "the desk holds {count} of its current spend keys, but needs {threshold}. Copy its current party file and \
+                 keys into the key directory, and check the desk's log for keys that cannot be opened"
+            ))
+        } else {
+            match timeout(KEY_SERVICE_TIMEOUT, Box::pin(self.marker_secret(&status.party))).await {
+                Ok(secret) => secret.err().map(|problem| problem.message),
+                Err(_elapsed) => Some("its key service is not responding. Check the key service".to_owned()),
+            }
+        };
+        (obstacle, held.iter().any(|key| policy.may_read(key)))
+    }
+
+    fn set_obstacle(&self, status: &PolicyStatus, keys: &Arc<PartyKeys>, obstacle: Option<String>, can_read: bool) {
+        let (party, is_lost) = (&status.party, !can_read && self.client.is_known_private());
+        if is_lost {
+            // every time, because a strategy that opens registers its signer again
+            self.client.stop_reading_for(party);
+        }
+        let mut state = keys.state();
+        if std::mem::replace(&mut state.policy, status.id()) != status.id() && state.file.is_none() {
+            // the policy may still include the founding key
+            state.signer = Arc::new(PolicySigner::new(&self.client, *party, state.signer.key_signers()));
+        }
+        let has_access_changed = is_lost != (state.access == ReadAccess::Lost);
+        if has_access_changed {
+            state.access = if is_lost { ReadAccess::Lost } else { ReadAccess::Regained };
+        }
+        let before = std::mem::replace(&mut state.obstacle, obstacle.clone());
+        drop(state);
+        if has_access_changed && !is_lost {
+            self.client.read_for(keys.clone());
+        }
+        self.followed.send_if_modified(|_| has_access_changed);
+        if before != obstacle {
+            let name = self.book().party_text(party);
+            match obstacle {
+                Some(why) => tracing::warn!("the desk cannot act for {name}: {why}"),
+                None => tracing::info!("the desk can act for {name} again"),
+            }
+            self.key_changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Records that the journal continues without one of the desk's parties. The client may notice a revocation before a refresh does.
+    pub(crate) fn note_unfollowed(&self, party: &Party) {
+        if let Some(keys) = self.keys_of(party).filter(|_| self.client.known_policy(party).is_some()) {
+            keys.state().access = ReadAccess::Lost;
+        }
+    }
+
+    /// Records that the journal has caught up with the events of these parties.
+    pub(crate) fn note_followed(&self, parties: &BTreeSet<Party>) {
+        for keys in parties.iter().filter_map(|party| self.keys_of(party)) {
+            let mut state = keys.state();
+            if state.access == ReadAccess::Regained {
+                state.access = ReadAccess::Current;
+                self.key_changes.send_modify(|count| *count += 1);
+            }
+        }
+    }
+
+    /// Whether the journal may lack events of one of the desk's parties, because its key was revoked.
+    pub(crate) fn has_lapsed(&self, party: &Party) -> bool {
+        self.keys_of(party).is_some_and(|keys| keys.state().access != ReadAccess::Current)
+    }
+
+    /// Why the desk cannot act for one of its own parties at the moment, with the remedy.
+    pub fn why_blocked(&self, party: &Party) -> Option<String> {
+        let keys = self.keys_of(party)?;
+        let state = keys.state();
+        let lapse =
+            (state.access != ReadAccess::Current).then_some("the desk is catching up with its events. Try again");
+        let why = state.obstacle.as_deref().or(lapse)?;
+        Some(format!("the desk cannot act for {}: {why}", self.book().party_text(party)))
+    }
+
+    pub(crate) fn expect_unblocked(&self, party: &Party) -> Result<(), EngineError> {
+        self.why_blocked(party).map_or(Ok(()), |why| Err(EngineError::NoKey(why)))
+    }
+
+    pub(crate) fn is_any_blocked(&self, parties: &[Party]) -> bool {
+        parties.iter().any(|party| self.why_blocked(party).is_some())
+    }
+
+    /// Whether the party is the desk's own, and is not blocked.
+    pub(crate) fn can_act_for(&self, party: &Party) -> bool {
+        self.is_own(party) && self.why_blocked(party).is_none()
+    }
+
+    /// Counts how often a party was blocked or unblocked.
+    pub(crate) fn watch_key_changes(&self) -> watch::Receiver<u64> {
+        self.key_changes.subscribe()
+    }
+
+    pub(crate) fn has_party_files(&self) -> bool {
+        self.signers.borrow().values().any(|keys| keys.state().file.is_some())
+    }
+
+    pub(super) fn keys_of(&self, party: &Party) -> Option<Arc<PartyKeys>> {
+        self.signers.borrow().get(party).cloned()
+    }
+}

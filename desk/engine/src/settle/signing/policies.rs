@@ -1,0 +1,155 @@
+//! External signatures of parties that have a signing policy.
+
+use std::collections::BTreeMap;
+
+use borsh::BorshDeserialize;
+use client::{Consistency, Prepared};
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{Authorization, KeySignatures, PolicyId, PolicyState, PublicKey, ReadCredential};
+use ledger::{Hash, Party, Signature, UnsignedPass};
+use proto::Problem;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::ExternalSigning;
+use crate::base::error::{EngineError, parsed};
+
+const FIELD: &str = "policy_signatures";
+const SIGNATURE_FORMS: &str = "must be 64 bytes in hexadecimal, or for a P-256 key also DER in hexadecimal";
+
+/// A signature by one key of a signing policy.
+#[derive(Debug, Clone, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PolicySignature {
+    /// The party that the key signs for. Required only if the transaction has several signers.
+    pub party: Option<String>,
+    /// The `policy.id` returned by `prepare`.
+    pub policy: String,
+    /// The entry of `policy.keys` that signed.
+    pub key: String,
+    /// The 64-byte signature in hexadecimal. A P-256 signature may also be in DER.
+    pub signature: String,
+}
+
+impl ExternalSigning {
+    /// The party's current signing policy, if it has one.
+    ///
+    /// # Errors
+    /// If no node responds.
+    pub async fn policy_of(&self, party: &Party) -> Result<Option<PolicyState>, Problem> {
+        Ok(self.client.policy(party, Consistency::Linearizable).await?.state().cloned())
+    }
+
+    /// The message to sign for a transaction that the desk has prepared, and the policy of its only signer.
+    ///
+    /// # Errors
+    /// If no node responds.
+    pub async fn message_of(&self, prepared: &Prepared) -> Result<([u8; 48], Option<PolicyState>), Problem> {
+        if let [party] = prepared.required_signers()
+            && let Some(state) = self.policy_of(party).await?
+        {
+            return Ok((prepared.policy_message(party, &state.id), Some(state)));
+        }
+        Ok((prepared.body().signed_message(), None))
+    }
+
+    /// Reads a credential. With `key`, the text is only its content and that policy key's signature.
+    ///
+    /// # Errors
+    /// If the text is malformed, or the key may not read for the party now.
+    pub async fn read_credential(&self, text: &str, key: Option<&str>) -> Result<ReadCredential, Problem> {
+        let Some(key) = key.map(|key| parsed::<PublicKey>("key", key)).transpose()? else {
+            let credential: ReadCredential = parsed("pass", text)?;
+            return expect_current(credential, self.policy_of(&credential.content.party).await?.as_ref());
+        };
+        let bytes = hex::decode(text.trim()).unwrap_or_default();
+        let mut rest = bytes.as_slice();
+        let content = UnsignedPass::deserialize(&mut rest).ok();
+        let malformed =
+            || Problem::bad_request("pass", format!("must be `content` and a signature, which {SIGNATURE_FORMS}"));
+        let (content, signature) = content.zip(decode_signature(&key, rest)).ok_or_else(malformed)?;
+        let no_policy = || Problem::bad_request("key", "must be omitted, because the party has no signing policy");
+        let state = self.policy_of(&content.party).await?.ok_or_else(no_policy)?;
+        expect_current(ReadCredential::new(content, state.id, key, signature), Some(&state))
+    }
+
+    /// Adds the signatures. Also returns the signers for which there are none, in order.
+    pub(super) async fn add_policy_signatures(
+        &self,
+        mut prepared: Prepared,
+        signatures: &[PolicySignature],
+    ) -> Result<(Prepared, Vec<Party>), EngineError> {
+        let mut signers = prepared.required_signers().to_vec();
+        let mut quorums = BTreeMap::<Party, (PolicyId, KeySignatures)>::new();
+        for (index, given) in signatures.iter().enumerate() {
+            let field = |name: &str| format!("{FIELD}[{index}].{name}");
+            let party = match (&given.party, signers.as_slice()) {
+                (Some(name), _) => self.decimals.names().party(&field("party"), name)?,
+                (None, [only]) => *only,
+                (None, _) => {
+                    return Err(Problem::bad_request(field("party"), "is required for this transaction").into());
+                }
+            };
+            let id =
+                parse_policy_id(&given.policy).filter(|id| quorums.get(&party).is_none_or(|(first, _)| first == id));
+            let id = id.ok_or_else(|| {
+                Problem::bad_request(field("policy"), "must be the `policy.id` returned by `prepare`")
+            })?;
+            let key: PublicKey = parsed(&field("key"), &given.key)?;
+            let signature = hex::decode(given.signature.trim()).ok().and_then(|bytes| decode_signature(&key, &bytes));
+            let signature = signature.ok_or_else(|| Problem::bad_request(field("signature"), SIGNATURE_FORMS))?;
+            let (_, quorum) = quorums.entry(party).or_insert((id, KeySignatures::new()));
+            if quorum.insert(key, signature).is_some() || quorum.len() > ledger::policy::KEYS_MAX {
+                return Err(
+                    Problem::bad_request(field("key"), "is one too many: send one signature per spend key").into()
+                );
+            }
+            prepared = prepared.add_policy_signature(party, id, key, signature)?;
+        }
+        signers.retain(|signer| !quorums.contains_key(signer));
+        for (party, (id, signatures)) in quorums {
+            let state = self.policy_of(&party).await?;
+            // a transaction may have committed under an earlier policy, which only the ledger can tell
+            if state.as_ref().is_none_or(|state| state.id.version <= id.version) {
+                let checked =
+                    Authorization::Policy { id, signatures }.check(state.as_ref().map(|it| (&it.id, &it.policy)));
+                let name = self.decimals.names().book().party_text(&party);
+                checked.map_err(|fault| {
+                    Problem::bad_request(FIELD, format!("do not authorise {name}, because {fault}"))
+                })?;
+            }
+        }
+        Ok((prepared, signers))
+    }
+}
+
+fn expect_current(credential: ReadCredential, state: Option<&PolicyState>) -> Result<ReadCredential, Problem> {
+    let why = "is not signed under the party's current signing policy: sign a new credential with a current key";
+    if credential.is_current(state) { Ok(credential) } else { Err(Problem::bad_request("pass", why)) }
+}
+
+fn parse_policy_id(text: &str) -> Option<PolicyId> {
+    let (version, hash) = text.trim().split_once('-')?;
+    borsh::from_slice(&canonical_bytes(&(version.parse::<u64>().ok()?, hash.parse::<Hash>().ok()?))).ok()
+}
+
+/// OpenSSL and cloud key services return ECDSA signatures in DER, and with `s` in either half of its range.
+fn decode_signature(key: &PublicKey, bytes: &[u8]) -> Option<Signature> {
+    let der = || {
+        let [0x30, length, integers @ ..] = bytes else { return None };
+        let (r, rest) = der_integer(integers)?;
+        let (s, rest) = der_integer(rest)?;
+        let is_valid = matches!(key, PublicKey::P256(_)) && usize::from(*length) == integers.len() && rest.is_empty();
+        [r, s].concat().try_into().ok().filter(|_| is_valid)
+    };
+    bytes.try_into().ok().or_else(der).map(|bytes| key.normalize(Signature::from_bytes(bytes)))
+}
+
+/// Splits off an unsigned integer, padded to 32 bytes.
+fn der_integer(bytes: &[u8]) -> Option<([u8; 32], &[u8])> {
+    let [0x02, length, rest @ ..] = bytes else { return None };
+    let (digits, rest) = rest.split_at_checked(usize::from(*length))?;
+    let (digits, mut padded) = (digits.strip_prefix(&[0]).unwrap_or(digits), [0; 32]);
+    padded.get_mut(32_usize.checked_sub(digits.len())?..)?.copy_from_slice(digits);
+    Some((padded, rest))
+}

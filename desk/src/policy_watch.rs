@@ -1,0 +1,175 @@
+//! Polls the signing policies of the followed parties. This reloads rotated keys, raises alerts, and stores a copy of each
+//! policy change for `seriatim admin reapply`.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use client::PolicyStatus;
+use client::party_file::PartyFile;
+use desk_engine::{DeskDisk, Engine, LocalDisk, time_text};
+use ledger::Party;
+use service::health::HealthReport;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// A policy change is not a settlement, so the desk's event stream does not announce it.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+type CopyFault = Box<dyn Error + Send + Sync>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PolicyAlert {
+    RecoveryPending,
+    RolledBack,
+    Blocked,
+    NotCopied,
+}
+
+/// The health condition of each alert. Health needs no token, so the messages name no party.
+const CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
+    (
+        PolicyAlert::RecoveryPending,
+        "recovery_pending",
+        "a recovery will replace a party's keys unless it is vetoed",
+    ),
+    (
+        PolicyAlert::RolledBack,
+        "policy_rolled_back",
+        "the ledger has lost changes to a party's signing policy",
+    ),
+    (
+        PolicyAlert::Blocked,
+        "party_keys_unusable",
+        "the desk cannot act for a party with the keys that it holds",
+    ),
+    (
+        PolicyAlert::NotCopied,
+        "policy_copy_failed",
+        "the desk cannot store a copy of a party's policy changes",
+    ),
+];
+
+#[derive(Debug)]
+pub(crate) struct PolicyWatch {
+    /// Holds a party file without keys for each party that has a policy.
+    folder: PathBuf,
+    alerts: watch::Sender<BTreeMap<(Party, PolicyAlert), String>>,
+}
+
+impl PolicyWatch {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        Self { folder: data_dir.join("policies"), alerts: watch::Sender::default() }
+    }
+
+    pub(crate) async fn poll_for_ever(&self, engine: &Engine) -> ! {
+        let mut copied = BTreeMap::new();
+        loop {
+            // the follower reports an unreachable ledger
+            let statuses = engine.names().refresh_keys().await.unwrap_or_default();
+            for status in &*statuses {
+                self.set(status.party, PolicyAlert::RecoveryPending, recovery_warning(engine, status));
+                self.set(status.party, PolicyAlert::Blocked, engine.names().why_blocked(&status.party));
+            }
+            for status in &*statuses {
+                // until the desk has started, the nodes may belong to a ledger that it will refuse
+                let is_due = engine.has_started() && copied.get(&status.party) != Some(&status.revision());
+                if is_due && self.update_copy(engine, status).await {
+                    copied.insert(status.party, status.revision());
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether the copy now equals the ledger's changes.
+    async fn update_copy(&self, engine: &Engine, status: &PolicyStatus) -> bool {
+        let (party, folder, mut file) = (status.party, self.folder.clone(), PartyFile::new(status.party));
+        file.ledger = Some(status.head.cluster);
+        if status.revision() > 0 {
+            let Ok(changes) = engine.client().policy_changes(&party).await else { return false };
+            file.changes = changes;
+        }
+        let stored = tokio::task::spawn_blocking(move || store_copy(&folder, &file)).await;
+        let (stored, name) =
+            (stored.unwrap_or_else(|stopped| Err(stopped.into())), engine.names().book().party_text(&party));
+        let rollback = matches!(stored, Ok(false)).then(|| {
+            format!(
+                "the ledger has lost changes to the signing policy of {name}, so a revoked key may be valid again. Send \
+                 the desk's directory `policies` to the ledger's operator for `seriatim admin reapply`"
+            )
+        });
+        self.set(party, PolicyAlert::RolledBack, rollback);
+        let failure =
+            stored.as_ref().err().map(|fault| format!("the policy changes of {name} cannot be stored: {fault}"));
+        self.set(party, PolicyAlert::NotCopied, failure);
+        stored.unwrap_or_default()
+    }
+
+    fn set(&self, party: Party, alert: PolicyAlert, text: Option<String>) {
+        self.alerts.send_modify(|alerts| {
+            let before = alerts.remove(&(party, alert));
+            let Some(text) = text else { return };
+            // the engine logs when it blocks a party
+            if before.as_ref() != Some(&text) && alert != PolicyAlert::Blocked {
+                tracing::warn!(party = party.address(), "{text}");
+            }
+            alerts.insert((party, alert), text);
+        });
+    }
+
+    /// The number of parties with this alert.
+    pub(crate) fn count(&self, alert: PolicyAlert) -> u64 {
+        self.alerts.borrow().keys().map(|(_, kind)| u64::from(*kind == alert)).sum()
+    }
+
+    /// The alerts of the selected parties with their remedies, the most urgent first.
+    pub(crate) fn warnings(&self, is_selected: impl Fn(&Party) -> bool) -> Vec<String> {
+        let alerts = self.alerts.borrow();
+        let mut selected: Vec<_> = alerts.iter().filter(|((party, _), _)| is_selected(party)).collect();
+        selected.sort_by_key(|((_, alert), _)| *alert);
+        selected.into_iter().map(|(_, text)| text.clone()).collect()
+    }
+
+    pub(crate) fn check_health(&self, report: &mut HealthReport) {
+        for (alert, condition, cause) in CONDITIONS {
+            let message = || format!("{cause}. See the desk's log or GET /v1/parties for the party and the remedy");
+            report.warning(condition, (self.count(alert) > 0).then(message));
+        }
+    }
+}
+
+fn recovery_warning(engine: &Engine, status: &PolicyStatus) -> Option<String> {
+    let (recovery, delay_ms) = (status.pending_recovery()?, status.policy()?.recovery.as_ref()?.delay_ms);
+    Some(format!(
+        "a recovery of {} started at {}, and can replace its keys from {}. If the owner did not start it, run \
+         `seriatim wallet policy veto` with the party's admin keys now",
+        engine.names().book().party_text(&status.party),
+        time_text(recovery.started_at),
+        time_text(recovery.started_at.plus_millis(delay_ms))
+    ))
+}
+
+/// Stores the ledger's changes, and never discards one. Returns false if the ledger has only the beginning of the stored changes.
+fn store_copy(folder: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
+    let path = folder.join(format!("{}.party", file.party.address()));
+    let stored = if path.try_exists()? { PartyFile::load(&path)? } else { PartyFile::new(file.party) };
+    let shared = stored.changes.iter().zip(&file.changes).take_while(|(old, new)| old.change == new.change).count();
+    if let Some(lost) = stored.changes.get(shared) {
+        if shared == file.changes.len() && stored.ledger == file.ledger {
+            return Ok(false);
+        }
+        let aside = path.with_extension(format!("superseded-{}", lost.change.hash()));
+        std::fs::rename(&path, &aside)?;
+        tracing::warn!(
+            file = %aside.display(),
+            "the ledger has other policy changes than the desk had stored: check them with `seriatim wallet policy show --history`"
+        );
+    }
+    if shared < file.changes.len() {
+        LocalDisk.create_folder(folder)?;
+        file.save(&path)?;
+    }
+    Ok(true)
+}

@@ -1,0 +1,290 @@
+//! A desk whose parties rotate their keys.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::party_file::{KeySource, PartyFile, write_policy_key};
+use client::testkit::{LocalLedger, Mishap};
+use client::verdict::{FixedKeys, ProofVerdict, ReceiptFile, verify_proof};
+use client::{AddressBook, ChangeOutcome, Consistency, Key, KeySigner, PolicyStatus, sign_policy_change};
+use desk::{Desk, DeskOptions, KeyFolder};
+use desk_engine::{DeskLocations, back_up};
+use ledger::Party;
+use ledger::policy::{Policy, Quorum, SignedPolicyChange};
+use serde_json::{Value, json};
+
+use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
+use crate::page_review::screen;
+
+pub(crate) async fn status(ledger: &LocalLedger, party: Party) -> PolicyStatus {
+    ledger.client().policy(&party, Consistency::Linearizable).await.unwrap()
+}
+
+pub(crate) async fn apply(
+    ledger: &LocalLedger,
+    mut change: SignedPolicyChange,
+    keys: &[&dyn KeySigner],
+) -> SignedPolicyChange {
+    for key in keys {
+        sign_policy_change(&mut change, *key).await.unwrap();
+    }
+    let outcome = ledger.client().change_policy(&change).await;
+    assert!(matches!(outcome, ChangeOutcome::Applied(_)), "{outcome:?}");
+    change
+}
+
+/// Replaces Alice's key with one in this file. Returns her new party file, which the desk does not have yet.
+async fn rotate_elsewhere(ledger: &LocalLedger, folder: &Path, key_file: &str) -> PartyFile {
+    let (founding, new) =
+        (folder.join("keys/alice.key"), Key::from_seed(*blake3::hash(key_file.as_bytes()).as_bytes()));
+    let mut file = PartyFile::open(&founding).unwrap();
+    file.marker_secret = Some(ledger.client().marker_secret(&Key::load(&founding).unwrap()).await.unwrap());
+    write_policy_key(&folder.join(key_file), &new).unwrap();
+    let change = status(ledger, file.party).await.set(Policy::single(new.public_key())).unwrap();
+    let old = file.keys[0].open().unwrap();
+    file.changes.push(apply(ledger, change, &[&*old, &new]).await);
+    file.keys = vec![KeySource::File(folder.join(key_file))];
+    file
+}
+
+fn install(folder: &Path, file: &PartyFile) {
+    file.save(&folder.join("keys/alice.party")).unwrap();
+}
+
+/// Rotates on a thread of its own, so that the desk sees the ledger and the party file change together.
+fn rotate(ledger: &LocalLedger, folder: &Path, key_file: &str) -> PartyFile {
+    let rotation = || run_process(rotate_elsewhere(ledger, folder, key_file));
+    let file = std::thread::scope(|scope| scope.spawn(rotation).join().unwrap());
+    install(folder, &file);
+    file
+}
+
+async fn until(mut holds: impl AsyncFnMut() -> bool) {
+    while !holds().await {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn warning(desk: &TestDesk) -> String {
+    texts(&desk.get("parties").await, "/warning").concat()
+}
+
+fn by_bob(reference: &str, amount: &str) -> Value {
+    changed(&pay(reference, amount), json!({ "party": "bob", "counterparty": "alice" }))
+}
+
+#[test]
+fn every_kind_of_settlement_works_right_after_a_rotation() {
+    with_desk(async |desk, ledger, folder| {
+        let issue = json!({ "action": "issue", "reference": "I", "party": "alice", "deliver": "1 USD" });
+        let withdrawal = json!({ "action": "withdraw", "reference": "W", "party": "alice" });
+        let all =
+            [swap("S"), pay("P", "1 USD"), issue, swap("S2"), propose("W"), withdrawal, propose("T"), accept("T")];
+        for (number, instruction) in all.into_iter().enumerate() {
+            rotate(ledger, folder, &format!("keys/alice-{number}.key"));
+            desk.settle(instruction).await;
+        }
+        rotate(ledger, folder, "keys/netting.key");
+        desk.keep(json!([pay("there", "9999 USD"), by_bob("back", "9999 USD")])).await;
+        assert_eq!(desk.until_state("there", "settled").await["settlement"]["netted"], true);
+        rotate(ledger, folder, "keys/file.key");
+        crate::files::reports(&desk, "", "action,reference,party,counterparty,deliver\npay,F,alice,bob,10 USD\n").await;
+        assert_eq!(desk.free("alice").await, ["15 BOND", "688.50 USD"]);
+        let statement = desk.get("parties/alice/statement").await.to_string();
+        assert!(statement.contains("688.50"), "{statement}");
+        let second = TestDesk::open(ledger, folder, "second").await;
+        assert_eq!(texts(&second.get("parties").await, "/name"), ["alice", "bob"], "a policy key is not a party");
+    });
+}
+
+#[test]
+fn queued_instructions_wait_for_late_keys_while_other_parties_settle() {
+    with_desk(async |desk, ledger, folder| {
+        desk.keep(pay("Q", "1 BOND")).await;
+        let file = rotate_elsewhere(ledger, folder, "keys/new.key").await;
+        desk.settle(by_bob("funds", "1 BOND")).await;
+        let waiting = desk.until_state("Q", "on_hold").await;
+        assert!(waiting["reason"].as_str().unwrap().contains("Copy its current party file"), "{waiting}");
+        assert_eq!(desk.refusal(pay("P", "1 USD")).await, 418);
+        until(async || screen(&desk, "/metrics", None).await.1.contains("seriatim_desk_blocked_parties 1")).await;
+        install(folder, &file);
+        desk.until_state("Q", "settled").await;
+    });
+}
+
+#[test]
+fn a_fresh_desk_needs_the_marker_secret_and_then_honours_holds_and_cancellations() {
+    with_desk(async |desk, ledger, folder| {
+        desk.keep(["H", "C"].map(|it| changed(&pay(it, "1 USD"), json!({ "hold": true }))).into()).await;
+        desk.change("C/cancel").await;
+        let mut file = rotate(ledger, folder, "keys/new.key");
+        let secret = file.marker_secret.take();
+        install(folder, &file);
+        fs::remove_file(folder.join("keys/alice.key")).unwrap();
+        let fresh = TestDesk::open(ledger, folder, "fresh").await;
+        let refused = fresh.post("settlements", pay("H", "1 USD")).await;
+        assert!(refused["code"] == 418 && refused.to_string().contains("new-marker-secret"), "{refused}");
+        fresh.settle(by_bob("other", "1 BOND")).await;
+        // the first desk has its own copy
+        desk.settle(pay("P", "1 USD")).await;
+
+        file.marker_secret = secret;
+        install(folder, &file);
+        until(async || fresh.refusal(pay("Q", "1 USD")).await.is_null()).await;
+        for stopped in ["H", "C"] {
+            assert_eq!(fresh.refusal(pay(stopped, "1 USD")).await, 419);
+        }
+        file.marker_secret = Some([7; 32]);
+        install(folder, &file);
+        until(async || warning(&desk).await.contains("a different marker secret")).await;
+        assert_eq!(desk.refusal(pay("R", "1 USD")).await, 418);
+    });
+}
+
+#[test]
+fn a_transaction_in_the_outbox_settles_once_after_a_rotation_and_a_restart() {
+    for (instruction, left) in [(pay("CRASH", "1 USD"), "999.00 USD"), (swap("CRASH"), "899.50 USD")] {
+        let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+        let options = || {
+            let mut options = options(folder.path(), "serial");
+            options.strategies.usual = "serial".parse().unwrap();
+            options
+        };
+        drop(run_process(TestDesk::funded(&ledger, folder.path())));
+        run_process(async {
+            let desk = TestDesk::with(&ledger, options()).await.unwrap();
+            let outbox = folder.path().join("serial/outbox");
+            let has_it = |file: &Path| fs::read(file).is_ok_and(|bytes| bytes.windows(5).any(|it| it == b"CRASH"));
+            desk.node.plan(vec![Mishap::Hang; 100]);
+            tokio::select! {
+                response = desk.settle(instruction.clone()) => panic!("{response}"),
+                () = until(async || fs::read_dir(&outbox).unwrap().any(|file| has_it(&file.unwrap().path()))) => {}
+            }
+        });
+        rotate(&ledger, folder.path(), "keys/new.key");
+        run_process(async {
+            let desk = TestDesk::with(&ledger, options()).await.unwrap();
+            assert_eq!(desk.free("alice").await.last().unwrap(), left);
+            desk.settle(instruction).await;
+            assert_eq!(desk.free("alice").await.last().unwrap(), left);
+        });
+    }
+}
+
+#[test]
+fn archived_proofs_and_receipts_verify_after_later_rotations_and_pruning() {
+    with_desk(async |desk, ledger, folder| {
+        rotate(ledger, folder, "keys/first.key");
+        let paid = desk.settle(pay("P", "1 USD")).await;
+        desk.settle(propose("T")).await;
+        rotate(ledger, folder, "keys/second.key");
+        desk.settle(accept("T")).await;
+        desk.desk.keep_last_proofs().await;
+        let page = screen(&desk, &format!("/settlements/{}", paid["position"].as_str().unwrap()), None).await.1;
+        assert!(page.contains("Download the proof"), "{page}");
+        ledger.prune_history();
+        let keys = || FixedKeys::new(ledger.trusted());
+        for reference in ["P", "T"] {
+            let proof = desk.get(&format!("settlements/{reference}/proof")).await.to_string();
+            assert_eq!(verify_proof(proof.as_bytes(), &mut keys()).unwrap().verdict(), ProofVerdict::Settled);
+            let receipt = desk.get(&format!("settlements/{reference}/receipt")).await;
+            let verify =
+                |it: &Value| ReceiptFile::read(it.to_string().as_bytes())?.verify(&mut keys(), &AddressBook::default());
+            assert_eq!(verify(&receipt).unwrap().verdict(), ProofVerdict::Settled);
+            assert!(verify(&changed(&receipt, json!({ "policies": null }))).is_err(), "{reference}");
+        }
+    });
+}
+
+#[test]
+fn a_pending_recovery_is_reported_until_its_veto_and_all_changes_are_copied() {
+    with_desk(async |desk, ledger, folder| {
+        let (alice, rescuer) = (Key::load(&folder.join("keys/alice.key")).unwrap(), Key::from_seed([8; 32]));
+        let party = alice.party();
+        let policy = Policy::single(party.into())
+            .with_recovery(Quorum::new(1, [rescuer.public_key()]), Duration::from_secs(3_600));
+        apply(ledger, status(ledger, party).await.set(policy).unwrap(), &[&alice, &rescuer]).await;
+        let start = status(ledger, party).await.start_recovery(Policy::single(rescuer.public_key())).unwrap();
+        apply(ledger, start, &[&rescuer]).await;
+        // the founding key is still a spend key
+        desk.settle(pay("P", "1 USD")).await;
+        until(async || warning(&desk).await.contains("policy veto")).await;
+        for (path, text) in [
+            ("/", "recovery of alice"),
+            ("/metrics", "desk_pending_recoveries 1"),
+            ("/health/conditions", "unless it is vetoed"),
+        ] {
+            let page = screen(&desk, path, None).await.1;
+            assert!(page.contains(text), "{page}");
+        }
+        let bob =
+            desk.other_token(json!({ "name": "b", "rights": ["see"], "parties": ["bob"], "confined": true })).await;
+        assert!(!screen(&bob, "/", None).await.1.contains("recovery of"));
+        apply(ledger, status(ledger, party).await.veto().unwrap(), &[&alice]).await;
+        until(async || warning(&desk).await.is_empty()).await;
+        let copy = folder.join(format!("first/policies/{}.party", party.address()));
+        until(async || {
+            PartyFile::load(&copy).is_ok_and(|copy| copy.changes.len() == 3 && copy.marker_secret.is_none())
+        })
+        .await;
+    });
+}
+
+#[test]
+fn the_copy_of_a_change_outlasts_a_ledger_restore_and_repairs_it() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let folder = directory.path();
+    let (backup, copy) = run_process(async {
+        TestDesk::funded(&ledger, folder).await;
+        let (backup, file) = (ledger.backup(), rotate(&ledger, folder, "keys/new.key"));
+        let copy = folder.join(format!("first/policies/{}.party", file.party.address()));
+        until(async || copy.exists()).await;
+        (backup, copy)
+    });
+    ledger.restore(&backup);
+    run_process(async {
+        let desk =
+            TestDesk::with(&ledger, DeskOptions { new_journal: true, ..options(folder, "first") }).await.unwrap();
+        until(async || warning(&desk).await.contains("directory `policies`")).await;
+        assert_eq!(desk.refusal(pay("P", "1 USD")).await, 418);
+        apply(&ledger, PartyFile::load(&copy).unwrap().changes.remove(0), &[]).await;
+        until(async || warning(&desk).await.is_empty()).await;
+        desk.settle(pay("P", "1 USD")).await;
+    });
+}
+
+#[test]
+fn the_inventory_and_the_backup_cover_party_files_and_their_keys() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let folder = directory.path();
+    let open = |lost| {
+        run_process(async {
+            Desk::open_unless_state_is_lost(ledger.client(), options(folder, "first"), lost).map(drop)
+        })
+    };
+    drop(run_process(TestDesk::funded(&ledger, folder)));
+    open(None).unwrap();
+    rotate(&ledger, folder, "outside.key");
+    open(None).unwrap();
+    for (file, is_needed) in [("keys/alice.party", true), ("outside.key", true), ("keys/alice.key", false)] {
+        fs::rename(folder.join(file), folder.join("away")).unwrap();
+        assert_eq!(
+            open(None).err().map(|fault| fault.to_string().contains("alice.party")),
+            is_needed.then_some(true),
+            "{file}"
+        );
+        fs::rename(folder.join("away"), folder.join(file)).unwrap();
+    }
+    let locations = DeskLocations { keys: Some(folder.join("keys")), ..DeskLocations::default() };
+    assert_eq!(back_up(&folder.join("first"), locations, &folder.join("backup"), &|_, _| {}).unwrap().keys, 3);
+    fs::remove_file(folder.join("outside.key")).unwrap();
+    open(Some("keys")).unwrap();
+    fs::rename(folder.join("backup"), folder.join("restored")).unwrap();
+    run_process(async {
+        let options =
+            DeskOptions { keys: Arc::new(KeyFolder(folder.join("restored/keys"))), ..options(folder, "restored") };
+        TestDesk::with(&ledger, options).await.unwrap().settle(pay("P", "1 USD")).await;
+    });
+}
