@@ -3,13 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use ledger::apply::{AdmittedBundle, BatchContext, BatchEffects, MemberResult, apply};
+use ledger::apply::{
+    AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, MemberResult, PolicyTable, apply, apply_with_policies,
+};
+use ledger::batch::BatchRecord;
 use ledger::bundle::{BundleBuilder, BundleLayout};
 use ledger::certificate::{Attested, ValidatorSet, VerdictBitmap};
 use ledger::check::{LedgerIdentity, check_submissions};
 use ledger::commitments::Commitments;
 use ledger::entry::CertifiedBundle;
 use ledger::history::KeptHistory;
+use ledger::identifier::canonical_bytes;
 use ledger::parallel::{Parallel, Serial};
 use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
@@ -148,27 +152,54 @@ impl TestLedger {
         submissions: &[Submitted],
         verdicts: &[bool],
     ) -> BatchEffects {
-        let certified = self.certify(submissions, verdicts);
+        let certified = self.certify(submissions.iter().map(|it| (it.stamp, &it.members)), verdicts);
         let admitted = AdmittedBundle::admit(&certified, &self.validators, &Limits::V1).unwrap();
-        let context = BatchContext {
+        let effects = apply(&self.state, threads, &self.context(log_time), &admitted).unwrap();
+        self.absorb(&effects, log_time);
+        effects
+    }
+
+    /// Like [`Self::batch`] for transactions of either format, on a ledger with these policies.
+    pub fn batch_with_policies(
+        &mut self,
+        policies: &mut PolicyTable,
+        log_time: LogTime,
+        submissions: &[Vec<ReceivedTransaction>],
+    ) -> BatchRecord {
+        let members: Vec<_> = submissions.iter().map(Vec::as_slice).collect();
+        let verdicts: Vec<bool> =
+            check_submissions(&members, &identity(), &Limits::V1).iter().flatten().map(Result::is_ok).collect();
+        let certified = self.certify(submissions.iter().map(|members| (self.next(), members)), &verdicts);
+        let admitted = AdmittedBundle::admit(&certified, &self.validators, &Limits::V1).unwrap();
+        let decoded = DecodedBundle::decode(&admitted, &Serial, self.protocol);
+        let (effects, changes) =
+            apply_with_policies(&self.state, policies, &Serial, &self.context(log_time), &decoded).unwrap();
+        policies.advance(log_time, &changes.records);
+        self.absorb(&effects, log_time);
+        BatchRecord::of_bundle(*self.commitments.head(), certified.bundle.clone(), effects).0
+    }
+
+    fn context(&self, log_time: LogTime) -> BatchContext<'_> {
+        BatchContext {
             next: self.next(),
             log_time,
             limits: &Limits::V1,
             validity_ms_max: Limits::V1.validity_ms_max,
             history: &self.history,
             protocol: self.protocol,
-        };
-        let effects = apply(&self.state, threads, &context, &admitted).unwrap();
-        self.absorb(&effects, log_time);
-        effects
+        }
     }
 
-    fn certify(&self, submissions: &[Submitted], verdicts: &[bool]) -> CertifiedBundle {
+    fn certify<'a, T: borsh::BorshSerialize + 'a>(
+        &self,
+        submissions: impl Iterator<Item = (Sequence, &'a Vec<T>)>,
+        verdicts: &[bool],
+    ) -> CertifiedBundle {
         let mut builder = BundleBuilder::new();
-        for submission in submissions {
-            let members: Vec<Vec<u8>> = submission.members.iter().map(Transaction::encode).collect();
+        for (stamp, members) in submissions {
+            let members: Vec<Vec<u8>> = members.iter().map(canonical_bytes).collect();
             assert!(builder.fits(&members, &Limits::V1));
-            builder.push(submission.stamp, &members);
+            builder.push(stamp, &members);
         }
         let bundle = builder.finish();
         let digest = BundleLayout::read(&bundle, &Limits::V1).unwrap().digest();

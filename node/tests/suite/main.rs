@@ -20,6 +20,7 @@ mod policies;
 mod proofs;
 mod proving;
 mod signatures;
+mod substituted_keys;
 mod joining;
 mod moving;
 mod advertised;

@@ -22,7 +22,10 @@ async fn ledger() -> (TestCluster, SignedTransaction, u64) {
 }
 
 /// The addresses of the nodes, with a liar in the place of the first.
-async fn with_liar(cluster: &TestCluster, lie: impl Fn(&mut BatchRecord) + Send + Sync + 'static) -> Vec<String> {
+pub(crate) async fn with_liar(
+    cluster: &TestCluster,
+    lie: impl Fn(&mut BatchRecord) + Send + Sync + 'static,
+) -> Vec<String> {
     let mut nodes = addresses(cluster);
     nodes[0] = start_lying_node(&nodes[0], lie).await;
     nodes
@@ -42,11 +45,11 @@ impl seams::Entropy for Zeros {
     }
 }
 
-fn client_of(nodes: &[String]) -> Client {
+pub(crate) fn client_of(nodes: &[String]) -> Client {
     Client::builder().entropy(std::sync::Arc::new(Zeros)).endpoints(nodes).connect().unwrap()
 }
 
-async fn audit(cluster: &TestCluster, nodes: &[String], provers: &[u8]) -> Result<AuditReport, AuditFault> {
+pub(crate) async fn audit(cluster: &TestCluster, nodes: &[String], provers: &[u8]) -> Result<AuditReport, AuditFault> {
     let options = AuditOptions {
         nodes: TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: 2, keys: cluster.node_keys() },
         provers: provers.iter().map(|number| key(*number).party()).collect(),
@@ -57,7 +60,7 @@ async fn audit(cluster: &TestCluster, nodes: &[String], provers: &[u8]) -> Resul
     in_time(client_of(nodes).audit_report(&options, AuditStart::Genesis, |_, _| {})).await
 }
 
-fn liars(report: &AuditReport) -> Vec<(&str, u64)> {
+pub(crate) fn liars(report: &AuditReport) -> Vec<(&str, u64)> {
     report.lies.iter().map(|lie| (lie.endpoint.as_str(), lie.batch)).collect()
 }
 

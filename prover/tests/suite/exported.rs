@@ -17,7 +17,7 @@ const SOLVERS: [(&str, &[&str]); 4] = [
     ("yices-smt2", &["--incremental"]),
 ];
 
-fn obligations(chunks: &[Chunk]) -> Vec<Obligation> {
+pub(crate) fn obligations(chunks: &[Chunk]) -> Vec<Obligation> {
     let prover = Prover::new(ProverSettings::default());
     chunks.iter().filter_map(|chunk| prover.export(chunk).ok()).flatten().collect()
 }
@@ -44,7 +44,7 @@ fn run_solver(program: &str, arguments: &[&str], text: &str) -> Option<Vec<Strin
     Some(answers.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect())
 }
 
-fn library(obligation: &Obligation) -> &'static str {
+pub(crate) fn library(obligation: &Obligation) -> &'static str {
     let solver = z3::Solver::new();
     solver.from_string(obligation.smt_lib.as_str());
     match solver.check() {
@@ -69,7 +69,11 @@ fn other_solvers_answer_exported_obligations_as_the_library_does() {
     let expected: Vec<&str> = sample.iter().map(library).collect();
     assert!(expected[..honest].iter().all(|answer| *answer == "unsat"));
     assert!(expected.iter().filter(|answer| **answer == "sat").count() >= 10);
-    let text = text(&sample);
+    assert_other_solvers_agree(&sample, &expected);
+}
+
+pub(crate) fn assert_other_solvers_agree(sample: &[Obligation], expected: &[&str]) {
+    let text = text(sample);
     let mut found = Vec::new();
     for (program, arguments) in SOLVERS {
         let Some(answers) = run_solver(program, arguments, &text) else { continue };

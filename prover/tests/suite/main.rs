@@ -10,3 +10,4 @@ mod honest;
 mod lies;
 mod graph;
 mod table;
+mod policies;

@@ -1,0 +1,238 @@
+//! The real ledger with a replay and a prover that follow it. Keys are numbers, and those from 100 use P-256.
+
+use std::sync::LazyLock;
+
+use checker::collect::{self, Line, Testimony};
+use checker::state::Snapshot;
+use checker::{Chunk, Replay, Verdict};
+use ledger::apply::{BatchEffects, PolicyTable};
+use ledger::batch::BatchRecord;
+use ledger::entry::ConfigurationChange;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{
+    Authorization, KeySignatures, P256Key, Policy, PolicyAction, PolicyChange, PolicyId, PolicyState, PublicKey,
+    Quorum, SignedPolicyChange, authorization_message,
+};
+use ledger::protocol::Protocol;
+use ledger::signature::SigningKey;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{
+    AssetType, Body, Contract, Grant, Head, Intent, LogTime, Movements, OutcomeRecord, Party, RecordedOutcome,
+};
+
+use crate::honest::with_prover;
+use crate::support::{TestLedger, identity, key};
+use crate::{fixture, liar};
+
+pub(super) const HOUR_MS: u64 = 3_600_000;
+/// The keys 0 to 4 are the founding keys of the parties in random histories.
+const NAMES: [&str; 5] = ["alice", "bob", "carol", "bank", "mint"];
+const FIRST_P256: usize = 100;
+
+static ED25519: LazyLock<Vec<SigningKey>> =
+    LazyLock::new(|| (0..FIRST_P256).map(|number| key(NAMES.get(number).unwrap_or(&&*number.to_string()))).collect());
+static P256: LazyLock<Vec<P256Key>> = LazyLock::new(|| (0..8).map(|seed| P256Key::from_seed([seed; 32])).collect());
+
+pub(super) fn party(number: usize) -> Party {
+    ED25519[number].party()
+}
+
+pub(super) fn public(number: usize) -> PublicKey {
+    number.checked_sub(FIRST_P256).map_or_else(|| party(number).into(), |index| P256[index].public_key())
+}
+
+pub(super) fn number_of(key: &PublicKey) -> usize {
+    (0..FIRST_P256 + P256.len()).find(|number| public(*number) == *key).unwrap()
+}
+
+pub(super) fn quorum(threshold: u8, keys: &[usize]) -> Quorum {
+    Quorum::new(threshold, keys.iter().copied().map(public))
+}
+
+pub(super) fn set_single(key: usize) -> PolicyAction {
+    PolicyAction::Set(Policy::single(public(key)))
+}
+
+pub(super) fn signatures(keys: &[usize], message: &[u8; 48]) -> KeySignatures {
+    let sign = |number: usize| {
+        ED25519.get(number).map_or_else(|| P256[number - FIRST_P256].sign(message), |it| it.sign(message))
+    };
+    keys.iter().map(|number| (public(*number), sign(*number))).collect()
+}
+
+/// Without a policy id, the founding key signs instead of `keys`.
+pub(super) fn authorization(body: &Body, party: Party, id: Option<PolicyId>, keys: &[usize]) -> Authorization {
+    let Some(id) = id else {
+        return Authorization::FoundingKey(ED25519[number_of(&party.into())].sign_transaction(body));
+    };
+    let message = authorization_message(&body.id(), body.atomic.as_ref(), &party, &id);
+    Authorization::Policy { id, signatures: signatures(keys, &message) }
+}
+
+pub(super) fn signed(
+    party: Party,
+    previous: Option<PolicyId>,
+    action: PolicyAction,
+    keys: &[usize],
+) -> SignedPolicyChange {
+    let mut signed = SignedPolicyChange::from(PolicyChange::new(identity().cluster, party, previous, action));
+    signed.signatures = signatures(keys, &signed.change.message());
+    signed
+}
+
+/// The id of the policy that a transaction sets.
+pub(super) fn id_after(received: &ReceivedTransaction) -> Option<PolicyId> {
+    let change = &received.policy_change()?.change;
+    Some(PolicyId::of(&change.party, change.previous, change.action.policy()?))
+}
+
+pub(super) struct ProvedLedger {
+    ledger: TestLedger,
+    pub(super) table: PolicyTable,
+    pub(super) replay: Replay,
+    /// The log time of the next batch.
+    pub(super) now: LogTime,
+    pub(super) chunk_size: usize,
+    nonce: std::cell::Cell<u64>,
+}
+
+impl ProvedLedger {
+    pub(super) fn before_policies() -> Self {
+        let mut ledger = TestLedger::new();
+        ledger.protocol = Protocol::PRUNING_WAITS;
+        let replay =
+            restore(&Snapshot { protocol: ledger.protocol, ..fixture::genesis().snapshot().unwrap() }).unwrap();
+        Self {
+            ledger,
+            table: PolicyTable::default(),
+            replay,
+            now: LogTime::from_unix_millis(500),
+            chunk_size: 200,
+            nonce: 0.into(),
+        }
+    }
+
+    pub(super) fn new() -> Self {
+        let mut ledger = Self::before_policies();
+        ledger.configure(ConfigurationChange::RaiseProtocol(Protocol::POLICIES));
+        ledger
+    }
+
+    pub(super) fn configure(&mut self, change: ConfigurationChange) {
+        let _tiles =
+            self.ledger.commitments.advance(&BatchEffects::default(), self.now, self.replay.frontier().epoch + 1);
+        self.table.advance(self.now, &[]);
+        if let ConfigurationChange::RaiseProtocol(protocol) = change {
+            (self.ledger.protocol, self.table.clock.elapsed_ms) = (protocol, 0);
+        }
+        self.prove(&BatchRecord::of_configuration(*self.ledger.commitments.head(), change));
+    }
+
+    pub(super) fn wait(&mut self, millis: u64) {
+        self.now = self.now.plus_millis(millis);
+    }
+
+    /// Applies and proves a batch.
+    pub(super) fn submit(&mut self, submissions: &[Vec<ReceivedTransaction>]) -> Vec<Chunk> {
+        let mut record = self.ledger.batch_with_policies(&mut self.table, self.now, submissions);
+        record.head.epoch = self.replay.frontier().epoch;
+        self.prove(&record)
+    }
+
+    /// Applies and proves a batch in which everything has to commit.
+    pub(super) fn commit(&mut self, transactions: &[ReceivedTransaction]) -> Vec<Chunk> {
+        let chunks = self.submit(&transactions.iter().map(|it| vec![it.clone()]).collect::<Vec<_>>());
+        let committed = chunks.iter().flat_map(|chunk| &chunk.entries).filter(|entry| entry.outcome.is_committed());
+        assert_eq!(committed.count(), transactions.len());
+        chunks
+    }
+
+    fn prove(&mut self, record: &BatchRecord) -> Vec<Chunk> {
+        let chunks = collect::chunks_of(&Testimony::of_record(record).unwrap(), &self.replay, self.chunk_size);
+        assert_eq!(borsh::from_slice::<Vec<Chunk>>(&canonical_bytes(&chunks)).unwrap(), chunks);
+        for chunk in &chunks {
+            let report = with_prover(|prover| prover.judge(chunk, &mut self.replay));
+            assert_eq!((report.verdict, report.statistics.solver_unknown), (Verdict::Proved, 0));
+        }
+        if let Some(policies) = self.replay.policies() {
+            assert_eq!(policies.clock_ms(), self.table.clock.elapsed_ms);
+            assert!(
+                policies.states().eq(self
+                    .table
+                    .states
+                    .iter()
+                    .map(|(party, state)| (*party, PolicyState::clone(state))))
+            );
+        }
+        chunks
+    }
+
+    /// The evidence of a faulty ledger that commits these transactions as its next batch.
+    pub(super) fn forced(&self, transactions: &[ReceivedTransaction]) -> Vec<Chunk> {
+        let (frontier, log_time) = (self.replay.frontier(), self.now);
+        let line = |received: &ReceivedTransaction| {
+            let (sequence, outcome) = (frontier.next, RecordedOutcome::Committed { chosen: Vec::new() });
+            let record = OutcomeRecord { sequence, transaction: received.id(), stamp: sequence, log_time, outcome };
+            Line { record, received: received.clone(), responded: None, created_at: Vec::new(), chosen: Vec::new() }
+        };
+        let head =
+            Head { batch: frontier.batch + 1, epoch: frontier.epoch, log_time, ..*self.ledger.commitments.head() };
+        let testimony =
+            Testimony { head, lines: transactions.iter().map(line).collect(), groups: Vec::new(), change: None };
+        liar::chunks(&testimony, &self.replay, self.chunk_size)
+    }
+
+    /// The verdicts of the replay alone and of the solver alone. The solver gets no help from the stateless rules.
+    pub(super) fn verdicts(&self, chunks: &[Chunk]) -> [Verdict; 2] {
+        let mut replay = self.replay.clone();
+        let by_replay = chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map(Verdict::from);
+        let mut by_solver =
+            chunks.iter().map(|chunk| with_prover(|prover| prover.judge_by_solver(chunk, true).verdict));
+        [by_replay, by_solver.find(|verdict| !verdict.is_proved())].map(|verdict| verdict.unwrap_or(Verdict::Proved))
+    }
+
+    pub(super) fn id(&self, owner: usize) -> Option<PolicyId> {
+        self.table.states.get(&party(owner)).map(|state| state.id)
+    }
+
+    /// A transaction without inputs, which commits if it is authorised.
+    pub(super) fn body(&self, mut signers: Vec<Party>) -> Body {
+        signers.sort_unstable();
+        let grant =
+            Grant { asset: AssetType { issuer: signers[0], symbol: "USD".parse().unwrap() }, owner: signers[0] };
+        Body {
+            cluster: identity().cluster,
+            group: 0,
+            valid_until: self.now.plus_millis(60_000),
+            nonce: self.nonce.replace(self.nonce.get() + 1),
+            seen_head: None,
+            signers,
+            notes: Vec::new(),
+            intent: Intent::Movements(Movements { outputs: vec![Contract::Grant(grant)], ..Movements::default() }),
+            atomic: None,
+        }
+    }
+
+    pub(super) fn spend(&self, owner: usize, id: Option<PolicyId>, keys: &[usize]) -> ReceivedTransaction {
+        let body = self.body(vec![party(owner)]);
+        let authorization = authorization(&body, party(owner), id, keys);
+        ReceivedTransaction::encode_authorized(body, vec![authorization]).0
+    }
+
+    pub(super) fn change(&self, owner: usize, action: PolicyAction, keys: &[usize]) -> ReceivedTransaction {
+        self.relay(signed(party(owner), self.id(owner), action, keys))
+    }
+
+    pub(super) fn relay(&self, signed: SignedPolicyChange) -> ReceivedTransaction {
+        let nonce = self.nonce.replace(self.nonce.get() + 1);
+        ReceivedTransaction::encode_policy_change(signed, 0, self.now.plus_millis(60_000), nonce).0
+    }
+}
+
+pub(super) fn restore(snapshot: &Snapshot) -> Result<Replay, checker::state::SnapshotFault> {
+    Replay::from_snapshot(identity().cluster, identity().group, snapshot, 1)
+}
+
+pub(super) fn says(verdict: &Verdict, words: &str) -> bool {
+    matches!(verdict, Verdict::Refuted(found) if found.words.contains(words))
+}

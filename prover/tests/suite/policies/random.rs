@@ -1,0 +1,203 @@
+//! Seeded histories of the real ledger, and histories at its limits.
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use checker::Verdict;
+use ledger::apply::PolicyTable;
+use ledger::policy::{
+    Authorization, Policy, PolicyAction, PolicyState, Quorum, SIGNATURES_MAX, SignedPolicyChange, authorization_message,
+};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Body, Limits, Party, Sequence};
+use proptest::prelude::*;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
+use prover::decomposition::Decomposition;
+
+use super::harness::{
+    HOUR_MS, ProvedLedger, authorization, id_after, number_of, party, public, quorum, set_single, signatures, signed,
+};
+use crate::history::{histories, histories_with_commands};
+use crate::honest::cases;
+use crate::support::key;
+
+/// Few keys, so that roles and successive policies overlap.
+const KEYS: [usize; 6] = [0, 1, 10, 11, 12, 100];
+
+/// Writes authorisations and changes, most of which are valid.
+struct PolicyWriter(TestRunner);
+
+impl PolicyWriter {
+    fn draw<S: Strategy>(&mut self, strategy: S) -> S::Value {
+        strategy.new_tree(&mut self.0).unwrap().current()
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.draw(0..choices.len())]
+    }
+
+    fn rarely(&mut self) -> bool {
+        self.draw(0..12) == 0
+    }
+
+    fn quorum(&mut self) -> Quorum {
+        let keys = self.draw(prop::sample::subsequence(KEYS.to_vec(), 1..4));
+        quorum(self.draw(1..=keys.len()).try_into().unwrap(), &keys)
+    }
+
+    fn policy(&mut self) -> Policy {
+        let policy = Policy::new(self.quorum(), self.quorum()).with_readers([public(self.pick(&KEYS))]);
+        let delay = Duration::from_millis(self.pick(&[1_000, 1_000, HOUR_MS + 1]));
+        if self.rarely() { policy } else { policy.with_recovery(self.quorum(), delay) }
+    }
+
+    fn signers(&mut self, quorum: &Quorum) -> Vec<usize> {
+        let count = usize::from(quorum.threshold) - usize::from(self.rarely());
+        let mut keys = self.draw(prop::sample::subsequence(Vec::from_iter(quorum.keys.iter().map(number_of)), count));
+        keys.extend(self.rarely().then(|| self.pick(&KEYS)));
+        keys
+    }
+
+    fn authorize(&mut self, table: &PolicyTable, body: Body) -> ReceivedTransaction {
+        let authorize = |signer: &Party| match table.states.get(signer).filter(|_| !self.rarely()) {
+            Some(state) => authorization(&body, *signer, Some(state.id), &self.signers(&state.policy.spend)),
+            None => authorization(&body, *signer, None, &[]),
+        };
+        let authorizations = body.signers.iter().map(authorize).collect();
+        ReceivedTransaction::encode_authorized(body, authorizations).0
+    }
+
+    fn change(&mut self, table: &PolicyTable, party: Party) -> SignedPolicyChange {
+        let state = table.states.get(&party).filter(|_| !self.rarely());
+        let old = state.map_or_else(|| Policy::single(party.into()), |state| state.policy.clone());
+        let attempt = state.map_or(0, |state| state.attempts) + u64::from(self.rarely());
+        let kinds = if state.is_some_and(|state| state.pending.is_some()) || self.rarely() { 5 } else { 2 };
+        let (action, mut keys) = match (self.draw(0..kinds), &old.recovery) {
+            (1, Some(recovery)) => (
+                PolicyAction::StartRecovery { attempt: attempt + 1, policy: self.policy() },
+                self.signers(&recovery.quorum),
+            ),
+            (0 | 1, _) => (PolicyAction::Set(self.policy()), self.signers(&old.admin)),
+            (2, _) => (PolicyAction::Veto { attempt }, self.signers(&old.admin)),
+            _ => (PolicyAction::CompleteRecovery { attempt }, Vec::new()),
+        };
+        if let Some(new) = action.policy() {
+            keys.extend(self.signers(&new.admin));
+            keys.extend(new.keys().difference(&old.keys()).skip(self.rarely().into()).map(number_of));
+        }
+        signed(party, state.map(|state| state.id), action, &keys)
+    }
+}
+
+#[test]
+fn random_histories_with_policies_are_proved() {
+    let (mut writer, mut reached) = (PolicyWriter(TestRunner::deterministic()), BTreeSet::new());
+    for _ in 0..cases(40).cases {
+        let mut ledger = ProvedLedger::new();
+        ledger.chunk_size = writer.draw(1..30);
+        for batch in writer.draw(prop_oneof![histories(), histories_with_commands()]) {
+            ledger.now = batch.log_time;
+            let (mut expected, mut submissions) = (ledger.table.clone(), Vec::new());
+            expected.advance(ledger.now, &[]);
+            for submission in batch.submissions {
+                let party = party(writer.draw(0..5));
+                let (change, current) = (writer.change(&expected, party), expected.states.get(&party).cloned());
+                if let Ok(state) = PolicyState::after(current.as_deref(), &change, Sequence::default(), expected.clock)
+                {
+                    expected.states.insert(party, state.into());
+                }
+                submissions.push(vec![ledger.relay(change)]);
+                submissions
+                    .push(submission.members.into_iter().map(|it| writer.authorize(&expected, it.body)).collect());
+            }
+            let entries = ledger.submit(&submissions).into_iter().flat_map(|chunk| chunk.entries);
+            for entry in entries.filter(|entry| entry.received.uses_policies()) {
+                let body = &entry.received.transaction().body;
+                reached.insert((
+                    body.atomic.is_some(),
+                    matches!(body.intent, ledger::Intent::Command(_)),
+                    entry.outcome.is_committed(),
+                ));
+            }
+        }
+    }
+    assert!(reached.len() >= 7, "(in a group, a command, committed): {reached:?}");
+}
+
+#[test]
+fn the_replay_and_the_solver_each_refute_exactly_what_the_ledger_refuses() {
+    let (mut writer, mut reached) = (PolicyWriter(TestRunner::deterministic()), HashSet::new());
+    for _ in 0..cases(10).cases {
+        let mut ledger = ProvedLedger::new();
+        for _ in 0..40 {
+            ledger.wait(writer.pick(&[0, 1, 999, 1_000, HOUR_MS, 9 * HOUR_MS]));
+            let batch = vec![match writer.draw(0..3) {
+                2 => writer.authorize(&ledger.table, ledger.body(vec![party(0), party(1), party(2)])),
+                owner => ledger.relay(writer.change(&ledger.table, party(owner))),
+            }];
+            let verdicts = ledger.verdicts(&ledger.forced(&batch));
+            let is_placed = !ledger.submit(std::slice::from_ref(&batch))[0].entries.is_empty();
+            let agrees = |it: &Verdict| if is_placed { it.is_proved() } else { matches!(it, Verdict::Refuted(_)) };
+            assert!(verdicts.iter().all(agrees), "placed: {is_placed}, {verdicts:?}, {batch:?}");
+            reached.insert((batch[0].policy_change().map(|it| std::mem::discriminant(&it.change.action)), is_placed));
+        }
+    }
+    assert_eq!(reached.len(), 10, "{reached:?}");
+}
+
+#[test]
+fn the_largest_policy_is_proved() {
+    let (mut ledger, keys) = (ProvedLedger::new(), Vec::from_iter(40..104));
+    let [readers, recovery, admin, spend] = [0, 16, 32, 48].map(|first| quorum(16, &keys[first..first + 16]));
+    let year = Duration::from_millis(365 * 24 * HOUR_MS);
+    let policy = Policy::new(spend, admin).with_recovery(recovery, year).with_readers(readers.keys);
+    ledger.commit(&[ledger.change(0, PolicyAction::Set(policy), &[keys.as_slice(), &[0]].concat())]);
+    let short = ledger.verdicts(&ledger.forced(&[ledger.spend(0, ledger.id(0), &keys[49..])]));
+    assert!(matches!(short, [Verdict::Refuted(_), Verdict::Refuted(_)]));
+    ledger.commit(&[ledger.spend(0, ledger.id(0), &keys[48..])]);
+}
+
+#[test]
+fn the_most_signers_and_signatures_are_proved_with_three_patterns() {
+    let (mut ledger, keys) = (ProvedLedger::new(), [10, 11, 12, 13, 14]);
+    let action = PolicyAction::Set(Policy::new(quorum(4, &keys), quorum(1, &[10])));
+    let change = |number: usize| {
+        let founder = key(&format!("founder {number}"));
+        let mut change = signed(founder.party(), None, action.clone(), &keys);
+        change.signatures.insert(founder.party().into(), founder.sign(&change.change.message()));
+        ledger.relay(change)
+    };
+    let changes = Vec::from_iter((0..Limits::V1.signers_max).map(change));
+    ledger.commit(&changes);
+    let body = ledger.body(ledger.table.states.keys().copied().collect());
+    let [most, too_many] = [0, 1].map(|extra| {
+        let transaction = body.id();
+        let authorizations = ledger.table.states.iter().enumerate().map(|(index, (party, state))| {
+            let message = authorization_message(&transaction, None, party, &state.id);
+            Authorization::Policy {
+                id: state.id,
+                signatures: signatures(&keys[usize::from(index >= extra)..], &message),
+            }
+        });
+        ReceivedTransaction::encode_authorized(body.clone(), authorizations.collect()).0
+    });
+    assert_eq!(most.signature_count(), SIGNATURES_MAX);
+    assert!(matches!(ledger.verdicts(&ledger.forced(&[too_many])), [Verdict::Refuted(_), _]));
+    assert_eq!(Decomposition::of(&ledger.commit(&[most])[0], true, 0).patterns.len(), 3);
+}
+
+#[test]
+fn the_number_of_patterns_does_not_grow_with_the_rotations_in_a_batch() {
+    let patterns = |rotations: usize| {
+        let (mut ledger, mut batch, mut id) = (ProvedLedger::new(), Vec::new(), None);
+        for (old, new) in (0..rotations).map(|round| (round % 50, (round + 1) % 50)) {
+            batch.push(ledger.relay(signed(party(0), id, set_single(new), &[old, new])));
+            id = batch.last().and_then(id_after);
+            batch.push(ledger.spend(0, id, &[new]));
+        }
+        let used = ledger.commit(&batch).into_iter().flat_map(|chunk| Decomposition::of(&chunk, true, 0).patterns);
+        used.map(|used| used.pattern.digest()).collect::<BTreeSet<_>>()
+    };
+    assert_eq!(patterns(200), patterns(4));
+}
