@@ -6,6 +6,7 @@ use ::bench::report::ProofMetrics;
 use ::bench::report::{Latency, Report, Resources};
 use ::bench::sustained::Sustained;
 use anyhow::Context as _;
+use client::party_file::{is_party_file, is_policy_key};
 use indicatif::BinaryBytes;
 
 /// Prints a report, and writes it to a file if one is given.
@@ -68,7 +69,7 @@ pub(crate) fn refuse_key_file(file: &Path) -> anyhow::Result<()> {
     let content = is_small.then(|| seams::files::read_text(file).ok()).flatten().unwrap_or_default();
     let is_seed = hex::decode(content.trim()).is_ok_and(|seed| seed.len() == 32);
     anyhow::ensure!(
-        !is_seed && !content.contains("PRIVATE KEY-----"),
+        !is_seed && !content.contains("PRIVATE KEY-----") && !is_policy_key(file) && !is_party_file(file),
         "{} contains a key and will not be overwritten: choose another file",
         file.display()
     );

@@ -1,7 +1,8 @@
-//! `seriatim wallet`: uses a ledger with the key of one party.
+//! `seriatim wallet`: uses a ledger with the keys of one party.
 
 mod arguments;
 mod interruption;
+mod keyring;
 mod session;
 mod lookups;
 mod proof;
@@ -10,14 +11,19 @@ mod proposals;
 mod address_book;
 mod questions;
 mod settle;
+mod armor;
 mod swap;
+mod policy;
+mod request;
 
 use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::Context;
-use client::{AccountFault, AddressBook, BuildFault, Key};
+use anyhow::{Context, ensure};
+use client::party_file::PartyFile;
+use client::{AccountFault, AddressBook, BuildFault, Client, Consistency, Key};
 use ledger::Party;
 use proto::Problem;
 use seams::OsEntropy;
@@ -27,17 +33,24 @@ use super::endpoints::Endpoints;
 use super::explain;
 use arguments::{PartyFormat, WalletCommand};
 use interruption::WriteProgress;
+use keyring::{KeyFiles, Keyring};
+use policy::{PolicyCommand, UnknownChange};
+use request::{RecordingSigner, RequestCommand, SigningRequest};
 use session::WalletSession;
 use swap::SwapCommand;
 
 pub(crate) use arguments::WalletArguments;
+pub(super) use request::read_signed_change;
+
+/// How long a prepared transaction is valid by default. The client limits it to half of the ledger's maximum.
+const REQUEST_VALIDITY: Duration = Duration::from_secs(12 * 3_600);
 
 pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
     let (as_json, progress) = (arguments.json, WriteProgress::default());
     if arguments.submits_transaction() {
         progress.report_on_signal(as_json).context("installing the signal handlers")?;
     }
-    let ended = dispatch(arguments, progress.clone()).await.map_err(unwrap_account_fault);
+    let ended = Box::pin(dispatch(arguments, progress.clone())).await.map_err(unwrap_account_fault);
     progress.finish();
     // for a transaction, the outcome has been printed already
     if let (true, Err(fault)) = (as_json, &ended) {
@@ -50,7 +63,8 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
             detail["message"] = explain::with_causes(fault).into();
             detail
         });
-        println!("{}", json!({ "outcome": "failed", "detail": detail }));
+        let outcome = if fault.is::<UnknownChange>() { "unknown" } else { "failed" };
+        println!("{}", json!({ "outcome": outcome, "detail": detail }));
     }
     ended
 }
@@ -66,87 +80,144 @@ fn unwrap_account_fault(fault: anyhow::Error) -> anyhow::Error {
 }
 
 async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow::Result<ExitCode> {
-    let WalletArguments { key, address_book, endpoints, json, minor_units, command } = arguments;
-    let endpoints = Endpoints::from(endpoints);
-    let book = address_book.unwrap_or_else(|| key.with_file_name(AddressBook::FILE));
-    if let WalletCommand::Keygen(format) = command {
-        let created = keygen(&key, &book)?;
-        print_party(created.party(), format, json);
-        return Ok(ExitCode::SUCCESS);
-    }
-    if let WalletCommand::Party(format) = command {
-        print_party(load(&key)?.party(), format, json);
-        return Ok(ExitCode::SUCCESS);
-    }
-    if let WalletCommand::Name { name, party } = &command {
-        return address_book::name(&book, name.as_deref(), party.as_deref(), json);
-    }
-    // look-ups need a key only on a private ledger
-    let connect = || {
-        let client = endpoints.client()?.connect()?;
-        Key::load(&key).into_iter().for_each(|key| client.read_for(std::sync::Arc::new(key)));
-        anyhow::Ok(client)
-    };
-    if let WalletCommand::Pass { valid_for } = command {
-        return print_pass(&connect()?, &load(&key)?, valid_for, json).await;
-    }
-    if let WalletCommand::Find { reference, of } = &command {
-        let book = AddressBook::load(&book)?;
-        let party = match of {
-            Some(party) => book.party(party)?,
-            None => load(&key)?.party(),
-        };
-        return lookups::find(&connect()?, &book, &party, reference, json).await;
-    }
-    if let WalletCommand::Terms { id } = &command {
-        return lookups::terms(&connect()?, id, json).await;
-    }
-    if let WalletCommand::Transaction { id } = &command {
-        return lookups::transaction(&connect()?, id).await;
-    }
-    if let WalletCommand::Swap(SwapCommand::Outcome { acceptance }) = &command {
-        return Box::pin(swap::print_outcome(&connect()?, acceptance, json)).await;
-    }
-    if let WalletCommand::Proof { reference, of, terms, output } = &command {
-        let client = connect()?;
-        let found = match (reference, of) {
-            (Some(reference), Some(of)) => {
-                proof::of_reference(&client, &AddressBook::load(&book)?.party(of)?, reference).await
-            }
-            (Some(reference), None) => proof::of_reference(&client, &load(&key)?.party(), reference).await,
-            (None, _) => proof::of_terms(&client, terms.as_ref().context("specify a reference or --terms")?).await,
-        };
-        return proof::write(&found?, output, json);
-    }
-    if let WalletCommand::Receipt { id, output, with_transaction } = &command {
-        return lookups::receipt(&connect()?, id, output, *with_transaction, json).await;
-    }
-    if let WalletCommand::Settle(arguments) = command {
-        let (loaded, client) = (load(&key)?, connect()?);
-        let wallet = settle::SettlingWallet { client, key: loaded, key_file: key.clone(), address_book: book, json };
-        return Box::pin(settle::run(wallet, arguments)).await;
-    }
-    let session = WalletSession {
-        key: load(&key)?,
-        client: connect()?,
-        book: AddressBook::load(&book)?,
+    arguments.check_prepare()?;
+    let WalletArguments {
+        key,
+        sign_with,
+        prepare,
+        submit_within,
+        address_book,
+        endpoints,
         json,
-        progress,
-        warning: std::sync::OnceLock::new(),
-        confirms_minor_units: !json && !minor_units && stdin().is_terminal() && stderr().is_terminal(),
+        minor_units,
+        yes,
+        command,
+    } = arguments;
+    let endpoints = Endpoints::from(endpoints);
+    let beside_key =
+        if keyring::uri_of(&key).is_some() { AddressBook::FILE.into() } else { key.with_file_name(AddressBook::FILE) };
+    let book_file = address_book.unwrap_or(beside_key);
+    let (book, files) = (|| AddressBook::load(&book_file), || KeyFiles::find(&key, &sign_with));
+    let connect = || {
+        let validity = prepare.as_ref().map(|_| submit_within.unwrap_or(REQUEST_VALIDITY));
+        anyhow::Ok(validity.into_iter().fold(endpoints.client()?, client::ClientBuilder::validity).connect()?)
     };
-    warn_of_namesake(&key, session.key.party(), &session.book);
-    session.run(command).await
+    let open = async |party: Option<Party>, consistency| {
+        let files = files()?;
+        // a missing key is reported without waiting for a node
+        party.map_or_else(|| files.party(), Ok)?;
+        let client = connect()?;
+        let keys = Box::pin(Keyring::open(&client, files, party, consistency)).await?;
+        anyhow::Ok((client, keys))
+    };
+    let session = async |party: Option<Party>| {
+        let (book, (client, keys)) = (book()?, open(party, Consistency::Linearizable).await?);
+        if party.is_none() && keys.stored_path().is_none() {
+            warn_of_namesake(&key, keys.party(), &book);
+        }
+        check_validity(&client, submit_within).await?;
+        anyhow::Ok(WalletSession {
+            recorder: RecordingSigner::new(keys.signer()),
+            keys,
+            client,
+            book,
+            json,
+            prepare: prepare.clone(),
+            progress: progress.clone(),
+            warning: std::sync::OnceLock::new(),
+            skips_prompts: yes,
+            confirms_minor_units: !(json || minor_units || yes) && stdin().is_terminal() && stderr().is_terminal(),
+        })
+    };
+    let reader = async || Box::pin(open_for_lookup(connect()?, files())).await;
+    let named = |name: Option<&str>| name.map(|name| anyhow::Ok(book()?.party(name)?)).transpose();
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the session matches every command")]
+    match command {
+        WalletCommand::Keygen(format) => Ok(print_party(keygen(&key, &book_file)?.party(), format, json)),
+        WalletCommand::Party(format) => Ok(print_party(files()?.party()?, format, json)),
+        WalletCommand::Name { name, party } => address_book::name(&book_file, name.as_deref(), party.as_deref(), json),
+        WalletCommand::Pass { valid_for } => {
+            let (client, keys) = open(None, Consistency::Local).await?;
+            print_pass(&client, &keys, valid_for, json).await
+        }
+        WalletCommand::Find { reference, of } => {
+            let (of, (client, own)) = (named(of.as_deref())?, reader().await?);
+            lookups::find(&client, &book()?, &of.map_or(own, Ok)?, &reference, json).await
+        }
+        WalletCommand::Terms { id } => lookups::terms(&reader().await?.0, &id, json).await,
+        WalletCommand::Transaction { id } => lookups::transaction(&reader().await?.0, &id).await,
+        WalletCommand::Swap(SwapCommand::Outcome { acceptance }) => {
+            Box::pin(swap::print_outcome(&reader().await?.0, &acceptance, json)).await
+        }
+        WalletCommand::Proof { reference, of, terms, output } => {
+            let (of, (client, own)) = (named(of.as_deref())?, reader().await?);
+            let found = match reference {
+                Some(reference) => proof::of_reference(&client, &of.map_or(own, Ok)?, &reference).await,
+                None => proof::of_terms(&client, &terms.context("specify a reference or --terms")?).await,
+            };
+            proof::write(&found?, &output, json)
+        }
+        WalletCommand::Receipt { id, output, with_transaction } => {
+            lookups::receipt(&reader().await?.0, &id, &output, with_transaction, json).await
+        }
+        WalletCommand::Settle(arguments) => {
+            let (client, keys) = open(None, Consistency::Linearizable).await?;
+            let wallet =
+                settle::SettlingWallet { client, keys, key_file: key.clone(), address_book: book_file.clone(), json };
+            Box::pin(settle::run(wallet, arguments)).await
+        }
+        WalletCommand::Rotate(arguments) => Box::pin(session(None).await?.rotate(arguments)).await,
+        WalletCommand::Policy(PolicyCommand::Read(query)) => {
+            policy::query(&connect()?, &book()?, || files()?.party(), &query, json).await
+        }
+        WalletCommand::Policy(PolicyCommand::Change(edit)) => {
+            let mut session = session(named(edit.party())?).await?;
+            Box::pin(session.edit_policy(edit)).await
+        }
+        WalletCommand::Policy(PolicyCommand::Reapply) => policy::reapply(&connect()?, files()?, json).await,
+        WalletCommand::Request(RequestCommand::Show { file }) => request::show(&file, &book()?, json),
+        WalletCommand::Request(RequestCommand::Sign { file }) => {
+            request::sign(&file, &files()?, &book()?, yes, json).await
+        }
+        WalletCommand::Request(RequestCommand::Merge { file, copies }) => {
+            request::merge(&file, &copies, &book()?, json)
+        }
+        WalletCommand::Request(RequestCommand::Submit { file, output }) => {
+            let request = SigningRequest::read(&file)?;
+            Box::pin(session(Some(request.party)).await?.submit_request(&request, output.as_deref())).await
+        }
+        command => Box::pin(session(None).await?.run(command)).await,
+    }
 }
 
-async fn print_pass(
-    client: &client::Client,
-    key: &Key,
-    validity: std::time::Duration,
-    as_json: bool,
-) -> anyhow::Result<ExitCode> {
-    let pass = client.prepare_pass(key.party(), validity).await?.sign(key.signing_key());
-    let (party, valid_until) = (key.party().to_string(), desk_engine::time_text(pass.content.valid_until));
+/// Prepares a client for a look-up, which needs a key only on a private ledger. Also returns the party, or why there is none.
+async fn open_for_lookup(
+    client: Client,
+    files: anyhow::Result<KeyFiles>,
+) -> anyhow::Result<(Client, anyhow::Result<Party>)> {
+    let files = match files.and_then(|files| files.party().map(|_| files)) {
+        Ok(files) => files,
+        Err(fault) => return Ok((client, Err(fault))),
+    };
+    let keys = Keyring::open(&client, files, None, Consistency::Local).await?;
+    keys.check_reader()?;
+    Ok((client, Ok(keys.party())))
+}
+
+async fn check_validity(client: &Client, wanted: Option<Duration>) -> anyhow::Result<()> {
+    let longest = Duration::from_millis(client.cluster().await?.limits.validity_ms_max / 2);
+    ensure!(
+        wanted.is_none_or(|wanted| !wanted.is_zero() && wanted <= longest),
+        "--submit-within must be above zero, and at most {} on this ledger",
+        humantime::format_duration(longest)
+    );
+    Ok(())
+}
+
+async fn print_pass(client: &Client, keys: &Keyring, validity: Duration, as_json: bool) -> anyhow::Result<ExitCode> {
+    keys.require_reader()?;
+    let pass = keys.signer().sign_read_credential(client.prepare_pass(keys.party(), validity).await?).await?;
+    let (party, valid_until) = (keys.party().to_string(), desk_engine::time_text(pass.content.valid_until));
     match as_json {
         true => println!("{}", json!({ "pass": pass.to_string(), "party": party, "valid_until": valid_until })),
         false => println!("{pass}"),
@@ -158,6 +229,9 @@ async fn print_pass(
 fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
     let created = Key::generate(&OsEntropy);
     let existed = file.symlink_metadata().is_ok();
+    if let Some(taken) = (!existed).then(|| PartyFile::locate(file)).transpose()?.flatten() {
+        anyhow::bail!("this name stands for the party in {}: choose another file with --key", taken.display());
+    }
     created.save(file).with_context(|| match existed {
         true => "an existing key is never replaced, because its funds would be lost: choose another file with --key",
         false => "the key cannot be saved",
@@ -175,30 +249,16 @@ fn warn_of_namesake(file: &Path, party: Party, book: &AddressBook) {
     }
 }
 
-fn load(file: &Path) -> anyhow::Result<Key> {
-    if file.exists() {
-        return Key::load(file).with_context(|| format!("the key in {} cannot be used", file.display()));
-    }
-    Key::load(file).with_context(|| {
-        let file = file.display();
-        format!(
-            "no key in {file}: create one with `seriatim wallet --key {file} keygen`, or specify another file \
-             with --key or SERIATIM_KEY"
-        )
-    })
-}
-
-fn print_party(party: Party, format: PartyFormat, as_json: bool) {
+fn print_party(party: Party, format: PartyFormat, as_json: bool) -> ExitCode {
     if as_json {
         println!("{}", json!({ "party": party.to_string(), "address": party.address() }));
-        return;
-    }
-    if format.address {
+    } else if format.address {
         println!("{}", party.address());
-        return;
+    } else {
+        println!("{party}");
+        if std::io::stdout().is_terminal() {
+            eprintln!("the same party as an address, with a checksum that detects typing errors: {}", party.address());
+        }
     }
-    println!("{party}");
-    if std::io::stdout().is_terminal() {
-        eprintln!("the same party as an address, with a checksum that detects typing errors: {}", party.address());
-    }
+    ExitCode::SUCCESS
 }

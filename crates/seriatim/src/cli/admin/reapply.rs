@@ -10,7 +10,7 @@ use ::backup::{Repository, lost_changes};
 use ::node::backup::LostChanges;
 use bytes::Bytes;
 use clap::Args;
-use client::party_file::PartyFile;
+use client::party_file::{PartyFile, is_party_file};
 use ledger::identifier::canonical_bytes;
 use ledger::policy::SignedPolicyChange;
 use ledger::{Party, Sequence};
@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 use super::{AdminFailure, explained};
 use crate::cli::endpoints::{AdminConnection, Endpoints};
 use crate::cli::text::CommandOutput;
+use crate::cli::wallet::read_signed_change;
 
 /// Relay the changes of signing policies that a restore has undone. Safe to repeat
 ///
@@ -90,6 +91,9 @@ pub(super) async fn run(
 
 fn changes_in(path: &Path) -> Result<Vec<SignedPolicyChange>, Problem> {
     let invalid = |why: &dyn Display| Problem::new(ProblemKind::BadRequest, format!("{}: {why:#}", path.display()));
+    if path.is_file() && !is_party_file(path) {
+        return read_signed_change(path).map(|signed| vec![signed]).map_err(|fault| invalid(&fault));
+    }
     if !path.is_dir() {
         return PartyFile::load(path).map(|file| file.changes).map_err(|fault| invalid(&fault));
     }

@@ -4,11 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use client::party_file::KeySource;
 use client::{DecimalAmount, ReferenceForms};
 use ledger::note::{AssetName, DECIMALS_MAX};
 use ledger::{Symbol, TermsId, TransactionId};
 
-use super::{settle, swap};
+use super::policy::{PolicyCommand, PolicyEdit, RotateArguments};
+use super::request::RequestCommand;
+use super::settle;
+use super::swap::SwapCommand;
 use crate::cli::endpoints::NamedEndpoints;
 use crate::cli::typed;
 
@@ -44,9 +48,18 @@ decimals.
 Interrupting a command does not cancel a transaction that it has submitted. Use --reference, so that
 you can safely run the command again.")]
 pub(crate) struct WalletArguments {
-    /// File with the party's private key
+    /// The party's key file or party file. After a rotation, NAME.key stands for the keys that NAME.party lists
     #[arg(long, env = "SERIATIM_KEY", value_name = "FILE", default_value = "wallet.key", global = true)]
     pub(super) key: PathBuf,
+    /// An additional key for this command: a key file or a PKCS#11 URI. Can be repeated
+    #[arg(long, value_name = "KEY", global = true)]
+    pub(super) sign_with: Vec<KeySource>,
+    /// Instead of submitting, write a request file for officers to sign on their own machines (see `request`)
+    #[arg(long, value_name = "FILE", global = true)]
+    pub(super) prepare: Option<PathBuf>,
+    /// How long a prepared transaction stays valid [default: 12h, or the ledger's maximum if that is shorter]
+    #[arg(long, value_name = "TIME", value_parser = typed::expiry, global = true)]
+    pub(super) submit_within: Option<Duration>,
     /// Address book file with the names of parties and assets [default: address-book.toml next to the key file]
     #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE", global = true)]
     pub(super) address_book: Option<PathBuf>,
@@ -56,8 +69,11 @@ pub(crate) struct WalletArguments {
     #[arg(long, global = true)]
     pub(super) json: bool,
     /// Treat an amount without a decimal point as minor units without asking for confirmation
-    #[arg(long, visible_alias = "yes", global = true)]
+    #[arg(long, global = true)]
     pub(super) minor_units: bool,
+    /// Sign a request without asking for confirmation. Implies --minor-units
+    #[arg(long, global = true)]
+    pub(super) yes: bool,
     #[command(subcommand)]
     pub(super) command: WalletCommand,
 }
@@ -65,19 +81,55 @@ pub(crate) struct WalletArguments {
 impl WalletArguments {
     /// Whether the command submits a transaction and prints its outcome. `settle` reports on a whole file instead.
     pub(crate) const fn submits_transaction(&self) -> bool {
+        self.command.signs_alone()
+            || self.command.signs_policy_change()
+            || matches!(
+                self.command,
+                WalletCommand::Expire { .. }
+                    | WalletCommand::Swap(SwapCommand::Submit { .. })
+                    | WalletCommand::Request(RequestCommand::Submit { .. })
+                    | WalletCommand::Policy(PolicyCommand::Change(PolicyEdit::Complete { .. }))
+            )
+    }
+
+    /// Refuses the options of a request where they would be ignored.
+    pub(super) fn check_prepare(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.prepare.is_none() || self.command.signs_transaction() || self.command.signs_policy_change(),
+            "this command cannot be prepared, and did nothing: --prepare is for commands that sign one transaction or \
+             policy change"
+        );
+        anyhow::ensure!(
+            self.submit_within.is_none() || (self.prepare.is_some() && self.command.signs_alone()),
+            "--submit-within requires --prepare, and does not apply to policy changes or offers: omit it"
+        );
+        Ok(())
+    }
+}
+
+impl WalletCommand {
+    /// Whether the command needs the party's spend quorum for one transaction.
+    pub(super) const fn signs_transaction(&self) -> bool {
+        self.signs_alone() || matches!(self, Self::Swap(SwapCommand::Countersign(_) | SwapCommand::Submit { .. }))
+    }
+
+    const fn signs_alone(&self) -> bool {
         matches!(
-            self.command,
-            WalletCommand::Issue { .. }
-                | WalletCommand::Describe { .. }
-                | WalletCommand::Redeem { .. }
-                | WalletCommand::Transfer { .. }
-                | WalletCommand::Propose { .. }
-                | WalletCommand::Accept { .. }
-                | WalletCommand::Reject { .. }
-                | WalletCommand::Withdraw { .. }
-                | WalletCommand::Expire { .. }
-                | WalletCommand::Swap(swap::SwapCommand::Submit { .. })
+            self,
+            Self::Issue { .. }
+                | Self::Describe { .. }
+                | Self::Redeem { .. }
+                | Self::Transfer { .. }
+                | Self::Propose { .. }
+                | Self::Accept { .. }
+                | Self::Reject { .. }
+                | Self::Withdraw { .. }
         )
+    }
+
+    const fn signs_policy_change(&self) -> bool {
+        use PolicyEdit::{Recover, Set, Veto};
+        matches!(self, Self::Rotate(_) | Self::Policy(PolicyCommand::Change(Set(_) | Recover { .. } | Veto)))
     }
 }
 
@@ -100,13 +152,13 @@ pub(super) struct ReferenceOption {
 pub(super) enum WalletCommand {
     /// Create a key in the key file, which must not exist yet
     Keygen(PartyFormat),
-    /// Print this party's public key
+    /// Print this party's id, which is its first public key and never changes
     #[command(alias = "address")]
     Party(PartyFormat),
     /// Print a read credential, which lets its holder read this party's data on a private ledger until it expires
     ///
     /// Give the credential to a desk (POST /v1/passes), or send it to a node in the Seriatim-Pass header. It cannot
-    /// move funds and cannot be revoked. The wallet's own commands do not need one.
+    /// move funds, and only a change of the party's policy revokes it. The wallet's own commands do not need one.
     Pass {
         /// How long the credential is valid, at most 24h
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::typed::expiry)]
@@ -182,8 +234,9 @@ pub(super) enum WalletCommand {
         /// Asset that this party receives
         receive_asset: String,
         /// Time until the proposal expires and can no longer settle, such as 2min; a number without a unit means seconds
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = typed::expiry)]
-        expires_in: Duration,
+        /// [default: 1h, counted from the request's expiry with --prepare]
+        #[arg(long, value_name = "TIME", value_parser = typed::expiry)]
+        expires_in: Option<Duration>,
         #[command(flatten)]
         given: ReferenceOption,
     },
@@ -213,9 +266,17 @@ pub(super) enum WalletCommand {
         terms: TermsId,
     },
     #[command(flatten)]
-    Swap(swap::SwapCommand),
+    Swap(SwapCommand),
     /// Settle the trades or payments in a CSV, spreadsheet or ISO 20022 file
     Settle(settle::SettleArguments),
+    /// Replace this party's key with a new one, keeping its id and holdings
+    Rotate(RotateArguments),
+    /// Show or change the keys that act for a party: m-of-n signing, recovery keys and read-only keys
+    #[command(subcommand)]
+    Policy(PolicyCommand),
+    /// Review, sign and submit a request file written by --prepare
+    #[command(subcommand)]
+    Request(RequestCommand),
     /// Print every retained transaction that changed this party's holdings, oldest first
     History,
     /// Look up a payment or terms by reference

@@ -11,6 +11,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::history;
+use super::policy::UnknownChange;
 
 /// How long an interrupted command may take to print its result. Its output may be a full pipe.
 const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,6 +25,7 @@ enum WriteStage {
     #[default]
     Preparing,
     Submitted(Unresolved),
+    ChangingPolicy,
     /// The command prints its own result.
     Finished,
 }
@@ -49,6 +51,11 @@ impl WriteProgress {
         *self.stage() = WriteStage::Submitted(token.clone());
     }
 
+    /// Must be called before a policy change is sent.
+    pub(super) fn changing_policy(&self) {
+        *self.stage() = WriteStage::ChangingPolicy;
+    }
+
     /// Must be called before the result is printed.
     pub(super) fn finish(&self) {
         *self.stage() = WriteStage::Finished;
@@ -66,6 +73,10 @@ impl WriteProgress {
             WriteStage::Preparing => {
                 let text = "the command was interrupted before it submitted its transaction";
                 (json!({ "outcome": "failed", "detail": { "message": text, "effect": "none" } }), text.to_owned())
+            }
+            WriteStage::ChangingPolicy => {
+                let text = format!("the command was interrupted: {UnknownChange}");
+                (json!({ "outcome": "unknown", "detail": { "message": text, "effect": "unknown" } }), text)
             }
             WriteStage::Submitted(token) => {
                 let problem = Problem::new(ProblemKind::OutcomeUnknown, "the command was interrupted");

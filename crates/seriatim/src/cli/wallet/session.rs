@@ -1,29 +1,40 @@
 //! The commands that act with a party's key.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use client::{
-    Account, AccountFault, AddressBook, Client, Consistency, DecimalAmount, Key, NameFault, Outcome, Proposal, Total,
-    with_decimals,
+    Account, AccountFault, AddressBook, Client, Consistency, DecimalAmount, NameFault, Outcome, Proposal, Signer,
+    Total, with_decimals,
 };
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Contract, Leg, LogTime, Party, Quantity, SettlementReference, Terms, TermsId};
+use ledger::{AssetType, Command, Contract, Leg, LogTime, Party, Quantity, SettlementReference, Terms, TermsId};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::arguments::{ReferenceOption, WalletCommand};
 use super::interruption::{WriteProgress, unknown_detail, unknown_text};
+use super::keyring::Keyring;
+use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, lookups, proposals};
 use crate::cli::naming::{Naming, description};
+
+/// How long a proposal stays open by default, in milliseconds.
+const PROPOSAL_VALIDITY_MS: u64 = 3_600_000;
 
 /// Runs the commands that need a party's key.
 pub(super) struct WalletSession {
     pub(super) client: Client,
-    pub(super) key: Key,
+    pub(super) keys: Keyring,
+    /// The request file to write instead of signing and submitting.
+    pub(super) prepare: Option<PathBuf>,
+    /// Takes the place of the keys while a request is prepared.
+    pub(super) recorder: Arc<RecordingSigner>,
+    pub(super) skips_prompts: bool,
     pub(super) book: AddressBook,
     pub(super) json: bool,
     pub(super) progress: WriteProgress,
@@ -35,6 +46,18 @@ pub(super) struct WalletSession {
 
 impl WalletSession {
     pub(super) async fn run(self, command: WalletCommand) -> anyhow::Result<ExitCode> {
+        if command.signs_transaction() && self.prepare.is_none() {
+            self.keys.require_spend_quorum()?;
+        }
+        self.keys.check_reader()?;
+        let ended = Box::pin(self.execute(command)).await;
+        match self.recorder.recorded() {
+            bodies if bodies.is_empty() => ended,
+            bodies => self.request(RequestedOperation::Transactions(bodies)).await,
+        }
+    }
+
+    async fn execute(&self, command: WalletCommand) -> anyhow::Result<ExitCode> {
         match command {
             WalletCommand::Keygen(_)
             | WalletCommand::Party(_)
@@ -44,11 +67,14 @@ impl WalletSession {
             | WalletCommand::Transaction { .. }
             | WalletCommand::Terms { .. }
             | WalletCommand::Settle(_)
+            | WalletCommand::Rotate(_)
+            | WalletCommand::Policy(_)
+            | WalletCommand::Request(_)
             | WalletCommand::Proof { .. }
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
             WalletCommand::Balance => self.balance().await,
             WalletCommand::Issue { symbol, quantity, to, given } => {
-                let to = to.map(|to| self.book.party(&to)).transpose()?.unwrap_or(self.key.party());
+                let to = to.map(|to| self.book.party(&to)).transpose()?.unwrap_or(self.keys.party());
                 let account = self.account_with(given).await?;
                 let quantity = self.quantity(&quantity, &account.asset(symbol)).await?;
                 self.print_outcome(&account.issue(symbol, to, quantity).await?, None)
@@ -72,10 +98,7 @@ impl WalletSession {
                 self.print_outcome(&redeemed.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
             }
             WalletCommand::Transfer { to, quantity, asset, given } => {
-                let (to, asset, account) =
-                    (self.book.party(&to)?, self.asset(&asset)?, self.account_with(given).await?);
-                let paid = account.transfer(to, asset, self.quantity(&quantity, &asset).await?).await;
-                self.print_outcome(&paid.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
+                self.transfer(self.book.party(&to)?, &quantity, self.asset(&asset)?, given).await
             }
             WalletCommand::Propose { with, pay, pay_asset, receive, receive_asset, expires_in, given } => {
                 let (with, paid, wanted) =
@@ -84,7 +107,7 @@ impl WalletSession {
                 let wanted = (wanted, self.quantity(&receive, &wanted).await?);
                 self.propose(with, paid, wanted, expires_in, given).await
             }
-            WalletCommand::Proposals => proposals::list(&self.client, &self.book, self.key.party(), self.json).await,
+            WalletCommand::Proposals => proposals::list(&self.client, &self.book, self.keys.party(), self.json).await,
             WalletCommand::Accept { terms, given } => {
                 let (account, proposal) = (self.account_with(given).await?, self.proposal(&terms).await?);
                 let own = proposal.terms.legs.iter().filter(|leg| leg.payer == account.party());
@@ -111,7 +134,8 @@ impl WalletSession {
     }
 
     pub(super) async fn account(&self) -> anyhow::Result<Account> {
-        let (account, progress) = (Account::open(&self.client, self.key.clone()).await?, self.progress.clone());
+        let signer: Arc<dyn Signer> = if self.prepare.is_some() { self.recorder.clone() } else { self.keys.signer() };
+        let (account, progress) = (Account::open_for(&self.client, signer).await?, self.progress.clone());
         Ok(account.on_submit(move |token| progress.submitting(token)))
     }
 
@@ -127,7 +151,7 @@ impl WalletSession {
     /// The reference for a new operation. Fails if the party has used it in any of its forms.
     pub(super) async fn new_reference(&self, given: ReferenceOption) -> anyhow::Result<Option<SettlementReference>> {
         let Some(reference) = given.reference else { return Ok(None) };
-        let status = client::idempotency::find(&self.client, &self.key.party(), &reference).await?;
+        let status = client::idempotency::find(&self.client, &self.keys.party(), &reference).await?;
         if let Some((event, _)) = status.found {
             return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
         }
@@ -141,7 +165,7 @@ impl WalletSession {
     /// Reads `SYMBOL@ISSUER`, a symbol of the address book, or else the symbol of an asset that this party issues.
     pub(super) fn asset(&self, text: &str) -> Result<AssetType, NameFault> {
         match self.book.asset(text) {
-            Err(NameFault::NoIssuer(symbol)) => Ok(AssetType { symbol, issuer: self.key.party() }),
+            Err(NameFault::NoIssuer(symbol)) => Ok(AssetType { symbol, issuer: self.keys.party() }),
             asset => asset,
         }
     }
@@ -180,16 +204,15 @@ impl WalletSession {
                 }
             }
         };
-        if !found.terms.names(&self.key.party()) {
+        if !found.terms.names(&self.keys.party()) {
             bail!("terms {terms} do not involve this party: check that --key is the right file");
         }
         Ok(found)
     }
 
     async fn balance(&self) -> anyhow::Result<ExitCode> {
-        self.client.read_for(std::sync::Arc::new(self.key.clone()));
         let mut held = std::collections::BTreeMap::<AssetType, (Total, Total, usize)>::new();
-        for output in self.client.all_holdings(&self.key.party()).await? {
+        for output in self.client.all_holdings(&self.keys.party()).await? {
             let (free, allocated, positions) = held.entry(output.contract.asset()).or_default();
             match output.contract {
                 Contract::Position(position) => {
@@ -225,15 +248,38 @@ impl WalletSession {
         Ok(ExitCode::SUCCESS)
     }
 
+    async fn transfer(
+        &self,
+        to: Party,
+        amount: &DecimalAmount,
+        asset: AssetType,
+        given: ReferenceOption,
+    ) -> anyhow::Result<ExitCode> {
+        let (reference, account) = (self.new_reference(given).await?, self.account().await?);
+        let (from, quantity, wallet) = (account.party(), self.quantity(amount, &asset).await?, account.wallet());
+        // A command names no inputs, so other payments cannot invalidate it while it waits for signatures.
+        if self.prepare.is_some()
+            && wallet.balance(&from, &asset).free >= quantity
+            && wallet.positions(&from, &asset).len() <= self.client.cluster().await?.limits.command_inputs_max
+        {
+            let command = Command::Transfer { asset, from, to, quantity };
+            let prepared = self.client.prepare_command(command, reference.map(|reference| (from, reference))).await?;
+            return self.request(RequestedOperation::Transactions(vec![prepared.body().clone()])).await;
+        }
+        let account = reference.into_iter().fold(account, |account, reference| account.with_reference(reference));
+        let paid = account.transfer(to, asset, quantity).await;
+        self.print_outcome(&paid.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
+    }
+
     async fn propose(
         &self,
         with: Party,
         paid: (AssetType, Quantity),
         wanted: (AssetType, Quantity),
-        expires_in: Duration,
+        expires_in: Option<Duration>,
         given: ReferenceOption,
     ) -> anyhow::Result<ExitCode> {
-        if expires_in.is_zero() {
+        if expires_in == Some(Duration::ZERO) {
             bail!("--expires-in 0: the proposal would expire at once and could never settle");
         }
         let account = self.account_with(given.clone()).await?;
@@ -246,8 +292,14 @@ impl WalletSession {
             Some(reference) => Terms::referenced(legs, &account.party(), reference.plain()),
             None => Terms { legs, nonce: self.client.nonce() },
         };
-        let expires_in = u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX);
-        let proposed = account.propose(&terms, self.client.now().plus_millis(expires_in)).await;
+        let expires_at = match expires_in {
+            Some(time) => self.client.now().plus_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            None if self.prepare.is_some() => {
+                self.client.context().await?.valid_until.plus_millis(PROPOSAL_VALIDITY_MS)
+            }
+            None => self.client.now().plus_millis(PROPOSAL_VALIDITY_MS),
+        };
+        let proposed = account.propose(&terms, expires_at).await;
         let (outcome, _) = proposed.map_err(|fault| explain_shortage(&account, &[paid.0], fault))?;
         if !self.json && outcome.is_committed() {
             println!("terms {}", terms.id());
@@ -257,7 +309,7 @@ impl WalletSession {
 
     /// Prints the party's changes, from the first batch that is kept to the newest one.
     async fn history(&self) -> anyhow::Result<ExitCode> {
-        let (first, changes) = history::read(&self.client, self.key.party()).await?;
+        let (first, changes) = history::read(&self.client, self.keys.party()).await?;
         if first > 1 {
             eprintln!("history before batch {first} was pruned, so earlier transactions are not listed");
         }

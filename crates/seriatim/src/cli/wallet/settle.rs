@@ -1,4 +1,4 @@
-//! `seriatim wallet settle`: carries out a file of trades with a desk's engine in this process, which has the one key.
+//! `seriatim wallet settle`: carries out a file of trades with a desk's engine in this process, which has one party's keys.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +13,8 @@ use ::desk::LineReportView;
 use anyhow::{Context, anyhow, bail};
 use bytes::{Bytes, BytesMut};
 use clap::Args;
-use client::{AddressBook, Client, Consistency, Key, Signer};
+use client::party_file::PartyFile;
+use client::{AddressBook, Client, Consistency, Signer};
 use desk_engine::{
     DateOrder, DecimalMark, DeskDisk, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileRun, KeyFolder,
     KeyOwner, KeyService, LineReport, LineStatus, LocalDisk, Mappings, SavedMapping, SpooledFile, StrategyChoice,
@@ -22,6 +23,7 @@ use futures::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::task::spawn_blocking;
 
+use super::keyring::Keyring;
 use super::questions::{ask, printable, question_text};
 use crate::cli::output::refuse_key_file;
 use crate::cli::progress;
@@ -101,7 +103,7 @@ pub(super) struct SettleArguments {
 /// What the wallet's own options say.
 pub(super) struct SettlingWallet {
     pub(super) client: Client,
-    pub(super) key: Key,
+    pub(super) keys: Keyring,
     pub(super) key_file: PathBuf,
     pub(super) address_book: PathBuf,
     pub(super) json: bool,
@@ -111,6 +113,7 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
     if wallet.json && arguments.output.as_deref().is_some_and(is_standard_stream) {
         bail!("--json and `--output -` both write to standard output: pass a file name to --output");
     }
+    wallet.keys.require_spend_quorum().context("`settle` needs a quorum on this machine, and cannot be prepared")?;
     let input = open_input(&arguments.file)?;
     if let Some(output) = arguments.output.as_deref().filter(|path| !is_standard_stream(path)) {
         check_output(output, &input, &wallet)?;
@@ -209,17 +212,21 @@ fn chunks(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
 }
 
 fn engine_options(wallet: &SettlingWallet, new_journal: bool) -> anyhow::Result<EngineOptions> {
-    let mut data_dir = wallet.key_file.clone().into_os_string();
+    // NAME.party shares the journal of NAME.key
+    let key_file = &wallet.key_file;
+    let key_file =
+        if PartyFile::beside(key_file) == *key_file { key_file.with_extension("key") } else { key_file.clone() };
+    let mut data_dir = key_file.into_os_string();
     data_dir.push(".desk");
     let data_dir = PathBuf::from(data_dir);
     // the party keeps its name in the address book; else it is named after its key's file, if that name is free
-    let (book, party) = (AddressBook::load(&wallet.address_book)?, wallet.key.party());
+    let (book, party) = (AddressBook::load(&wallet.address_book)?, wallet.keys.party());
     let stem = wallet.key_file.file_stem().and_then(|stem| KeyFolder::name_of(&stem.to_string_lossy()).ok());
     let name = book.name_of(&party).map(str::to_owned).or(stem.filter(|stem| book.party(stem).is_err()));
     let name = name.unwrap_or_else(|| format!("key-{party}").chars().take("key-".len() + 16).collect());
     Ok(EngineOptions {
         disk: Arc::new(LocalDisk),
-        keys: Arc::new(OnlyKey { name, key: wallet.key.clone() }),
+        keys: Arc::new(OnlyParty::new(name, &wallet.keys)),
         address_book: wallet.address_book.clone(),
         strategies: StrategyChoice { usual: STRATEGY.parse()?, by_asset: Vec::new() },
         data_dir,
@@ -228,15 +235,29 @@ fn engine_options(wallet: &SettlingWallet, new_journal: bool) -> anyhow::Result<
 }
 
 #[derive(Debug)]
-struct OnlyKey {
+struct OnlyParty {
     name: String,
-    key: Key,
+    signer: Arc<dyn Signer>,
+    /// Takes the place of the signer if the party has a party file or a policy.
+    file: Option<PartyFile>,
 }
 
-impl KeyService for OnlyKey {
+impl OnlyParty {
+    fn new(name: String, keys: &Keyring) -> Self {
+        let mut file = keys.party_file();
+        file.keys = keys.matching(|_| true).into_iter().map(|key| key.source).collect();
+        let uses_file = keys.stored_path().is_some() || keys.status.policy().is_some();
+        Self { name, signer: keys.signer(), file: uses_file.then_some(file) }
+    }
+}
+
+impl KeyService for OnlyParty {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
-        let signer: Arc<dyn Signer> = Arc::new(self.key.clone());
-        Ok(BTreeMap::from([(self.name.clone(), signer)]))
+        Ok(BTreeMap::from_iter(self.file.is_none().then(|| (self.name.clone(), Arc::clone(&self.signer)))))
+    }
+
+    fn party_files(&self) -> Result<BTreeMap<String, Result<PartyFile, DeskFault>>, DeskFault> {
+        Ok(self.file.iter().map(|file| (self.name.clone(), Ok(file.clone()))).collect())
     }
 
     fn create(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
@@ -252,7 +273,7 @@ async fn begin(
     wallet: &SettlingWallet,
 ) -> anyhow::Result<FileRun> {
     let (files, json) = (engine.files(), wallet.json);
-    let mut options = FileOptions { party: Some(wallet.key.party().address()), ..arguments.options()? };
+    let mut options = FileOptions { party: Some(wallet.keys.party().address()), ..arguments.options()? };
     let save_as =
         arguments.save_mapping.as_deref().map(|name| SavedMapping::valid_name("save-mapping", name)).transpose()?;
     let disk: Arc<dyn DeskDisk> = Arc::new(LocalDisk);

@@ -13,13 +13,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use client::{Claim, Context, DecimalAmount, SwapAcceptance, SwapFault, SwapOffer, SwapShare};
+use client::{Claim, Consistency, Context, DecimalAmount, Prepared, SwapAcceptance, SwapFault, SwapOffer, SwapShare};
+use ledger::policy::{Authorization, AuthorizationFault, KeySignatures};
 use ledger::{Leg, Rejection, SettlementReference, Terms};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use super::arguments::ReferenceOption;
+use super::armor::is_taken;
 use super::history;
+use super::request::{RequestedOperation, SigningRequest};
 use super::session::{WalletSession, confirm, explain_shortage};
 use crate::cli::naming::Naming;
 use arguments::{CountersignArguments, ExpectOption, OfferArguments};
@@ -52,7 +55,7 @@ impl WalletSession {
 
     async fn offer(&self, arguments: OfferArguments) -> anyhow::Result<ExitCode> {
         let OfferArguments { with, pay, pay_asset, receive, receive_asset, output, expires_in, given } = arguments;
-        let (party, context) = (self.key.party(), self.client.context().await?);
+        let (party, context) = (self.keys.party(), self.client.context().await?);
         let own = self.legs(&with, (&pay, &pay_asset), (&receive, &receive_asset)).await?;
         ensure!(own.pays.receiver != party, "{with} is this party itself: is --key the right file?");
         ensure!(
@@ -88,18 +91,43 @@ impl WalletSession {
         }
         let share = self.share(&own, given).await?;
         let context = Context { valid_until: self.client.now().plus_millis(validity), ..context };
-        let signed = SignedOffer::new(SwapOffer::new(&context, terms, share)?, &self.key);
+        let signed = self.sign_offer(SwapOffer::new(&context, terms, share)?).await?;
         signed.write(&output)?;
         self.show(&signed.offer, &own).await?;
         self.print_written("offered", &signed.offer, &output, None);
         Ok(ExitCode::SUCCESS)
     }
 
+    /// Signs with the available spend keys. An offer binds nobody, so one key is enough.
+    async fn sign_offer(&self, offer: SwapOffer) -> anyhow::Result<SignedOffer> {
+        let (policy, spend) = (self.keys.status.id(), self.keys.policy().spend);
+        let mut signatures = KeySignatures::new();
+        for key in self.keys.matching(|key| spend.keys.contains(key)).iter().take(spend.threshold.into()) {
+            signatures.insert(key.public(), key.sign(SignedOffer::message(&offer, policy)).await?);
+        }
+        self.keys.require_reader()?;
+        let first = *signatures.values().next().context("an offer needs one spend key: pass it with --sign-with")?;
+        let signature = policy.map_or(Authorization::FoundingKey(first), |id| Authorization::Policy { id, signatures });
+        Ok(SignedOffer { offer, signature })
+    }
+
+    /// Fails unless current spend keys of the offering party signed the offer. Returns whether they form a quorum.
+    async fn check_offer_keys(&self, signed: &SignedOffer) -> anyhow::Result<bool> {
+        let status = self.client.policy(&signed.offer.party(), Consistency::Linearizable).await?;
+        match signed.signature.check(status.id().as_ref().zip(status.policy())) {
+            Ok(()) => Ok(true),
+            Err(AuthorizationFault::ShortQuorum(_)) => Ok(false),
+            Err(_) => bail!(SwapFault::NotAsAgreed(
+                "the offer is not signed by the offering party's current keys, so that party must run `offer` again"
+            )),
+        }
+    }
+
     async fn countersign(&self, arguments: CountersignArguments) -> anyhow::Result<ExitCode> {
         let CountersignArguments { offer: file, output, expected, expires_within, given } = arguments;
         let (signed, context) = (SignedOffer::read(&file)?, self.client.context().await?);
         let (offer, valid_until) = (&signed.offer, signed.offer.valid_until());
-        if offer.check(&context)? != self.key.party() {
+        if offer.check(&context)? != self.keys.party() {
             bail!("the offer is not addressed to this party: check that --key is the right file");
         }
         let own = self.own_legs(offer)?;
@@ -109,6 +137,7 @@ impl WalletSession {
             return Ok(outcome::print_settled(offer.terms(), &transaction, self.json));
         }
         self.expect_unexpired(offer)?;
+        self.check_offer_keys(&signed).await?;
         let latest = self.client.now().plus_millis(millis(expires_within).saturating_add(CLOCK_SKEW_MS_MAX));
         if valid_until > latest {
             let fault = anyhow::Error::new(SwapFault::ValidTooLong { valid_until, latest });
@@ -117,51 +146,95 @@ impl WalletSession {
                 history::time(valid_until)
             )));
         }
-        // an acceptance that can settle for longer than the new one must stay, because `outcome` needs it
-        let is_replaced = |earlier: &AcceptedOffer| {
-            earlier.signed.offer.terms() == offer.terms() && earlier.signed.offer.valid_until() <= valid_until
-        };
-        let given = match is_taken(&output).then(|| AcceptedOffer::read(&output).ok().filter(is_replaced)) {
-            Some(Some(earlier)) => keep_reference(given, earlier.reference_of(&self.key.party()), &output)?,
-            Some(None) => {
-                bail!("{} already exists and is not an acceptance of this offer: choose another file", output.display())
-            }
+        let given = match earlier_acceptance(&output, offer)? {
+            Some(earlier) => keep_reference(given, earlier.reference_of(&self.keys.party()), &output)?,
             None => given,
         };
-        if !is_expected {
+        if !is_expected && self.prepare.is_none() {
             self.ask(&own).await?;
         }
         let share = self.share(&own, given).await?;
         // a nonce that a repeated command finds again
         let prepared = offer.complete(&Context { nonce: offer.terms().nonce, ..context }, offer.terms(), &share)?;
-        let acceptance = SwapAcceptance::new(&prepared.sign(&self.key)?, &self.key.party())?;
-        if let Some(ended) = outcome::print_if_ended(&self.client, offer.terms(), &acceptance, self.json).await? {
+        if self.prepare.is_some() {
+            return self.request(RequestedOperation::Countersign(prepared.body().clone().into(), signed.text())).await;
+        }
+        let prepared = self.client.sign_with(&*self.keys.signer(), prepared).await?;
+        self.write_acceptance(signed, SwapAcceptance::new(&prepared, &self.keys.party())?, &output).await
+    }
+
+    /// Finishes `countersign` with the transaction that officers have signed.
+    pub(super) async fn countersign_requested(
+        &self,
+        offer: &str,
+        prepared: &Prepared,
+        output: &Path,
+    ) -> anyhow::Result<ExitCode> {
+        self.keys.check_reader()?;
+        let (signed, acceptance) = (SignedOffer::parse(offer)?, SwapAcceptance::new(prepared, &self.keys.party())?);
+        signed.offer.verify(&self.client.context().await?, &acceptance)?;
+        earlier_acceptance(output, &signed.offer)?;
+        self.write_acceptance(signed, acceptance, output).await
+    }
+
+    async fn write_acceptance(
+        &self,
+        signed: SignedOffer,
+        acceptance: SwapAcceptance,
+        output: &Path,
+    ) -> anyhow::Result<ExitCode> {
+        if let Some(ended) = outcome::print_if_ended(&self.client, signed.offer.terms(), &acceptance, self.json).await?
+        {
             return Ok(ended);
         }
         let accepted = AcceptedOffer { signed, acceptance };
-        accepted.write(&output)?;
-        self.print_written("countersigned", &accepted.signed.offer, &output, Some(&accepted.acceptance));
+        accepted.write(output)?;
+        self.print_written("countersigned", &accepted.signed.offer, output, Some(&accepted.acceptance));
         Ok(ExitCode::SUCCESS)
     }
 
     async fn submit(&self, file: &Path, expected: &ExpectOption) -> anyhow::Result<ExitCode> {
-        let AcceptedOffer { signed: SignedOffer { offer, .. }, acceptance } = AcceptedOffer::read(file)?;
-        if offer.party() != self.key.party() {
+        let accepted = AcceptedOffer::read(file)?;
+        let (offer, acceptance) = (&accepted.signed.offer, &accepted.acceptance);
+        if offer.party() != self.keys.party() {
             bail!(
                 "only the party that made the offer can submit it: check that --key is the right file. To see \
                  the swap's status, run `seriatim wallet outcome {}`",
                 file.display()
             );
         }
-        let prepared = offer.verify(&self.client.context().await?, &acceptance)?;
-        let own = self.own_legs(&offer)?;
-        self.show(&offer, &own).await?;
-        self.check_expected(expected, &own).await?;
-        if let Some(ended) = outcome::print_if_ended(&self.client, offer.terms(), &acceptance, self.json).await? {
+        let prepared = offer.verify(&self.client.context().await?, acceptance)?;
+        let own = self.own_legs(offer)?;
+        self.show(offer, &own).await?;
+        let is_expected = self.check_expected(expected, &own).await?;
+        if let Some(ended) = outcome::print_if_ended(&self.client, offer.terms(), acceptance, self.json).await? {
             return Ok(ended);
         }
-        self.expect_unexpired(&offer)?;
-        let signed = prepared.sign(&self.key)?.finish()?;
+        self.expect_unexpired(offer)?;
+        // the client checks a founding key's signature only against a policy that it has read
+        self.client.policy(&own.pays.receiver, Consistency::Linearizable).await?;
+        self.client.check_acceptance(acceptance, &own.pays.receiver).await?;
+        let has_quorum = self.check_offer_keys(&accepted.signed).await?;
+        if self.prepare.is_some() {
+            return self.request(RequestedOperation::Swap(prepared.body().clone().into(), accepted.text())).await;
+        }
+        // one officer's offer must not obtain the whole quorum's signatures unseen
+        if !has_quorum && !is_expected {
+            self.ask(&own).await?;
+        }
+        self.submit_signed(offer, self.client.sign_with(&*self.keys.signer(), prepared).await?).await
+    }
+
+    /// Finishes `submit` with the signatures of a request.
+    pub(super) async fn submit_requested(&self, accepted: &str, request: &SigningRequest) -> anyhow::Result<ExitCode> {
+        self.keys.check_reader()?;
+        let AcceptedOffer { signed, acceptance } = AcceptedOffer::parse(accepted)?;
+        let prepared = signed.offer.verify(&self.client.context().await?, &acceptance)?;
+        self.submit_signed(&signed.offer, request.authorize(0, prepared)?).await
+    }
+
+    async fn submit_signed(&self, offer: &SwapOffer, prepared: Prepared) -> anyhow::Result<ExitCode> {
+        let signed = prepared.finish()?;
         self.progress.submitting(&signed.unresolved());
         let outcome = self.client.submit(&signed).await;
         // another acceptance of the same terms may have spent the inputs in the meantime
@@ -182,7 +255,7 @@ impl WalletSession {
         paid: (&DecimalAmount, &str),
         wanted: (&DecimalAmount, &str),
     ) -> anyhow::Result<OwnLegs> {
-        let (party, with) = (self.key.party(), self.book.party(with)?);
+        let (party, with) = (self.keys.party(), self.book.party(with)?);
         let (asset, other) = (self.asset(paid.1)?, self.asset(wanted.1)?);
         Ok(OwnLegs {
             pays: Leg { payer: party, receiver: with, asset, quantity: self.quantity(paid.0, &asset).await? },
@@ -197,7 +270,7 @@ impl WalletSession {
 
     /// The swap in an offer, which has been checked to be between this party and one other.
     fn own_legs(&self, offer: &SwapOffer) -> Result<OwnLegs, SwapFault> {
-        let party = self.key.party();
+        let party = self.keys.party();
         match offer.terms().legs[..] {
             [pays, receives] | [receives, pays] if pays.payer == party && receives.receiver == party => {
                 Ok(OwnLegs { pays, receives })
@@ -305,6 +378,17 @@ impl WalletSession {
     }
 }
 
+/// The acceptance that writing this file would replace. Fails if the file has other content.
+fn earlier_acceptance(file: &Path, offer: &SwapOffer) -> anyhow::Result<Option<AcceptedOffer>> {
+    // an acceptance that can settle for longer than the new one must stay, because `outcome` needs it
+    let is_replaced = |earlier: &AcceptedOffer| {
+        earlier.signed.offer.terms() == offer.terms() && earlier.signed.offer.valid_until() <= offer.valid_until()
+    };
+    let refusal =
+        || format!("{} already exists and is not an acceptance of this offer: choose another file", file.display());
+    is_taken(file).then(|| AcceptedOffer::read(file).ok().filter(is_replaced).with_context(refusal)).transpose()
+}
+
 /// The reference with which a file is written again: the one that it has, even if it is not typed again. Without it, the same trade
 /// could settle once more in another way.
 fn keep_reference(
@@ -321,11 +405,6 @@ fn keep_reference(
         );
     }
     Ok(ReferenceOption { reference: earlier.cloned().map(Into::into) })
-}
-
-/// Whether writing this file would replace something.
-fn is_taken(file: &Path) -> bool {
-    file.symlink_metadata().is_ok_and(|found| !found.is_file() || found.len() > 0)
 }
 
 fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Result<u64> {

@@ -1,4 +1,4 @@
-//! The files of a swap: hexadecimal digits between two marker lines, so that they survive editors, and mails that quote and wrap.
+//! The files of a swap.
 //!
 //! A wallet keeps nothing between its commands. So the party that offers signs its offer, which comes back inside the acceptance.
 //! That signature tells the other party who offers, and the party itself that this is its offer. It is worth nothing on the ledger.
@@ -6,27 +6,26 @@
 use std::path::Path;
 
 use anyhow::Context;
-use client::{Key, SwapAcceptance, SwapFault, SwapOffer};
+use borsh::{BorshDeserialize, BorshSerialize};
+use client::{SwapAcceptance, SwapFault, SwapOffer};
 use ledger::identifier::{canonical_bytes, tagged_hash};
-use ledger::signature::{SignatureClaim, message};
-use ledger::{Note, Party, SettlementReference, Signature};
+use ledger::policy::{Authorization, PolicyId, PublicKey};
+use ledger::signature::message;
+use ledger::{Note, Party, SettlementReference};
 
-const VERSION: u8 = 1;
-const SIGNED_TAG: &[u8; 16] = b"seriatim offer..";
-const CHECKSUM_TAG: &[u8; 16] = b"seriatim swap...";
-const CHECKSUM_BYTES: usize = 4;
-/// Enough for the largest offer and acceptance in UTF-16, quoted in a mail.
-const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-const LINE_BYTES: usize = 32;
+use super::super::armor::{self, ACCEPTANCE, OFFER};
 
-const OFFER: &str = "OFFER";
-const ACCEPTANCE: &str = "ACCEPTANCE";
+/// The version of a file whose offer is signed by a founding key.
+const FOUNDING_VERSION: u8 = 1;
+/// The version of a file whose offer is signed by the keys of a policy.
+const POLICY_VERSION: u8 = 2;
 
-/// An offer with a valid signature of its party.
+/// An offer with valid signatures. Whether the keys currently sign for its party must be checked against the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SignedOffer {
     pub(super) offer: SwapOffer,
-    signature: Signature,
+    /// Signatures of [`Self::message`].
+    pub(super) signature: Authorization,
 }
 
 /// An offer and the answer to it.
@@ -37,41 +36,85 @@ pub(super) struct AcceptedOffer {
 }
 
 impl SignedOffer {
-    pub(super) fn new(offer: SwapOffer, key: &Key) -> Self {
-        Self { signature: key.signing_key().sign(&signed_message(&offer)), offer }
+    /// The message that the offering party signs, under its policy if it has one.
+    pub(super) fn message(offer: &SwapOffer, policy: Option<PolicyId>) -> [u8; 48] {
+        let (tag, policy) = match policy {
+            Some(policy) => (b"seriatim offer 2", canonical_bytes(&policy)),
+            None => (b"seriatim offer..", Vec::new()),
+        };
+        message(tag, &tagged_hash(tag, &[&offer.encode(), &policy]))
     }
 
     pub(super) fn read(file: &Path) -> anyhow::Result<Self> {
-        read(file, |text| Self::decode(parts(&content_of(text, OFFER)?)?))
+        read(file, Self::parse)
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, SwapFault> {
+        Self::decode(text, OFFER).map(|(signed, ())| signed)
     }
 
     pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
-        write(file, OFFER, &canonical_bytes(&self.encode()))
+        write(file, &self.text())
     }
 
-    fn encode(&self) -> (Vec<u8>, Signature) {
-        (self.offer.encode(), self.signature)
+    pub(super) fn text(&self) -> String {
+        self.encode(OFFER, &())
     }
 
-    fn decode((offer, signature): (Vec<u8>, Signature)) -> Result<Self, SwapFault> {
+    /// The text of a file in which `rest` follows the offer.
+    fn encode(&self, kind: &str, rest: &impl BorshSerialize) -> String {
+        let offer = self.offer.encode();
+        let (version, content) = match &self.signature {
+            Authorization::FoundingKey(signature) => (FOUNDING_VERSION, canonical_bytes(&(offer, signature, rest))),
+            Authorization::Policy { id, signatures } => {
+                (POLICY_VERSION, canonical_bytes(&(offer, id, signatures, rest)))
+            }
+        };
+        armor::encode(kind, version, &content)
+    }
+
+    fn decode<T: BorshDeserialize>(text: &str, kind: &str) -> Result<(Self, T), SwapFault> {
+        let (version, content) = armor::decode(text, kind, POLICY_VERSION).map_err(SwapFault::Unreadable)?;
+        let (offer, signature, rest): (Vec<u8>, _, T) = if version == FOUNDING_VERSION {
+            let (offer, signature, rest) = parts(&content)?;
+            (offer, Authorization::FoundingKey(signature), rest)
+        } else {
+            let (offer, id, signatures, rest) = parts(&content)?;
+            (offer, Authorization::Policy { id, signatures }, rest)
+        };
         let offer = SwapOffer::decode(&offer)?;
-        if !(SignatureClaim { signer: offer.party(), message: signed_message(&offer), signature }).holds() {
+        let is_signed = match &signature {
+            Authorization::FoundingKey(signature) => {
+                PublicKey::from(offer.party()).verifies(&Self::message(&offer, None), signature)
+            }
+            Authorization::Policy { id, signatures } => {
+                let message = Self::message(&offer, Some(*id));
+                !signatures.is_empty() && signatures.iter().all(|(key, signature)| key.verifies(&message, signature))
+            }
+        };
+        if !is_signed {
             return Err(SwapFault::NotAsAgreed("the offer is not signed by the offering party"));
         }
-        Ok(Self { offer, signature })
+        Ok((Self { offer, signature }, rest))
     }
 }
 
 impl AcceptedOffer {
     pub(super) fn read(file: &Path) -> anyhow::Result<Self> {
-        read(file, |text| {
-            let (offer, acceptance): (_, Vec<u8>) = parts(&content_of(text, ACCEPTANCE)?)?;
-            Ok(Self { signed: SignedOffer::decode(offer)?, acceptance: SwapAcceptance::decode(&acceptance)? })
-        })
+        read(file, Self::parse)
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, SwapFault> {
+        let (signed, acceptance) = SignedOffer::decode::<Vec<u8>>(text, ACCEPTANCE)?;
+        Ok(Self { signed, acceptance: SwapAcceptance::decode(&acceptance)? })
     }
 
     pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
-        write(file, ACCEPTANCE, &canonical_bytes(&(self.signed.encode(), self.acceptance.encode())))
+        write(file, &self.text())
+    }
+
+    pub(super) fn text(&self) -> String {
+        self.signed.encode(ACCEPTANCE, &self.acceptance.encode())
     }
 
     /// The reference that a party has given the swap.
@@ -83,91 +126,26 @@ impl AcceptedOffer {
     }
 }
 
-fn signed_message(offer: &SwapOffer) -> [u8; 48] {
-    message(SIGNED_TAG, &tagged_hash(SIGNED_TAG, &[&offer.encode()]))
-}
-
 fn read<T>(file: &Path, parse: impl FnOnce(&str) -> Result<T, SwapFault>) -> anyhow::Result<T> {
-    let parsed = || {
-        let found = std::fs::metadata(file)?;
-        if !found.is_file() || found.len() > FILE_BYTES_MAX {
-            return Err(unreadable("the path is not a regular file, or the file is larger than 4 MiB").into());
-        }
-        // the block itself is ASCII, whatever encoding the mail around it has
-        let lossy = |_| std::fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        anyhow::Ok(parse(&seams::files::read_text(file).or_else(lossy)?)?)
-    };
+    let parsed = || anyhow::Ok(parse(&armor::read(file)?.map_err(|why| SwapFault::Unreadable(why.to_owned()))?)?);
     parsed().with_context(|| format!("{} cannot be used", file.display()))
 }
 
-fn write(file: &Path, kind: &str, content: &[u8]) -> anyhow::Result<()> {
-    seams::files::replace(file, text_of(kind, content).as_bytes())
-        .with_context(|| format!("writing {}", file.display()))
+fn write(file: &Path, text: &str) -> anyhow::Result<()> {
+    seams::files::replace(file, text.as_bytes()).with_context(|| format!("writing {}", file.display()))
 }
 
-fn text_of(kind: &str, content: &[u8]) -> String {
-    let mut bytes = [&[VERSION], content].concat();
-    bytes.extend(checksum(&bytes));
-    let lines: Vec<String> = bytes.chunks(LINE_BYTES).map(hex::encode).collect();
-    format!("-----BEGIN SERIATIM {kind}-----\n{}\n-----END SERIATIM {kind}-----\n", lines.join("\n"))
-}
-
-/// The content between the marker lines of this kind. Text around them is not looked at.
-fn content_of(text: &str, kind: &str) -> Result<Vec<u8>, SwapFault> {
-    let is_decoration = |character: &char| character.is_whitespace() || ">=-–—\u{200b}\u{feff}".contains(*character);
-    let text: String =
-        text.chars().filter(|character| !is_decoration(character)).collect::<String>().to_ascii_uppercase();
-    let mut blocks = text.split(&format!("BEGINSERIATIM{kind}")).skip(1).collect::<Vec<_>>().into_iter();
-    let name = kind.to_ascii_lowercase();
-    let block = match (blocks.next(), blocks.next()) {
-        (Some(block), None) => block,
-        (Some(_), Some(_)) => return Err(unreadable(format!("the file contains more than one {name}: keep only one"))),
-        (None, _) if text.contains("BEGINSERIATIMOFFER") => {
-            return Err(unreadable("the file contains an offer, which the other party must `countersign` first"));
-        }
-        (None, _) if text.contains("BEGINSERIATIMACCEPTANCE") => {
-            return Err(unreadable("the file contains an acceptance: use it with `submit` or `outcome`"));
-        }
-        (None, _) => return Err(unreadable(format!("the file has no line BEGIN SERIATIM {kind}"))),
-    };
-    let Some((digits, _)) = block.split_once(&format!("ENDSERIATIM{kind}")) else {
-        return Err(unreadable(format!("the file is truncated: the line END SERIATIM {kind} is missing")));
-    };
-    if let Some(foreign) = digits.chars().find(|character| !character.is_ascii_hexdigit()) {
-        return Err(unreadable(format!(
-            "the {name} contains the character {foreign:?}, which is not a hexadecimal digit"
-        )));
-    }
-    let bytes = hex::decode(digits).unwrap_or_default();
-    match bytes.split_last_chunk().filter(|(content, sum)| checksum(content) == **sum) {
-        Some(([VERSION, content @ ..], _)) => Ok(content.to_vec()),
-        Some(([version, ..], _)) => Err(unreadable(format!(
-            "the file has format version {version}, but this binary supports only version {VERSION}"
-        ))),
-        Some(([], _)) | None => {
-            Err(unreadable(format!("the {name} is incomplete or corrupt: its checksum does not match")))
-        }
-    }
-}
-
-fn parts<T: borsh::BorshDeserialize>(content: &[u8]) -> Result<T, SwapFault> {
-    borsh::from_slice(content).map_err(|fault| unreadable(format!("the file was not written by a wallet: {fault}")))
-}
-
-fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    tagged_hash(CHECKSUM_TAG, &[bytes]).first_chunk().copied().unwrap_or_default()
-}
-
-fn unreadable(why: impl Into<String>) -> SwapFault {
-    SwapFault::Unreadable(why.into())
+fn parts<T: BorshDeserialize>(content: &[u8]) -> Result<T, SwapFault> {
+    borsh::from_slice(content)
+        .map_err(|fault| SwapFault::Unreadable(format!("the file was not written by a wallet: {fault}")))
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use client::SwapShare;
     use client::testkit::LocalLedger;
+    use client::{Key, SwapShare};
     use ledger::{AssetType, Leg, Quantity, Terms};
 
     use super::*;
@@ -184,39 +162,10 @@ mod tests {
         });
         let accepted = AcceptedOffer::read(&acceptance).unwrap();
         assert_eq!(SignedOffer::read(&offer).unwrap(), accepted.signed);
+        assert_eq!(vectors["offer_file"].as_str().unwrap().trim(), accepted.signed.text().trim());
+        assert_eq!(vectors["acceptance_file"].as_str().unwrap().trim(), accepted.text().trim());
         assert_eq!(vectors["swaps"][0]["offer"], hex::encode(accepted.signed.offer.encode()));
         assert_eq!(vectors["swaps"][0]["acceptance"], hex::encode(accepted.acceptance.encode()));
-    }
-
-    #[test]
-    fn a_file_survives_mail_or_names_its_damage() {
-        let content: Vec<u8> = (0..100).collect();
-        let text = text_of(OFFER, &content);
-        let quoted: String = text.lines().map(|line| format!("> > {line}\r\n")).collect();
-        for mangled in [
-            format!("Grüße,\n{quoted}\n-- \nAlice"),
-            text.replace('\n', " "),
-            text.replace('\n', "=\n\u{a0}"),
-            text.replace("-----", "—–"),
-            text.to_uppercase(),
-            text.to_lowercase(),
-            text_of(ACCEPTANCE, &[7]) + &quoted,
-        ] {
-            assert_eq!(content_of(&mangled, OFFER).unwrap(), content, "{mangled}");
-        }
-        for (mangled, why) in [
-            (String::new(), "no line BEGIN"),
-            (text.repeat(2), "more than one offer"),
-            (text_of(ACCEPTANCE, &content), "contains an acceptance"),
-            (text.lines().take(3).collect(), "truncated"),
-            (text.replacen("0a", "0b", 1), "checksum"),
-            (text.replacen("0a", "0", 1), "checksum"),
-            (text.replacen("0a", "Oa", 1), "the character 'O'"),
-            (text.replacen("0a", "\u{1b}a", 1), "'\\u{1b}'"),
-        ] {
-            let refused = content_of(&mangled, OFFER).unwrap_err().to_string();
-            assert!(refused.contains(why), "{why}: {refused}");
-        }
     }
 
     #[tokio::test]
@@ -232,7 +181,10 @@ mod tests {
         };
         let terms = Terms { legs: vec![leg(&alice, &bob), leg(&bob, &alice)], nonce: 1 };
         let offer = SwapOffer::new(&context, terms, SwapShare::new(alice.party(), [], Vec::new())).unwrap();
-        let read = |key| SignedOffer::decode(SignedOffer::new(offer.clone(), key).encode()).map(|signed| signed.offer);
+        let read = |key: &Key| {
+            let signature = Authorization::FoundingKey(key.signing_key().sign(&SignedOffer::message(&offer, None)));
+            SignedOffer::parse(&SignedOffer { offer: offer.clone(), signature }.text()).map(|signed| signed.offer)
+        };
         assert_eq!(read(&alice).unwrap(), offer);
         assert_eq!(read(&bob).unwrap_err().code(), 441);
     }

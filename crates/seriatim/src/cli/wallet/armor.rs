@@ -1,0 +1,121 @@
+//! The text form of the files that wallets exchange: hexadecimal digits between two marker lines, with a version and a checksum.
+//! It survives editors, and mail programs that quote and wrap.
+
+use std::io;
+use std::path::Path;
+
+use ledger::identifier::tagged_hash;
+
+pub(super) const OFFER: &str = "OFFER";
+pub(super) const ACCEPTANCE: &str = "ACCEPTANCE";
+pub(super) const REQUEST: &str = "REQUEST";
+
+/// What to do with each kind of file, if it is given to the wrong command.
+const USES: [(&str, &str); 3] = [
+    (OFFER, "an offer, which the other party must `countersign` first"),
+    (ACCEPTANCE, "an acceptance: use it with `submit` or `outcome`"),
+    (REQUEST, "a signing request: use it with `request sign` or `request submit`"),
+];
+const CHECKSUM_TAG: &[u8; 16] = b"seriatim swap...";
+const CHECKSUM_BYTES: usize = 4;
+/// Enough for the largest offer and acceptance in UTF-16, quoted in a mail.
+const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const LINE_BYTES: usize = 32;
+
+/// Reads a file's text. The inner error says why the path cannot be a file of this form.
+pub(super) fn read(file: &Path) -> io::Result<Result<String, &'static str>> {
+    let found = std::fs::metadata(file)?;
+    if !found.is_file() || found.len() > FILE_BYTES_MAX {
+        return Ok(Err("the path is not a regular file, or the file is larger than 4 MiB"));
+    }
+    // the block itself is ASCII, whatever encoding the mail around it has
+    let lossy = |_| std::fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    seams::files::read_text(file).or_else(lossy).map(Ok)
+}
+
+/// Whether writing this file would replace something.
+pub(super) fn is_taken(file: &Path) -> bool {
+    file.symlink_metadata().is_ok_and(|found| !found.is_file() || found.len() > 0)
+}
+
+pub(super) fn encode(kind: &str, version: u8, content: &[u8]) -> String {
+    let mut bytes = [&[version], content].concat();
+    bytes.extend(checksum(&bytes));
+    let lines: Vec<String> = bytes.chunks(LINE_BYTES).map(hex::encode).collect();
+    format!("-----BEGIN SERIATIM {kind}-----\n{}\n-----END SERIATIM {kind}-----\n", lines.join("\n"))
+}
+
+/// The version and the content between the marker lines of this kind. Text around them is ignored.
+pub(super) fn decode(text: &str, kind: &str, version_max: u8) -> Result<(u8, Vec<u8>), String> {
+    let is_decoration = |character: &char| character.is_whitespace() || ">=-–—\u{200b}\u{feff}".contains(*character);
+    let text: String =
+        text.chars().filter(|character| !is_decoration(character)).collect::<String>().to_ascii_uppercase();
+    let begin = |kind: &str| format!("BEGINSERIATIM{kind}");
+    let name = kind.to_ascii_lowercase();
+    let block = match text.split(&begin(kind)).skip(1).collect::<Vec<_>>()[..] {
+        [block] => block,
+        [] => {
+            return Err(match USES.iter().find(|(other, _)| text.contains(&begin(other))) {
+                Some((_, advice)) => format!("the file contains {advice}"),
+                None => format!("the file has no line BEGIN SERIATIM {kind}"),
+            });
+        }
+        _ => return Err(format!("the file contains more than one {name}: keep only one")),
+    };
+    let Some((digits, _)) = block.split_once(&format!("ENDSERIATIM{kind}")) else {
+        return Err(format!("the file is truncated: the line END SERIATIM {kind} is missing"));
+    };
+    if let Some(foreign) = digits.chars().find(|character| !character.is_ascii_hexdigit()) {
+        return Err(format!("the {name} contains the character {foreign:?}, which is not a hexadecimal digit"));
+    }
+    let bytes = hex::decode(digits).unwrap_or_default();
+    match bytes.split_last_chunk().filter(|(content, sum)| checksum(content) == **sum) {
+        Some(([version, content @ ..], _)) if (1..=version_max).contains(version) => Ok((*version, content.to_vec())),
+        Some(([version, ..], _)) => Err(format!(
+            "the file has format version {version}, but this binary supports versions up to {version_max}: upgrade it"
+        )),
+        Some(([], _)) | None => Err(format!("the {name} is incomplete or corrupt: its checksum does not match")),
+    }
+}
+
+fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    tagged_hash(CHECKSUM_TAG, &[bytes]).first_chunk().copied().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn a_file_survives_mail_or_names_its_damage() {
+        let content: Vec<u8> = (0..100).collect();
+        let text = encode(OFFER, 1, &content);
+        let quoted: String = text.lines().map(|line| format!("> > {line}\r\n")).collect();
+        for mangled in [
+            format!("Grüße,\n{quoted}\n-- \nAlice"),
+            text.replace('\n', " "),
+            text.replace('\n', "=\n\u{a0}"),
+            text.replace("-----", "—–"),
+            text.to_uppercase(),
+            text.to_lowercase(),
+            encode(ACCEPTANCE, 1, &[7]) + &quoted,
+        ] {
+            assert_eq!(decode(&mangled, OFFER, 1).unwrap().1, content, "{mangled}");
+        }
+        for (mangled, why) in [
+            (String::new(), "no line BEGIN"),
+            (text.repeat(2), "more than one offer"),
+            (encode(ACCEPTANCE, 1, &content), "contains an acceptance"),
+            (text.lines().take(3).collect(), "truncated"),
+            (text.replacen("0a", "0b", 1), "checksum"),
+            (text.replacen("0a", "0", 1), "checksum"),
+            (text.replacen("0a", "Oa", 1), "the character 'O'"),
+            (text.replacen("0a", "\u{1b}a", 1), "'\\u{1b}'"),
+        ] {
+            let refused = decode(&mangled, OFFER, 1).unwrap_err();
+            assert!(refused.contains(why), "{why}: {refused}");
+        }
+    }
+}

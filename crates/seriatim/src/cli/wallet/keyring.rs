@@ -1,0 +1,373 @@
+//! The party that a command acts for, the keys that are available for it, and its party file.
+//!
+//! Invariant: key files are never replaced or deleted, and a party file loses a key only after the ledger has retired that key.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Error, bail, ensure};
+use client::party_file::{KeySource, PartyFile, is_policy_key};
+use client::{Client, Consistency, Key, KeySigner, PolicySigner, PolicyStatus, Signer};
+use ledger::policy::{Policy, PolicyRecord, PublicKey};
+use ledger::{Party, Signature};
+use tokio::task::spawn_blocking;
+
+use super::policy::warn_of_recovery;
+use crate::cli::explain::with_causes;
+
+/// A private key that this command can use.
+#[derive(Clone)]
+pub(super) struct HeldKey {
+    pub(super) source: KeySource,
+    signer: Arc<dyn KeySigner>,
+}
+
+impl HeldKey {
+    pub(super) async fn open(source: KeySource) -> anyhow::Result<Self> {
+        spawn_blocking(move || Ok(Self { signer: source.open()?, source })).await?
+    }
+
+    pub(super) fn public(&self) -> PublicKey {
+        self.signer.public_key()
+    }
+
+    pub(super) async fn sign(&self, message: [u8; 48]) -> anyhow::Result<Signature> {
+        let signature = self.public().normalize(self.signer.sign_message(message).await?);
+        ensure!(
+            self.public().verifies(&message, &signature),
+            "{} made an invalid signature: check the key",
+            self.source
+        );
+        Ok(signature)
+    }
+}
+
+/// The files that `--key` and `--sign-with` name. Finding them needs neither a ledger nor an HSM.
+pub(super) struct KeyFiles {
+    path: PathBuf,
+    sign_with: Vec<KeySource>,
+    pub(super) stored: Option<(PathBuf, PartyFile)>,
+    /// The founding key at `path`, or why there is none. It is read only once, because it may come from a pipe.
+    founding: Result<Key, String>,
+}
+
+impl KeyFiles {
+    pub(super) fn find(path: &Path, sign_with: &[KeySource]) -> anyhow::Result<Self> {
+        let founding = load_founding_key(path).map_err(|fault| with_causes(&fault));
+        Ok(Self { path: path.to_owned(), sign_with: sign_with.to_vec(), stored: load_party_file(path)?, founding })
+    }
+
+    pub(super) fn party(&self) -> anyhow::Result<Party> {
+        match &self.stored {
+            Some((_, file)) => Ok(file.party),
+            None => self.founding.as_ref().map(Key::party).map_err(|why| Error::msg(why.clone())),
+        }
+    }
+
+    /// Opens the keys. A party file's keys may be offline, so the reasons why some are unavailable are returned as well.
+    pub(super) async fn open_keys(&self) -> anyhow::Result<(Vec<HeldKey>, String)> {
+        let (mut keys, mut unavailable) = (Vec::new(), String::new());
+        let own = uri_of(&self.path).unwrap_or_else(|| KeySource::File(self.path.clone()));
+        let mut sources = self.stored.as_ref().map(|(_, file)| file.keys.clone()).unwrap_or_default();
+        match &self.founding {
+            Ok(key) => keys.push(HeldKey { source: own, signer: Arc::new(key.clone()) }),
+            Err(_) if is_policy_key(&self.path) || matches!(own, KeySource::Pkcs11(_)) => sources.push(own),
+            Err(_) if PartyFile::beside(&self.path) == self.path => {}
+            Err(why) if self.stored.is_none() && self.sign_with.is_empty() => unavailable = format!(" ({why})"),
+            Err(_) => {}
+        }
+        for source in sources {
+            match HeldKey::open(source).await {
+                Ok(key) => keys.push(key),
+                Err(fault) => unavailable += &format!(" ({})", with_causes(&fault)),
+            }
+        }
+        for source in &self.sign_with {
+            keys.push(HeldKey::open(source.clone()).await?);
+        }
+        Ok((keys, unavailable))
+    }
+}
+
+/// A party's available keys, and its policy on the ledger.
+pub(super) struct Keyring {
+    client: Client,
+    files: KeyFiles,
+    pub(super) status: PolicyStatus,
+    /// May contain a key more than once.
+    pub(super) held: Vec<HeldKey>,
+    /// Why other keys could not be opened, as the end of a sentence.
+    pub(super) unavailable: String,
+    /// Whether the party file lacked the change that set the current policy when the command started.
+    pub(super) was_outdated: bool,
+}
+
+impl Keyring {
+    /// Opens the keys for `party`, or else for the party of the files. Warns if a recovery is pending.
+    pub(super) async fn open(
+        client: &Client,
+        mut files: KeyFiles,
+        party: Option<Party>,
+        consistency: Consistency,
+    ) -> anyhow::Result<Self> {
+        let cluster = client.cluster().await?.identity.cluster;
+        let status = loop {
+            let found = files.stored.clone();
+            // a founding key remains valid on every ledger on which it was not replaced
+            files.stored.take_if(|(_, file)| files.founding.is_ok() && file.ledger.is_some_and(|own| own != cluster));
+            let consistency = if files.stored.is_some() { Consistency::Linearizable } else { consistency };
+            let status = client.policy(&party.map_or_else(|| files.party(), Ok)?, consistency).await?;
+            // a concurrent rotation changes both the file and the policy
+            match load_party_file(&files.path)? {
+                newest if newest == found => break status,
+                newest => files.stored = newest,
+            }
+        };
+        warn_of_recovery(&status);
+        let (held, unavailable) = files.open_keys().await?;
+        files.stored.take_if(|(_, file)| file.party != status.party);
+        let (mut is_behind, mut was_outdated) = (false, false);
+        if let Some((path, file)) = &files.stored {
+            file.check(client).await.with_context(|| format!("{} cannot be used", path.display()))?;
+            is_behind = u64::try_from(file.changes.len())? < status.revision();
+            was_outdated = is_behind && status.state().is_some_and(|state| state.attempts == 0);
+        }
+        let mut keyring = Self { client: client.clone(), files, status, held, unavailable, was_outdated };
+        if is_behind {
+            // the file may be read-only, such as a mounted secret
+            drop(keyring.record_changes().await);
+        }
+        keyring.enable_reads();
+        Ok(keyring)
+    }
+
+    pub(super) const fn party(&self) -> Party {
+        self.status.party
+    }
+
+    /// The policy in force, or the equivalent of the founding key.
+    pub(super) fn policy(&self) -> Policy {
+        self.status.policy().cloned().unwrap_or_else(|| Policy::single(self.party().into()))
+    }
+
+    pub(super) fn stored_path(&self) -> Option<&Path> {
+        self.files.stored.as_ref().map(|(path, _)| path.as_path())
+    }
+
+    pub(super) fn signer(&self) -> Arc<dyn Signer> {
+        match &self.files.founding {
+            Ok(key) if key.party() == self.party() && self.status.policy().is_none() => Arc::new(key.clone()),
+            Ok(_) | Err(_) => {
+                let keys = self.matching(|_| true).into_iter().map(|key| key.signer).collect();
+                Arc::new(PolicySigner::new(&self.client, self.party(), keys))
+            }
+        }
+    }
+
+    /// The available keys that satisfy a condition, each once.
+    pub(super) fn matching(&self, wanted: impl Fn(&PublicKey) -> bool) -> Vec<HeldKey> {
+        let mut seen = BTreeSet::new();
+        self.held.iter().filter(|key| wanted(&key.public()) && seen.insert(key.public())).cloned().collect()
+    }
+
+    /// Whether the key comes from `--key` or its party file, and not only from `--sign-with`.
+    pub(super) fn is_own(&self, key: &HeldKey) -> bool {
+        self.party_file().keys.iter().any(|listed| listed.is_same(&key.source))
+    }
+
+    pub(super) fn enable_reads(&self) {
+        if self.require_reader().is_ok() {
+            self.client.read_for(self.signer());
+        }
+    }
+
+    /// Fails unless a key can sign read credentials.
+    pub(super) fn require_reader(&self) -> anyhow::Result<()> {
+        let (policy, unavailable) = (self.policy(), &self.unavailable);
+        if self.held.iter().any(|key| policy.may_read(&key.public())) {
+            return Ok(());
+        }
+        match (self.held.last(), self.status.id()) {
+            (Some(key), Some(id)) if unavailable.is_empty() && !policy.keys().contains(&key.public()) => bail!(
+                "the key {} is retired, or not active yet: version {} of the party's signing policy does not include \
+                 it. Use the party file that lists the current keys, or add them with `seriatim wallet policy \
+                 attach`. If you did not expect this, run `seriatim wallet policy show --history`",
+                key.source,
+                id.version
+            ),
+            _ => bail!(
+                "none of the party's current keys is available{unavailable}: pass one with --sign-with. If the keys \
+                 are lost, see `seriatim wallet policy recover --help`"
+            ),
+        }
+    }
+
+    /// Fails if the ledger is private and no key can read. On an open ledger, only warns about retired keys.
+    pub(super) fn check_reader(&self) -> anyhow::Result<()> {
+        match self.require_reader() {
+            Err(fault) if self.client.is_known_private() => return Err(fault),
+            Err(fault) if !self.held.is_empty() => eprintln!("warning: {fault}"),
+            Ok(()) | Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Fails unless the available keys can sign a transaction.
+    pub(super) fn require_spend_quorum(&self) -> anyhow::Result<()> {
+        self.require_reader()?;
+        let spend = self.policy().spend;
+        let (found, needed) = (self.matching(|key| spend.keys.contains(key)).len(), spend.threshold);
+        ensure!(
+            found >= usize::from(needed),
+            "{needed} of the party's spend keys must sign, but this wallet has {found}{}: add keys with --sign-with, \
+             or collect signatures with --prepare FILE",
+            self.unavailable
+        );
+        Ok(())
+    }
+
+    /// The party file's content, or what a new one starts with.
+    pub(super) fn party_file(&self) -> PartyFile {
+        if let Some((_, file)) = &self.files.stored {
+            return file.clone();
+        }
+        let mut file = PartyFile::new(self.party());
+        if self.files.founding.as_ref().is_ok_and(|key| key.party() == self.party()) {
+            file.keys.push(KeySource::File(self.files.path.clone()));
+        }
+        file
+    }
+
+    /// Where the party file is, or can be created without taking over the key of another party or ledger.
+    pub(super) async fn party_file_path(&self) -> anyhow::Result<PathBuf> {
+        const ADVICE: &str = "pass a new name with `--key NAME.party`, and the key with --sign-with";
+        if let Some(path) = self.stored_path() {
+            return Ok(path.to_owned());
+        }
+        ensure!(uri_of(&self.files.path).is_none(), "this command writes a party file: {ADVICE}");
+        let path = PartyFile::beside(&self.files.path);
+        for neighbour in [path.with_extension("key"), path.with_extension("")] {
+            let is_foreign = neighbour.is_file() && Key::load(&neighbour).is_ok_and(|key| key.party() != self.party());
+            ensure!(!is_foreign, "{} is the founding key of another party: {ADVICE}", neighbour.display());
+        }
+        let own = (self.party(), Some(self.client.cluster().await?.identity.cluster));
+        ensure!(
+            !path.exists() || PartyFile::load(&path).is_ok_and(|file| (file.party, file.ledger) == own),
+            "{} exists, but is not this party's file for this ledger: copy the key to another name, and pass that \
+             name with --key",
+            path.display()
+        );
+        Ok(path)
+    }
+
+    /// Durably lists these keys in the party file, with the marker secret if the founding key is available.
+    pub(super) async fn save(&mut self, keys: &[HeldKey]) -> anyhow::Result<()> {
+        let (party, mut secret) = (self.party(), self.party_file().marker_secret);
+        if secret.is_none() && self.held.iter().any(|key| key.public() == PublicKey::from(party)) {
+            secret = Some(self.client.marker_secret(&*self.signer()).await?);
+        }
+        self.update(|file| {
+            file.marker_secret = file.marker_secret.or(secret);
+            for key in keys {
+                if !file.keys.iter().any(|listed| listed.is_same(&key.source)) {
+                    file.keys.push(key.source.clone());
+                }
+            }
+        })
+        .await
+    }
+
+    /// Copies the committed changes to the party file, and returns them.
+    pub(super) async fn record_changes(&mut self) -> anyhow::Result<Vec<PolicyRecord>> {
+        let records = self.records().await?;
+        self.update(|file| {
+            if records.len() > file.changes.len() {
+                file.changes = records.iter().map(|record| record.signed.clone()).collect();
+            }
+        })
+        .await?;
+        Ok(records)
+    }
+
+    /// Records a change that has committed, and removes the keys that it retired from the party file.
+    pub(super) async fn record_and_prune(&mut self) -> anyhow::Result<()> {
+        let (retired, policy) = (retired_keys(self.party(), &self.record_changes().await?), self.policy());
+        let obsolete: Vec<_> = self.held.iter().filter(|key| retired.contains(&key.public())).cloned().collect();
+        // a missing file may be on a detached drive, unless every key that could be listed has been found
+        let is_complete = self.status.pending_recovery().is_none()
+            && policy.keys().iter().all(|key| !policy.may_read(key) || self.held.iter().any(|it| it.public() == *key));
+        self.update(|file| {
+            file.keys.retain(|listed| {
+                let is_lost = is_complete && matches!(listed, KeySource::File(path) if !path.exists());
+                !is_lost && !obsolete.iter().any(|key| key.source.is_same(listed))
+            });
+        })
+        .await
+    }
+
+    /// The keys that earlier policies had, and the current one does not.
+    pub(super) async fn retired(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
+        let mut records = self.records().await?;
+        records.retain(|record| record.state.revision <= self.status.revision());
+        Ok(retired_keys(self.party(), &records))
+    }
+
+    pub(super) async fn records(&self) -> anyhow::Result<Vec<PolicyRecord>> {
+        Ok(if self.status.revision() == 0 { Vec::new() } else { self.client.policy_records(&self.party()).await? })
+    }
+
+    /// Changes the newest content of the party file under a lock, so that concurrent commands keep each other's keys.
+    async fn update(&mut self, change: impl FnOnce(&mut PartyFile)) -> anyhow::Result<()> {
+        let (path, cluster) = (self.party_file_path().await?, self.client.cluster().await?.identity.cluster);
+        let lock = path.canonicalize().unwrap_or_else(|_| path.clone()).with_extension("party.lock");
+        let locked =
+            File::options().append(true).create(true).open(&lock).or_else(|fault| File::open(&lock).or(Err(fault)));
+        let locked = locked.and_then(|file| match file.lock() {
+            Err(fault) if fault.kind() != ErrorKind::Unsupported => Err(fault),
+            Ok(()) | Err(_) => Ok(file),
+        });
+        let _locked = locked.with_context(|| format!("the directory of {} must be writable", path.display()))?;
+        let mut file = if path.exists() { PartyFile::load(&path)? } else { self.party_file() };
+        let is_own = (file.party, *file.ledger.get_or_insert(cluster)) == (self.party(), cluster);
+        ensure!(is_own, "{} is for another party or ledger: choose another name with --key", path.display());
+        change(&mut file);
+        file.save(&path)?;
+        self.files.stored = Some((path, file));
+        Ok(())
+    }
+}
+
+fn retired_keys(party: Party, records: &[PolicyRecord]) -> BTreeSet<PublicKey> {
+    let Some(PolicyRecord { state, .. }) = records.last() else { return BTreeSet::new() };
+    let mut active = state.policy.keys();
+    active.extend(state.pending.iter().flat_map(|pending| pending.policy.keys()));
+    let all = records.iter().flat_map(|record| record.state.policy.keys()).chain([party.into()]);
+    all.filter(|key| !active.contains(key)).collect()
+}
+
+pub(super) fn uri_of(path: &Path) -> Option<KeySource> {
+    path.to_str()?.parse().ok().filter(|source| matches!(source, KeySource::Pkcs11(_)))
+}
+
+fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, PartyFile)>> {
+    let located = if uri_of(key).is_some() { None } else { PartyFile::locate(key)? };
+    Ok(located.map(|path| PartyFile::load(&path).map(|file| (path, file))).transpose()?)
+}
+
+fn load_founding_key(file: &Path) -> anyhow::Result<Key> {
+    Key::load(file).with_context(|| match file.display() {
+        // a URI may contain a PIN
+        _ if uri_of(file).is_some() => "--key cannot be used".to_owned(),
+        name if file.exists() => format!("the key in {name} cannot be used"),
+        name if PartyFile::beside(file) == file => {
+            format!("no party file {name}: create one with `seriatim wallet --key {name} policy attach PARTY`")
+        }
+        name => format!(
+            "no key in {name}: create one with `seriatim wallet --key {name} keygen`, or specify another file \
+             with --key or SERIATIM_KEY"
+        ),
+    })
+}

@@ -1,0 +1,81 @@
+//! The allocations that outlive a change of keys: settling them needs no new signature from their payer.
+
+use std::io::{IsTerminal, stderr, stdin};
+
+use anyhow::{Context, ensure};
+use client::{Account, Outcome};
+use ledger::view::LiveOutput;
+use ledger::{Allocation, Contract};
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+
+use super::super::history::time;
+use super::super::session::{WalletSession, confirm};
+use crate::cli::explain::with_causes;
+use crate::cli::naming::Naming;
+
+impl WalletSession {
+    /// Lists the party's unexpired allocations in `report`, and withdraws them on request. Fails if any withdrawal fails.
+    pub(super) async fn review_allocations(&self, mut withdraws: bool, report: &mut Value) -> anyhow::Result<()> {
+        const UNLISTED: &str = "open proposals can still settle: list them with `seriatim wallet proposals`";
+        ensure!(!self.client.is_known_private() || self.keys.require_reader().is_ok(), UNLISTED);
+        let proposals = self.client.proposals_funded_by(&self.keys.party()).await.context(UNLISTED)?;
+        let mut open: Vec<(&LiveOutput, Allocation)> = Vec::new();
+        for output in proposals.iter().flat_map(|proposal| &proposal.allocations) {
+            if let Contract::Allocation(locked) = output.contract {
+                open.push((output, locked));
+            }
+        }
+        let row = |(_, locked): &(_, Allocation)| {
+            json!({
+                "terms": locked.terms.to_string(),
+                "asset": locked.asset.to_string(),
+                "quantity": locked.quantity.to_string(),
+                "return_to": locked.return_to.to_string(),
+                "expires_at": time(locked.expires_at),
+                "withdrawn": false,
+            })
+        };
+        report["allocations"] = open.iter().map(row).collect();
+        if open.is_empty() {
+            return Ok(());
+        }
+        if !self.json {
+            let naming = Naming::of(&self.client, &self.book, open.iter().map(|(_, locked)| locked.asset)).await?;
+            println!("these locked funds can still settle, unless you run `seriatim wallet withdraw TERMS`:");
+            for (_, Allocation { terms, asset, quantity, expires_at, .. }) in &open {
+                let (amount, asset) = (naming.number(asset, quantity), naming.asset(asset));
+                println!("    terms {terms}: {amount} {asset} until {}", time(*expires_at));
+            }
+            let may_ask = !self.skips_prompts && stdin().is_terminal() && stderr().is_terminal();
+            if !withdraws && may_ask && self.keys.require_spend_quorum().is_ok() {
+                withdraws = spawn_blocking(|| confirm("withdrawing all of them")).await??;
+            }
+        }
+        if !withdraws {
+            return Ok(());
+        }
+        self.keys.require_spend_quorum().context("nothing was withdrawn")?;
+        let (account, mut failures) = (Account::open_for(&self.client, self.keys.signer()).await?, Vec::new());
+        // one transaction each, so that a proposal that has just settled does not block the others
+        for (index, (output, locked)) in open.into_iter().enumerate() {
+            match withdraw(&account, output).await {
+                Ok(()) if self.json => report["allocations"][index]["withdrawn"] = true.into(),
+                Ok(()) => println!("withdrew from terms {}", locked.terms),
+                Err(fault) => failures.push(format!("terms {}: {}", locked.terms, with_causes(&fault))),
+            }
+        }
+        ensure!(failures.is_empty(), "check these withdrawals with `seriatim wallet terms`: {}", failures.join("; "));
+        Ok(())
+    }
+}
+
+async fn withdraw(account: &Account, output: &LiveOutput) -> anyhow::Result<()> {
+    let receiver = output.contract.holder();
+    ensure!(receiver == account.party(), "not withdrawn, because the funds would go to {}", receiver.address());
+    match account.withdraw(&[*output]).await? {
+        Outcome::Committed { .. } => Ok(()),
+        Outcome::Rejected { rejection, .. } => Err(rejection.into()),
+        Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => Err(problem.into()),
+    }
+}

@@ -1,0 +1,132 @@
+//! Builds a policy from command-line options, and finds the risks of a change.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use client::party_file::KeySource;
+use ledger::policy::{Policy, PolicyChange, PublicKey, Quorum, Recovery};
+
+use super::super::keyring::HeldKey;
+use super::arguments::RoleOptions;
+use super::show::duration_text;
+
+/// A shorter recovery delay can pass unnoticed overnight.
+const SHORT_DELAY_MS: u64 = 24 * 3_600_000;
+
+impl RoleOptions {
+    /// The policy with these options applied, and the private keys that the options name.
+    pub(super) async fn apply(&self, mut policy: Policy) -> anyhow::Result<(Policy, Vec<HeldKey>)> {
+        let mut held = Vec::new();
+        set_quorum(&mut policy.spend, "spend", &self.spend, self.spend_threshold, &mut held).await?;
+        set_quorum(&mut policy.admin, "admin", &self.admin, self.admin_threshold, &mut held).await?;
+        if self.no_readers || !self.reader.is_empty() {
+            policy.readers = distinct_keys("reader", &self.reader, &mut held).await?;
+        }
+        if self.no_recovery {
+            policy.recovery = None;
+        } else if !self.recovery.is_empty() || self.recovery_threshold.is_some() || self.recovery_delay.is_some() {
+            let unset = || Recovery::new(Quorum::new(1, []), Recovery::DEFAULT_DELAY);
+            let Recovery { mut quorum, delay_ms, .. } = policy.recovery.take().unwrap_or_else(unset);
+            set_quorum(&mut quorum, "recovery", &self.recovery, self.recovery_threshold, &mut held).await?;
+            ensure!(!quorum.keys.is_empty(), "the party has no recovery keys: add them with --recovery");
+            policy = policy.with_recovery(quorum, self.recovery_delay.unwrap_or(Duration::from_millis(delay_ms)));
+        }
+        policy.check()?;
+        Ok((policy, held))
+    }
+}
+
+async fn set_quorum(
+    quorum: &mut Quorum,
+    role: &str,
+    keys: &[String],
+    threshold: Option<u8>,
+    held: &mut Vec<HeldKey>,
+) -> anyhow::Result<()> {
+    if !keys.is_empty() {
+        quorum.keys = distinct_keys(role, keys, held).await?;
+    }
+    match threshold {
+        Some(threshold) => quorum.threshold = threshold,
+        None if keys.len() > 1 => {
+            bail!("there are several {role} keys: set how many must sign with --{role}-threshold")
+        }
+        // the threshold stays, so that one key cannot replace a quorum by mistake
+        None => {}
+    }
+    Ok(())
+}
+
+async fn distinct_keys(role: &str, texts: &[String], held: &mut Vec<HeldKey>) -> anyhow::Result<BTreeSet<PublicKey>> {
+    let mut keys = BTreeSet::new();
+    for text in texts {
+        let key = resolve_key(text, held).await.with_context(|| format!("--{role}"))?;
+        ensure!(keys.insert(key), "--{role} names the key {key} twice: each signer needs a different key");
+    }
+    Ok(keys)
+}
+
+/// Whether an argument is meant as a public key, even if it is mistyped.
+pub(super) fn is_public_key(text: &str) -> bool {
+    let lowercase = text.trim().to_ascii_lowercase();
+    let is_hexadecimal = lowercase.len() >= 32 && lowercase.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let has_prefix = ["ed25519:", "p256:"].iter().any(|prefix| lowercase.starts_with(prefix));
+    (is_hexadecimal || has_prefix || text.parse::<PublicKey>().is_ok()) && !Path::new(text).exists()
+}
+
+/// The public key that an argument names. A private key is also added to `held`.
+pub(super) async fn resolve_key(text: &str, held: &mut Vec<HeldKey>) -> anyhow::Result<PublicKey> {
+    if is_public_key(text) {
+        return Ok(text.parse()?);
+    }
+    let source = text.parse()?;
+    if matches!(&source, KeySource::File(path) if !path.exists()) {
+        bail!("there is no key file {source}: correct the name, or create it with `seriatim key --policy {source}`");
+    }
+    let key = HeldKey::open(source).await?;
+    held.push(key.clone());
+    Ok(key.public())
+}
+
+/// What the signers of a change to the `old` policy should know.
+pub(in crate::cli::wallet) fn risks(old: &Policy, change: &PolicyChange) -> Vec<String> {
+    let Some(new) = change.action.policy() else { return Vec::new() };
+    let mut risks = Vec::new();
+    let mut add = |applies: bool, text: &str| risks.extend(applies.then(|| text.to_owned()));
+    add(
+        change.previous.is_none(),
+        "this is the party's first signing policy. Its desks, and counterparties that co-sign swaps with it or verify \
+         its proofs, must upgrade to a release newer than 0.3.0. Its desks also need the party file",
+    );
+    add(
+        old.spend.keys.difference(&new.spend.keys).any(|key| new.admin.keys.contains(key)),
+        "a key that no longer spends remains an admin key, so it can still change the policy: see --admin",
+    );
+    add(
+        new.admin.threshold < new.spend.threshold,
+        "fewer keys are needed to change the policy than to spend: see --admin-threshold",
+    );
+    match &new.recovery {
+        Some(recovery) => {
+            let delay = duration_text(Duration::from_millis(recovery.delay_ms));
+            add(
+                recovery.delay_ms < SHORT_DELAY_MS,
+                &format!("the recovery delay is only {delay}, which leaves little time to veto: see --recovery-delay"),
+            );
+            add(
+                recovery.quorum.keys.is_subset(&new.admin.keys),
+                "every recovery key is also an admin key, so they would be lost together: use separate recovery keys",
+            );
+        }
+        None => {
+            add(old.recovery.is_some(), "the recovery keys are removed, so lost admin keys can never be replaced");
+            add(
+                new.admin.keys.len() > 1 && new.admin.keys.len() == usize::from(new.admin.threshold),
+                "every admin key must sign, so losing one makes the policy permanent: add a key, or see --recovery",
+            );
+        }
+    }
+    risks
+}

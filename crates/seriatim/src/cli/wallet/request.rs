@@ -1,0 +1,237 @@
+//! `--prepare` and `wallet request`: collects signatures from officers on separate machines, for any write.
+//!
+//! A request fixes the signed bytes, so it commits at most once, whichever quorum signs it and however often it is submitted.
+
+mod file;
+mod description;
+
+use std::io::{IsTerminal, stderr, stdin};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context, bail, ensure};
+use clap::Subcommand;
+use client::{AddressBook, Outcome, Prepared, Signer};
+use futures::future::{BoxFuture, ready};
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{ReadCredential, SignedPolicyChange};
+use ledger::{Body, Contract, Intent, Party, Rejection, UnsignedPass};
+use proto::Problem;
+use tokio::task::spawn_blocking;
+
+use super::keyring::KeyFiles;
+use super::policy::ChangeSummary;
+use super::session::{WalletSession, confirm};
+use crate::cli::text::CommandOutput;
+
+pub(super) use file::{RequestedOperation, SigningRequest};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum RequestCommand {
+    /// Print what a request does and who still has to sign it. Works offline
+    Show {
+        /// Request file written by --prepare
+        file: PathBuf,
+    },
+    /// Review a request, and sign it with the keys of --key and --sign-with. Works offline
+    Sign {
+        /// Request file, to which the signatures are added
+        file: PathBuf,
+    },
+    /// Combine copies of a request that were signed separately. Works offline
+    Merge {
+        /// Request file, to which the signatures are added
+        file: PathBuf,
+        /// Other copies of the same request
+        #[arg(required = true, value_name = "COPY")]
+        copies: Vec<PathBuf>,
+    },
+    /// Submit a fully signed request. It commits at most once, so you can safely repeat this command
+    Submit {
+        /// Request file
+        file: PathBuf,
+        /// For a request that `countersign` prepared: the file to write the acceptance to
+        #[arg(long, short)]
+        output: Option<PathBuf>,
+    },
+}
+
+/// Reads the fully signed policy change in a request file.
+pub(in crate::cli) fn read_signed_change(path: &Path) -> anyhow::Result<SignedPolicyChange> {
+    let (request, name) = (SigningRequest::read(path)?, path.display());
+    let signed =
+        request.signed_change().with_context(|| format!("{name} requests a transaction, not a policy change"))?;
+    request.require_complete().with_context(|| format!("complete {name} with `seriatim wallet request sign`"))?;
+    Ok(signed)
+}
+
+pub(super) fn show(file: &Path, book: &AddressBook, as_json: bool) -> anyhow::Result<ExitCode> {
+    Ok(print(SigningRequest::read(file)?.describe(book, file), None, as_json))
+}
+
+pub(super) async fn sign(
+    file: &Path,
+    files: &KeyFiles,
+    book: &AddressBook,
+    is_confirmed: bool,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
+    let mut request = SigningRequest::read(file)?;
+    let (mut keys, unavailable) = files.open_keys().await?;
+    keys.retain(|key| request.accepts(&key.public()));
+    ensure!(
+        !keys.is_empty(),
+        "no available key can sign this request{unavailable}: check --key against `seriatim wallet request show {}`",
+        file.display()
+    );
+    if !is_confirmed {
+        eprintln!("{}\n", request.describe(book, file).text);
+        let may_ask = stdin().is_terminal() && stderr().is_terminal();
+        ensure!(may_ask, "nothing was signed: review the request, and confirm it with --yes");
+        ensure!(spawn_blocking(|| confirm("signing this request")).await??, "nothing was signed");
+    }
+    for key in &keys {
+        request.sign(key).await?;
+    }
+    request.write(file)?;
+    let mut output = request.describe(book, file);
+    if !is_confirmed {
+        output.text = request.signatures_text(file);
+    }
+    Ok(print(output, Some("signed"), as_json))
+}
+
+pub(super) fn merge(file: &Path, copies: &[PathBuf], book: &AddressBook, as_json: bool) -> anyhow::Result<ExitCode> {
+    let mut request = SigningRequest::read(file)?;
+    for copy in copies {
+        request.merge(SigningRequest::read(copy)?).with_context(|| format!("{} cannot be merged", copy.display()))?;
+    }
+    request.write(file)?;
+    Ok(print(request.describe(book, file), Some("merged"), as_json))
+}
+
+fn print(CommandOutput { text, mut json }: CommandOutput, outcome: Option<&str>, as_json: bool) -> ExitCode {
+    if let Some(outcome) = outcome {
+        json["outcome"] = outcome.into();
+    }
+    println!("{}", if as_json { json.to_string() } else { text });
+    ExitCode::SUCCESS
+}
+
+impl WalletSession {
+    /// Writes an unsigned request to the file that `--prepare` names.
+    pub(super) async fn request(&self, operation: RequestedOperation) -> anyhow::Result<ExitCode> {
+        self.write_request(SigningRequest::new(&self.client, &self.keys.status, operation).await?)
+    }
+
+    pub(super) fn write_request(&self, mut request: SigningRequest) -> anyhow::Result<ExitCode> {
+        let file = self.prepare.as_deref().context("specify the request file with --prepare")?;
+        request.write(file)?;
+        self.progress.finish();
+        if request.bodies().iter().any(is_merge) {
+            bail!(
+                "the funds are in too many positions, so {} only merges them: sign and submit it, then run this \
+                 command again with another file",
+                file.display()
+            );
+        }
+        Ok(print(request.describe(&self.book, file), Some("prepared"), self.json))
+    }
+
+    pub(super) async fn submit_request(
+        &mut self,
+        request: &SigningRequest,
+        output: Option<&Path>,
+    ) -> anyhow::Result<ExitCode> {
+        let name = self.client.cluster().await?.name.clone();
+        ensure!(
+            name == request.ledger,
+            "the request is for the ledger {:?}, not {name:?}: check --endpoint",
+            request.ledger
+        );
+        request
+            .require_complete()
+            .context("nothing was submitted, and `seriatim wallet request sign` must come first")?;
+        let is_countersigned = matches!(request.operation, RequestedOperation::Countersign(..));
+        ensure!(
+            is_countersigned == output.is_some(),
+            "use --output if, and only if, `countersign` prepared the request"
+        );
+        if let Some(signed) = request.signed_change() {
+            return self.submit_change(&signed, ChangeSummary::default()).await;
+        }
+        if request.policy_id() != self.keys.status.id() {
+            const OUTDATED: &str = "the party's policy has changed since the request was prepared";
+            ensure!(!is_countersigned, "{OUTDATED}: prepare it again");
+            eprintln!("warning: {OUTDATED}: unless the request has already committed, prepare it again");
+        }
+        let (context, mut members) = (self.client.context().await?, Vec::new());
+        for (index, body) in request.bodies().iter().enumerate() {
+            members.push(request.authorize(index, Prepared::decode(&canonical_bytes(body), &context)?)?);
+        }
+        match (&request.operation, members.as_slice(), output) {
+            (RequestedOperation::Countersign(_, offer), [signed], Some(output)) => {
+                self.countersign_requested(offer, signed, output).await
+            }
+            (RequestedOperation::Swap(_, acceptance), ..) => self.submit_requested(acceptance, request).await,
+            _ => self.submit_members(members, request).await,
+        }
+    }
+
+    async fn submit_members(&self, members: Vec<Prepared>, request: &SigningRequest) -> anyhow::Result<ExitCode> {
+        let members = members.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
+        members.last().into_iter().for_each(|last| self.progress.submitting(&last.unresolved()));
+        // the member that caused a rejection, or else the last one
+        let is_own = |outcome: &Outcome| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
+        let outcome = self.client.submit_group(&members).await.into_iter().max_by_key(is_own);
+        let outcome = outcome.context("the request is empty")?;
+        if matches!(outcome.rejection(), Some(Rejection::InputSpent { .. } | Rejection::InputUnknown { .. })) {
+            eprintln!("another transaction has used the request's funds since it was prepared: prepare it again");
+        }
+        if let Some(terms) = request.terms().filter(|_| !self.json && outcome.is_committed()) {
+            println!("terms {}", terms.id());
+        }
+        self.print_outcome(&outcome, request.terms())
+    }
+}
+
+/// Whether the transaction only merges its signer's positions, as an account does before a payment with too many inputs.
+fn is_merge(body: &Body) -> bool {
+    let Intent::Movements(movements) = &body.intent else { return false };
+    let mut contracts = movements.inputs.iter().map(|input| &input.contract).chain(&movements.outputs);
+    (body.notes.is_empty() && movements.supply.is_empty() && movements.terms.is_empty())
+        && contracts.all(|contract| matches!(contract, Contract::Position(it) if body.signers == [it.owner]))
+}
+
+/// Records an account's transactions instead of signing them. The account then stops, and submits nothing.
+#[derive(Debug)]
+pub(super) struct RecordingSigner {
+    reader: Arc<dyn Signer>,
+    bodies: Mutex<Vec<Body>>,
+}
+
+impl RecordingSigner {
+    pub(super) fn new(reader: Arc<dyn Signer>) -> Arc<Self> {
+        Arc::new(Self { reader, bodies: Mutex::default() })
+    }
+
+    pub(super) fn recorded(&self) -> Vec<Body> {
+        self.bodies.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Signer for RecordingSigner {
+    fn party(&self) -> Party {
+        self.reader.party()
+    }
+
+    fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
+        self.bodies.lock().unwrap_or_else(PoisonError::into_inner).push(prepared.body().clone());
+        Box::pin(ready(Ok(prepared)))
+    }
+
+    fn sign_read_credential(&self, content: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
+        self.reader.sign_read_credential(content)
+    }
+}

@@ -1,0 +1,185 @@
+//! What a signing request does, derived from its signed bytes and the signer's own address book.
+//!
+//! Quantities are in minor units, because an asset's decimals are not signed and cannot be checked offline.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use client::{AddressBook, Total, quoted_text};
+use json::policies::PolicyChangeView;
+use ledger::{
+    Allocation, AssetType, Body, Command, Contract, Intent, Leg, LogTime, Movements, Note, Party, Quantity, Terms,
+    TermsAction, Unlock,
+};
+use serde_json::json;
+
+use super::super::history::time;
+use super::super::policy::{action_text, policy_text, risks};
+use super::file::{RequestedOperation, SigningRequest};
+use crate::cli::naming::Naming;
+use crate::cli::text::CommandOutput;
+
+impl SigningRequest {
+    /// The request's content, its signatures and the next step.
+    pub(super) fn describe(&self, book: &AddressBook, path: &Path) -> CommandOutput {
+        let wording = EffectWording(Naming::with_book(book));
+        let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| wording.transaction(body)).collect();
+        let (party, ledger) = (wording.0.party(&self.party), quoted_text(&self.ledger));
+        let mut lines = vec![format!("Request {}\nfor {party} on ledger {ledger}\n", self.fingerprint())];
+        let (mut warnings, deadline) = (Vec::new(), self.bodies().iter().map(deadline).min().map(time));
+        if let RequestedOperation::Policy(change) = &self.operation {
+            lines.push(format!("current keys{}", policy_text(&self.policy())));
+            effects.push(action_text(&change.action));
+            warnings = risks(&self.policy(), change);
+        }
+        lines.extend(effects.clone());
+        lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+        lines.push(format!("\nValid until {}", deadline.as_deref().unwrap_or("the policy changes")));
+        lines.push(self.signatures_text(path));
+        let missing = self.missing().into_iter().map(|missing| {
+            let keys: Vec<_> = missing.of.iter().map(ToString::to_string).collect();
+            json!({ "role": missing.role, "count": missing.count, "of": keys })
+        });
+        let json = json!({
+            "file": path.to_string_lossy(),
+            "fingerprint": self.fingerprint(),
+            "ledger": self.ledger,
+            "party": self.party.to_string(),
+            "policy_id": self.policy_id().map(|id| id.to_string()),
+            "effects": effects,
+            "change": self.signed_change().as_ref().map(PolicyChangeView::from),
+            "transactions": self.bodies().iter().map(|body| body.id().to_string()).collect::<Vec<_>>(),
+            "terms": self.terms().map(json::terms),
+            "valid_until": deadline,
+            "warnings": warnings,
+            "signed_by": self.signers().map(ToString::to_string).collect::<Vec<_>>(),
+            "still_to_sign": missing.collect::<Vec<_>>(),
+            "next": self.next_command(path),
+        });
+        CommandOutput { text: lines.join("\n"), json }
+    }
+
+    pub(super) fn signatures_text(&self, path: &Path) -> String {
+        let signed = self.signers().map(|key| format!("Signed by {key}\n"));
+        let missing = self.missing().into_iter().map(|missing| {
+            let keys: String = missing.of.iter().map(|key| format!("    {key}\n")).collect();
+            format!("Still to sign: {} of these {} keys\n{keys}", missing.count, missing.role)
+        });
+        format!("{}Next: {}", signed.chain(missing).collect::<String>(), self.next_command(path))
+    }
+
+    fn next_command(&self, path: &Path) -> String {
+        let output = if matches!(self.operation, RequestedOperation::Countersign(..)) { " -o ACCEPTANCE" } else { "" };
+        match self.missing().is_empty() {
+            true => format!("seriatim wallet request submit {}{output}", path.display()),
+            false => format!("seriatim wallet request sign {} --key KEY", path.display()),
+        }
+    }
+
+    /// The terms that the request proposes, settles or rejects.
+    pub(super) fn terms(&self) -> Option<&Terms> {
+        let Intent::Movements(movements) = &self.bodies().first()?.intent else { return None };
+        movements.terms.first().map(|entry| &entry.terms)
+    }
+}
+
+/// When the transaction expires, or an allocation that it creates or settles.
+fn deadline(body: &Body) -> LogTime {
+    let Intent::Movements(Movements { inputs, outputs, .. }) = &body.intent else { return body.valid_until };
+    let settled = inputs.iter().filter(|input| input.unlock == Unlock::Settle).map(|input| &input.contract);
+    settled.chain(outputs).fold(body.valid_until, |earliest, contract| match contract {
+        Contract::Allocation(locked) => earliest.min(locked.expires_at),
+        Contract::Position(_) | Contract::Grant(_) => earliest,
+    })
+}
+
+struct EffectWording(Naming);
+
+impl EffectWording {
+    /// Every effect of a transaction, including those that no wallet command prepares.
+    fn transaction(&self, body: &Body) -> Vec<String> {
+        let mut lines = match &body.intent {
+            Intent::Movements(movements) => self.movements(movements),
+            &Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
+                vec![self.leg(&Leg { payer: from, receiver: to, asset, quantity })]
+            }
+            Intent::Command(Command::Settle { terms }) => vec![self.terms(TermsAction::Settle, terms)],
+        };
+        lines.extend(body.notes.iter().map(|note| match note {
+            Note::Reference { party, reference, .. } => self.0.reference(party, reference),
+            Note::Description(it) => {
+                let (asset, name) = (self.0.asset(&it.asset), quoted_text(it.name.as_str()));
+                format!("permanently describe {asset} as {name} with {} decimals", it.decimals)
+            }
+        }));
+        if lines.is_empty() {
+            lines.push("merge or split positions, without changing any balance".to_owned());
+        }
+        lines
+    }
+
+    fn movements(&self, Movements { inputs, references: _, outputs, supply, terms }: &Movements) -> Vec<String> {
+        let mut lines: Vec<_> = terms.iter().map(|entry| self.terms(entry.action, &entry.terms)).collect();
+        for change in supply {
+            let verb = if change.quantity.is_positive() { "issue" } else { "redeem" };
+            lines.push(format!("{verb} {}", self.amount(change.quantity.minor_units().unsigned_abs(), &change.asset)));
+        }
+        let mut balances = BTreeMap::<(Party, AssetType), Total>::new();
+        let consumed = inputs.iter().map(|input| (&input.contract, false));
+        for (contract, is_created) in consumed.chain(outputs.iter().map(|output| (output, true))) {
+            let (holder, asset) = (self.0.party(&contract.holder()), contract.asset());
+            match contract {
+                Contract::Position(position) => {
+                    let units = position.quantity.minor_units();
+                    let change = Quantity::new(if is_created { units } else { units.saturating_neg() });
+                    balances.entry((position.owner, asset)).or_default().add(change);
+                    if is_created && units < 0 {
+                        lines.push(format!("{holder} owes {}", self.amount(units.unsigned_abs(), &asset)));
+                    }
+                }
+                Contract::Grant(_) => {
+                    let verb = if is_created { "allow" } else { "no longer allow" };
+                    lines.push(format!("{verb} {holder} to borrow any quantity of {}", self.0.asset(&asset)));
+                }
+                Contract::Allocation(Allocation { terms, quantity, payer, expires_at, .. }) => {
+                    let (amount, payer, until) =
+                        (self.amount(quantity, &asset), self.0.party(payer), time(*expires_at));
+                    lines.push(match is_created {
+                        true => format!("lock {amount} to terms {terms} until {until}, refundable to {holder}"),
+                        false => format!("release {amount} that {payer} locked to terms {terms}"),
+                    });
+                }
+            }
+        }
+        for ((owner, asset), total) in balances {
+            let total = total.to_string();
+            let (verb, units) = total.strip_prefix('-').map_or(("rises", total.as_str()), |units| ("falls", units));
+            if units != "0" {
+                lines.push(format!(
+                    "the free balance of {} {verb} by {}",
+                    self.0.party(&owner),
+                    self.amount(units, &asset)
+                ));
+            }
+        }
+        lines
+    }
+
+    fn terms(&self, action: TermsAction, terms: &Terms) -> String {
+        let verb = match action {
+            TermsAction::Propose => "propose",
+            TermsAction::Settle => "settle",
+            TermsAction::Reject => "reject",
+        };
+        let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", self.leg(leg))).collect();
+        format!("{verb} terms {}{legs}", terms.id())
+    }
+
+    fn leg(&self, Leg { payer, receiver, asset, quantity }: &Leg) -> String {
+        format!("{} pays {} {}", self.0.party(payer), self.0.party(receiver), self.amount(quantity, asset))
+    }
+
+    fn amount(&self, units: impl std::fmt::Display, asset: &AssetType) -> String {
+        format!("{units} minor units of {}", self.0.asset(asset))
+    }
+}
