@@ -31,6 +31,7 @@ tests:
       - {series: 'seriatim_validator_state{state="healthy", address="v:1", instance="a", cluster="c"}', values: 1x40}
       - {series: 'seriatim_gateway_overloaded_total{instance="a", cluster="c"}', values: 5x40}
       - {series: 'seriatim_gateway_answers_total{answer="unknown", instance="a", cluster="c"}', values: 2x40}
+      - {series: 'seriatim_policy_recoveries_pending{instance="a", cluster="c"}', values: 0x40}
       - {series: 'seriatim_pool_convictions_total{instance="a", cluster="c"}', values: 0x40}
       - {series: 'up{component="validator", instance="v", cluster="c"}', values: 1x40}
       - {series: 'seriatim_stage_seconds_bucket{stage="response", le="0.1", instance="a", cluster="c"}', values: 0+150x40}
@@ -58,6 +59,7 @@ tests:
       - {eval_time: 8m, alertname: SeriatimRefusing}
       - {eval_time: 8m, alertname: SeriatimUnknownOutcomes}
       - {eval_time: 8m, alertname: SeriatimNoValidator}
+      - {eval_time: 8m, alertname: SeriatimRecoveryPending}
       - {eval_time: 8m, alertname: SeriatimValidatorConvicted}
       - {eval_time: 8m, alertname: SeriatimProverAlarm}
       - {eval_time: 8m, alertname: SeriatimProverStuck}
@@ -98,6 +100,7 @@ tests:
       - {series: 'seriatim_validator_state{state="probation", address="v:1", instance="a", cluster="c"}', values: 1x80}
       - {series: 'seriatim_gateway_overloaded_total{instance="a", cluster="c"}', values: 5+5x80}
       - {series: 'seriatim_gateway_answers_total{answer="unknown", instance="a", cluster="c"}', values: 2+1x80}
+      - {series: 'seriatim_policy_recoveries_pending{instance="a", cluster="c"}', values: 1x80}
       - {series: 'seriatim_pool_convictions_total{instance="a", cluster="c"}', values: 0+1x80}
       - {series: 'up{component="validator", instance="v", cluster="c"}', values: 0x80}
       - {series: 'seriatim_stage_seconds_bucket{stage="response", le="0.1", instance="a", cluster="c"}', values: 0+100x80}
@@ -130,6 +133,7 @@ tests:
           - {labels: '{alertname="SeriatimRefusing"}', value: 1}
           - {labels: '{alertname="SeriatimUnknownOutcomes"}', value: 1}
           - {labels: '{alertname="SeriatimNoValidator"}', value: 1}
+          - {labels: '{alertname="SeriatimRecoveryPending"}', value: 1}
           - {labels: '{alertname="SeriatimValidatorConvicted"}', value: 1}
           - {labels: '{alertname="SeriatimProverAlarm"}', value: 1}
           - {labels: '{alertname="SeriatimProverStuck"}', value: 1}

@@ -171,6 +171,13 @@ groups:
         annotations:
           summary: A restored ledger is waiting for its governors' approval
           description: Settlement is blocked until the governors sign the change prepared by `seriatim admin approve-restore`. If the restore was not planned, find out who performed it.
+      - alert: SeriatimRecoveryPending
+        # see: [key recovery](../applications/keys.md#recover-from-a-lost-key)
+        expr: max by (cluster) (seriatim_policy_recoveries_pending) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A recovery will replace the keys of a party
+          description: Run `seriatim wallet policy check` for your participants' parties, and notify the owner. Unless the owner started the recovery, it must veto before the delay ends.
       - alert: SeriatimValidatorConvicted
         # see: [key rotation](../runbooks/key-rotation.md#replace-a-stolen-key)
         expr: increase(seriatim_pool_convictions_total[10m]) > 0

@@ -169,6 +169,8 @@ pub struct GatewayMetrics {
     pub rejected: u64,
     /// Transactions answered as unknown.
     pub unknown: u64,
+    /// Transactions answered as unknown because a signing policy did not admit them. They do not count as `unknown`.
+    pub unauthorised: u64,
 }
 
 #[derive(Debug, Default)]
@@ -181,6 +183,7 @@ struct GatewayCounters {
     answered: AtomicU64,
     rejected: AtomicU64,
     unknown: AtomicU64,
+    unauthorised: AtomicU64,
 }
 
 /// The gateway's dependencies.
@@ -444,6 +447,7 @@ impl Gateway {
             answered: read(&counters.answered),
             rejected: read(&counters.rejected),
             unknown: read(&counters.unknown),
+            unauthorised: read(&counters.unauthorised),
         }
     }
 }

@@ -446,6 +446,7 @@ impl BundleDecisions {
                 let (counter, rejection) = match answer {
                     Decision::Sequenced { record, .. } => (&counters.answered, rejection(&record.outcome)),
                     Decision::Rejected(reason) => (&counters.rejected, Some(reason)),
+                    Decision::Unknown(why) if why.kind == ProblemKind::Forbidden => (&counters.unauthorised, None),
                     Decision::Unknown(_) => (&counters.unknown, None),
                 };
                 counter.fetch_add(1, Ordering::Relaxed);

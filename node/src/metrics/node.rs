@@ -359,11 +359,16 @@ impl RunningMetrics {
             "Bundles certified again because the validator set changed",
             gateway.certified_again,
         )?;
-        let answers = [("outcome", gateway.answered), ("rejected", gateway.rejected), ("unknown", gateway.unknown)];
+        let answers = [
+            ("outcome", gateway.answered),
+            ("rejected", gateway.rejected),
+            ("unauthorised", gateway.unauthorised),
+            ("unknown", gateway.unknown),
+        ];
         let answers = answers.map(|(answer, value)| (vec![("answer", answer.to_owned())], value));
         writer.counters(
             "gateway_answers",
-            "Transaction responses, by result: outcome, rejected by validation, or unknown",
+            "Transaction responses, by result: outcome, rejected by validation, unauthorised under a signing policy, or unknown",
             &answers,
         )
     }
