@@ -9,6 +9,7 @@
 //! | Build and sign a transaction | [`TransactionBuilder`], [`Prepared`] |
 //! | Track a party's outputs | [`Wallet`] |
 //! | Control batching and input selection | [`strategy`] |
+//! | Rotate keys and sign with several | [`policy`], [`party_file`] |
 //! | Verify receipts and proofs | [`trust`], [`verdict`] |
 //! | Inject failures in tests | [`testkit`] |
 
@@ -39,6 +40,22 @@ pub use client::{
 };
 pub use proto::convert::Proposals;
 pub use proto::problem::{Effect, Retry, Violation};
+
+/// Party files, which name a party and its key files or HSM keys. See docs/applications/keys.md.
+pub mod party_file {
+    pub use client::party_file::{KeySource, PartyFile, PartyFileFault, read_key, write_policy_key};
+}
+
+/// Signing policies: key rotation, m-of-n signing and recovery. See docs/applications/keys.md.
+pub mod policy {
+    pub use ::ledger::policy::{
+        ChangeRefusal, KeySignatures, Policy, PolicyAction, PolicyChange, PolicyFault, PolicyId, PolicyStatement,
+        PublicKey, Quorum, ReadCredential, Recovery, SignedPolicyChange, SignedPolicyStatement,
+    };
+    pub use client::{
+        ChangeOutcome, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, SigningContent, sign_policy_change,
+    };
+}
 
 /// Contention strategies, which settle many concurrent requests from one party's funds.
 ///

@@ -12,12 +12,14 @@ pub mod checker {
     pub use checker::attestation::{Attestation, AttestationFault, Findings, ProofStatistics, Statement, Versions};
     pub use checker::collect::{Collected, TestimonyFault};
     pub use checker::copy::CopyFault;
-    pub use checker::evidence::{Chunk, Entry, Fate, Touched};
+    pub use checker::evidence::{Chunk, Entry, Fate, PolicyEvidence, Touched, TouchedPolicy};
     pub use checker::frontier::{Frontier, Standing};
     pub use checker::kept::ReplayedHistory;
+    pub use checker::policies::ReplayedPolicies;
     pub use checker::replay::{Accepted, Replay};
     pub use checker::state::{Snapshot, SnapshotFault};
     pub use checker::verdict::{Counterexample, Finding, Invariant, Named, Verdict};
+    pub use ledger::policy::{PendingRecovery, PolicyState};
 }
 
 /// Certificate roles and TLS connections.
@@ -34,13 +36,15 @@ pub mod wire {
         EventAllocation, FieldViolation, FindReferenceRequest, FindReferenceResponse, ForgottenReferences,
         GetAssetRequest, GetAssetResponse, GetAttestationRequest, GetAttestationResponse, GetClusterRequest,
         GetConsistencyRequest, GetConsistencyResponse, GetGovernanceRequest, GetGovernanceResponse, GetHeadRequest,
-        GetHeadResponse, GetProofStatusRequest, GetReceiptRequest, GetReceiptResponse, GetSignedDescriptionResponse,
-        GetTransactionRequest, Leg, Limits, ListAttestationsRequest, ListAttestationsResponse, ListHoldingsRequest,
-        ListHoldingsResponse, ListProposalsRequest, ListProposalsResponse, LiveOutput, Member, NumberedAttestation,
-        Outcome, PartyReference, Problem, ProofStatus, Proposal, ProverStatus, Reason, ReferenceStatus,
-        SettlementEvent, Submission, SubmissionResult, SubmitAttestationRequest, SubmitAttestationResponse,
-        SubmitChangeRequest, SubmitRequest, SubmitResponse, TransactionStatus, UndescribedUse, Update,
-        ValidatorSetInfo, ValidatorStatus, WatchAttestationsRequest, WatchEventsRequest, WatchEvidenceRequest,
-        WatchUpdatesRequest,
+        GetHeadResponse, GetPoliciesRequest, GetPoliciesResponse, GetPolicyStatementRequest,
+        GetPolicyStatementResponse, GetProofStatusRequest, GetReceiptRequest, GetReceiptResponse,
+        GetSignedDescriptionResponse, GetTransactionRequest, Leg, Limits, ListAttestationsRequest,
+        ListAttestationsResponse, ListHoldingsRequest, ListHoldingsResponse, ListPolicyChangesRequest,
+        ListPolicyChangesResponse, ListProposalsRequest, ListProposalsResponse, LiveOutput, Member,
+        NumberedAttestation, Outcome, PartyReference, Problem, ProofStatus, Proposal, ProverStatus, Reason,
+        ReferenceStatus, SettlementEvent, Submission, SubmissionResult, SubmitAttestationRequest,
+        SubmitAttestationResponse, SubmitChangeRequest, SubmitRequest, SubmitResponse, TransactionStatus,
+        UndescribedUse, Update, ValidatorSetInfo, ValidatorStatus, WatchAttestationsRequest, WatchEventsRequest,
+        WatchEvidenceRequest, WatchUpdatesRequest,
     };
 }
