@@ -19,3 +19,4 @@ mod startup;
 mod support_bundle;
 mod swaps;
 mod verdicts;
+mod wallet_keys;

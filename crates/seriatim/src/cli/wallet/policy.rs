@@ -314,9 +314,16 @@ impl WalletSession {
         signed: &SignedPolicyChange,
         summary: ChangeSummary,
     ) -> anyhow::Result<ExitCode> {
+        let records = self.keys.records().await?;
+        let earlier = records.iter().find(|record| record.signed.change == signed.change);
+        // reporting success would suggest that a vetoed recovery is pending, or that a newer one was vetoed
+        ensure!(
+            matches!(signed.change.action, PolicyAction::Set(_)) || earlier.is_none() || earlier == records.last(),
+            "this change committed earlier, but was later superseded: see `seriatim wallet policy show --history`"
+        );
         self.progress.changing_policy();
         self.keys.status = submit(&self.client, signed).await?;
-        self.conclude(summary).await
+        self.conclude(ChangeSummary { is_earlier: earlier.is_some(), ..summary }).await
     }
 
     async fn conclude_earlier(&mut self) -> anyhow::Result<ExitCode> {

@@ -12,7 +12,7 @@ use super::basics::{errors, run, seriatim, text};
 use super::support::{TestCluster, eventually, in_time, key};
 
 /// Relays one connection until the client has sent `marker`. Returns the sockets, which stay open but relay nothing more.
-async fn relay_until(listener: &TcpListener, node: &str, marker: &[u8]) -> [TcpStream; 2] {
+pub(super) async fn relay_until(listener: &TcpListener, node: &str, marker: &[u8]) -> [TcpStream; 2] {
     let (mut client, mut node) = (listener.accept().await.unwrap().0, TcpStream::connect(node).await.unwrap());
     let ((mut from_client, mut to_client), (mut from_node, mut to_node)) = (client.split(), node.split());
     let mut sent = Vec::new();
