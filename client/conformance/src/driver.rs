@@ -12,6 +12,7 @@ use futures::FutureExt;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::policies::{self, status_json};
 use crate::protocol::{Failure, Fields, Response, asset_json, balance_json, settlement_json, swap_step_json};
 use crate::signer::ExternalSigner;
 
@@ -76,6 +77,11 @@ impl Connection {
             "account" => self.open_account(request).await?.party().to_string().into(),
             "asset" => asset_json(&self.load_asset(request.text("asset")?).await?),
             "cursor" => self.ledger.cursor().await?.to_string().into(),
+            "policy" => status_json(&self.ledger.policy(request.parsed("party")?).await?),
+            "prepare_change" => policies::prepare(&self.ledger.policy(request.parsed("party")?).await?, request)?,
+            "sign_change" => policies::change_json(&policies::sign(request).await?),
+            "change_policy" => status_json(&self.ledger.change_policy(&policies::sign(request).await?).await?),
+            "complete_recovery" => status_json(&self.ledger.complete_recovery(request.parsed("party")?).await?),
             "close" => {
                 self.ledger.close().await;
                 Value::Null
@@ -114,19 +120,27 @@ impl Connection {
             "balance" => balance_json(&account.balance(&self.asset(request.text("asset")?).await?).await?),
             "balances" => account.balances().await?.iter().map(balance_json).collect(),
             "proposals" => account.proposals().await?.iter().map(settlement_json).collect(),
+            "funded_proposals" => account.funded_proposals().await?.iter().map(settlement_json).collect(),
+            "rotate_key" => {
+                let new = Arc::new(Key::from_seed(request.bytes("new")?));
+                status_json(&account.rotate_key(request.parsed("old")?, new).await?.status)
+            }
+            "wait_for_recovery" => account.wait_for_recovery().await?.attempt.into(),
+            "veto_recovery" => status_json(&account.veto_recovery().await?),
             "events" => read_events(&account, request).await?,
             unknown => return Err(Failure::driver(format!("unknown op {unknown}"))),
         })
     }
 
     async fn open_account(&self, request: Fields<'_>) -> Result<Account, Failure> {
-        let key = Key::from_seed(request.bytes("seed")?);
-        let account = if request.get::<Option<bool>>("external")?.unwrap_or_default() {
-            let party = key.party();
-            let signer = ExternalSigner { key, fault: request.get("signer_fault")? };
-            self.ledger.account_for(party, Arc::new(signer)).await?
+        let key = || request.bytes("seed").map(Key::from_seed);
+        let account = if request.0["keys"].is_array() {
+            self.ledger.account_with_keys(request.parsed("party")?, policies::keys(request)?).await?
+        } else if request.get::<Option<bool>>("external")?.unwrap_or_default() {
+            let signer = ExternalSigner { key: key()?, fault: request.get("signer_fault")? };
+            self.ledger.account_for(signer.key.party(), Arc::new(signer)).await?
         } else {
-            self.ledger.account(key).await?
+            self.ledger.account(key()?).await?
         };
         lock(&self.accounts).insert(request.get("account")?, account.clone());
         Ok(account)

@@ -8,6 +8,7 @@
 
 mod protocol;
 mod signer;
+mod policies;
 mod driver;
 mod stdio;
 mod process;

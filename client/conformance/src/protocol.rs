@@ -100,7 +100,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn invalid_field(name: &str, fault: &dyn Display) -> Failure {
+pub(crate) fn invalid_field(name: &str, fault: &dyn Display) -> Failure {
     Failure::driver(format!("invalid field {name}: {fault}"))
 }
 

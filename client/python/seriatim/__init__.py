@@ -18,9 +18,11 @@ long as the ledger retains it.
 
 from . import _native, aio, testing
 from ._blocking import Account, Events, Ledger, connect, in_memory
+from ._changes import PartyFile, PolicyChange, PolicyStatus, Rotation, ledger_id
 from ._errors import Error, Invalid, OutcomeUnknown, Pruned, ReferenceConflict, Rejected, Restored, Unavailable
+from ._policy import Policy, PublicKey, Quorum, RecoveryStatus
 from ._proofs import TrustedKeys, verify_proof
-from ._signing import Key, Signer, SigningRequest
+from ._signing import Key, KeySigner, Signer, SigningRequest, StoredKey
 from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, State, Transfer
 
 __version__ = _native.VERSION
@@ -36,23 +38,34 @@ __all__ = [
     "Events",
     "Invalid",
     "Key",
+    "KeySigner",
     "Ledger",
     "OutcomeUnknown",
     "Party",
+    "PartyFile",
+    "Policy",
+    "PolicyChange",
+    "PolicyStatus",
     "Pruned",
+    "PublicKey",
+    "Quorum",
+    "RecoveryStatus",
     "ReferenceConflict",
     "Rejected",
     "Restored",
+    "Rotation",
     "Settlement",
     "Signer",
     "SigningRequest",
     "State",
+    "StoredKey",
     "Transfer",
     "TrustedKeys",
     "Unavailable",
     "aio",
     "connect",
     "in_memory",
+    "ledger_id",
     "testing",
     "verify_proof",
 ]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from asyncio import CancelledError
+from asyncio import AbstractEventLoop, CancelledError
 from collections.abc import Iterable
 from datetime import datetime
 from typing import TYPE_CHECKING, NoReturn
@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, NoReturn
 from . import _native
 from ._convert import Duration, FilePath, from_unix_millis, to_millis, to_unix_millis
 from ._errors import Invalid
-from ._signing import Signers
+from ._policy import PublicKey, to_public_key
+from ._signing import KeySigner, Signers, StoredKey
 from ._values import Amount, Cursor, Event, Party, Settlement
 
 if TYPE_CHECKING:
@@ -48,6 +49,9 @@ class BaseLedger(Connected):
             call.start()
         return interrupted
 
+    def _key(self, key: KeySigner, loop: AbstractEventLoop | None) -> _native.KeySigner:
+        return self._signers.bind(self._native, key, loop)
+
     def _attestation(self, settlement: Settlement) -> _native.Call[object]:
         if isinstance(settlement._source, tuple):
             raise Invalid("this settlement is a copy: pass the result of account.lookup() instead")
@@ -55,7 +59,8 @@ class BaseLedger(Connected):
 
 
 class BaseAccount(Connected):
-    def __init__(self, native: _native.Account) -> None:
+    def __init__(self, ledger: BaseLedger, native: _native.Account, *, has_file: bool = False) -> None:
+        self._ledger, self._has_file = ledger, has_file
         self._native = native
         self._party = native.party()
 
@@ -66,6 +71,14 @@ class BaseAccount(Connected):
 
     def __repr__(self) -> str:
         return f"<Account of {self._party}>"
+
+    def _rotation(
+        self, old: PublicKey, new: KeySigner, loop: AbstractEventLoop | None
+    ) -> _native.Call[_native._Rotation]:
+        source = new.source if self._has_file and isinstance(new, StoredKey) else None
+        if self._has_file and source is None:
+            raise Invalid("the account's party file must list the new key: pass StoredKey(path, create=True)")
+        return self._native.rotate_key(to_public_key(old), self._ledger._key(new, loop), source)
 
     def _limited(self, timeout: Duration | None, not_after: datetime | None = None) -> _native.Account:
         if timeout is None and not_after is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -9,8 +10,10 @@ from typing import TYPE_CHECKING
 from . import _native
 from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_trade
 from ._calls import run
+from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
 from ._convert import Duration, FilePath, to_millis, to_party
-from ._signing import Signer
+from ._policy import PublicKey, RecoveryStatus, recovery_from
+from ._signing import KeySigner, Signer
 from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, balance_from
 
 if TYPE_CHECKING:
@@ -63,7 +66,58 @@ class Ledger(BaseLedger):
             signer: A `Key` or an external `Signer`.
             party: The party to act for. The default is the signer's party.
         """
-        return Account(run(self._signers.open_account(self._native, signer, party, None)))
+        return Account(self, run(self._signers.open_account(self._native, signer, party, None)))
+
+    def account_with_keys(self, party: Party, keys: Iterable[KeySigner]) -> Account:
+        """Open an account that signs under the party's policy, or with its founding key while it has none.
+
+        The account collects a quorum from the keys that work, and follows policy changes while its keys suffice.
+
+        Raises:
+            Rejected: The policy names none of the keys (code 126).
+        """
+        bound = [self._key(key, None) for key in keys]
+        return Account(self, run(self._native.account_with_keys(to_party(party), bound)))
+
+    def account_from_file(self, path: FilePath) -> Account:
+        """Open the account of a party file or a key file.
+
+        A party file beside the key file takes precedence, so the same path works after a rotation.
+
+        Raises:
+            Invalid: A file is unusable, or belongs to another ledger.
+            Restored: The ledger has lost a policy change that the party file records.
+        """
+        return Account(self, run(self._native.account_from_file(os.fspath(path))), has_file=True)
+
+    def policy(self, party: Party) -> PolicyStatus:
+        """Read any party's signing policy and pending recovery."""
+        return status_from(run(self._native.policy(to_party(party))))
+
+    def policy_changes(self, party: Party) -> list[PolicyChange]:
+        """Return a party's committed policy changes, oldest first."""
+        return [PolicyChange(change) for change in run(self._native.policy_changes(to_party(party)))]
+
+    def change_policy(self, change: PolicyChange) -> PolicyStatus:
+        """Submit a signed policy change, and return the party's current policy. The call is safe to repeat.
+
+        Raises:
+            Rejected: The change lacks a signature or does not apply (code 320).
+            OutcomeUnknown: The policy may have changed. Keep the old and the new keys, and repeat the call.
+        """
+        return status_after_change(run(self._native.change_policy(bytes(change))))
+
+    def complete_recovery(self, party: Party) -> PolicyStatus:
+        """Wait for the delay of a party's pending recovery, without a timeout, and complete the recovery.
+
+        Raises:
+            Rejected: The recovery was vetoed or never started (code 320).
+        """
+        return status_from(run(self._native.complete_recovery(to_party(party))))
+
+    def marker_secret(self, party: Party, founding_key: KeySigner) -> bytes:
+        """Derive the secret that a desk needs in the party's `PartyFile`. Store it before you destroy the key."""
+        return run(self._native.marker_secret(to_party(party), self._key(founding_key, None)))
 
     def asset(self, id: str) -> Asset:
         """Look up an asset by its id, ``SYMBOL@ISSUER``.
@@ -354,6 +408,45 @@ class Account(BaseAccount):
     def proof(self, reference: str, *, timeout: Duration | None = None) -> str:
         """Return a settlement's proof as JSON, for `verify_proof`. Fetch it before the ledger prunes the settlement."""
         return run(self._limited(timeout).proof(reference))
+
+    def rotate_key(self, old: PublicKey, new: KeySigner) -> Rotation:
+        """Replace one key in every role. The party keeps its id and holdings, and the account keeps working.
+
+        **Store the new key durably first.** After a crash, open the account with both keys and repeat the call. An
+        account from `Ledger.account_from_file` needs a `StoredKey`, and adds it to the party file before submitting.
+
+        Args:
+            old: The public key to replace. For the first rotation, pass `party`.
+            new: Its replacement.
+
+        Raises:
+            Rejected: The account's keys are not an admin quorum (code 320).
+            OutcomeUnknown: The key may have been replaced. Keep both keys, and repeat the call.
+        """
+        return rotation_from(run(self._rotation(old, new, None)))
+
+    def sign_policy_change(self, change: PolicyChange) -> PolicyChange:
+        """Return a copy of a change that the account's keys have also signed. Review the change first."""
+        return PolicyChange(run(self._native.sign_policy_change(bytes(change))))
+
+    def wait_for_recovery(self) -> RecoveryStatus:
+        """Wait without a timeout until a recovery of this party is pending. `Ledger.policy` checks only once."""
+        return recovery_from(run(self._native.wait_for_recovery()))
+
+    def veto_recovery(self) -> PolicyStatus:
+        """Cancel the pending recovery, if there is one.
+
+        Raises:
+            Rejected: The account's keys are not an admin quorum, or the recovery has already completed (code 320).
+        """
+        return status_from(run(self._native.veto_recovery()))
+
+    def funded_proposals(self, *, timeout: Duration | None = None) -> list[Settlement]:
+        """Return the open proposals that this party has funded, which can still settle after a rotation.
+
+        After a theft, pass the ``terms`` of any that you do not recognise to `withdraw`.
+        """
+        return [Settlement(found) for found in run(self._limited(timeout).funded_proposals())]
 
     def events(self, after: Cursor | None = None) -> Events:
         """Stream the party's events in log order, after a stored cursor or from the first batch.

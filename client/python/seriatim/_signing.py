@@ -20,6 +20,7 @@ from . import _native
 from ._calls import run
 from ._convert import FilePath, from_unix_millis, to_party
 from ._errors import Invalid
+from ._policy import PublicKey, policy_from, to_public_key
 from ._values import Party
 
 LOG = logging.getLogger("seriatim")
@@ -34,10 +35,11 @@ class SigningRequest:
     One transaction can carry many settlements, or none if it only splits or merges the party's own funds.
 
     Attributes:
-        kind: ``"transaction"``, or ``"read_credential"`` for reading a private ledger.
-        message: The 48 bytes to sign with Ed25519.
-        valid_until: The time at which the signature expires.
-        encoded: The canonical encoding, from which a remote signer can derive `message` itself.
+        kind: ``"transaction"``, ``"read_credential"`` for reading a private ledger, or ``"policy_change"``, which only
+            a `KeySigner` receives.
+        message: The 48 bytes to sign.
+        valid_until: The time at which the signature expires. A policy change does not expire.
+        encoded: The canonical encoding of the content.
         body: The decoded content. A read credential has the keys ``ledger`` and ``party``. A transaction has
             ``ledger``, ``transaction``, ``signers``, and these lists of dictionaries:
 
@@ -48,13 +50,28 @@ class SigningRequest:
             * ``command``: legs for which the ledger selects the inputs
             * ``supply``: asset, minor_units
             * ``assets``: asset, name, decimals
+
+            A policy change has ``ledger``, ``party``, ``action``, ``attempt`` and ``policy``, as in `PolicyChange`.
+            Once the party has a signing policy, every request has ``party`` and ``policy_id``.
     """
 
-    kind: Literal["transaction", "read_credential"]
+    kind: Literal["transaction", "read_credential", "policy_change"]
     message: bytes
     valid_until: datetime
     encoded: bytes = field(repr=False)
     body: Mapping[str, Any] = field(hash=False)
+    _content: bytes = field(default=b"", repr=False, compare=False)
+
+    @classmethod
+    def from_bytes(cls, content: bytes) -> SigningRequest:
+        """Decode ``bytes(request)`` on another machine. `message` is derived here, so it always matches `body`."""
+        content = bytes(memoryview(content))
+        message, encoded, decoded = _native.decode_request(content)
+        body = json.loads(decoded, object_hook=convert_fields)
+        return cls(body.pop("kind"), message, from_unix_millis(body.pop("valid_until")), encoded, body, content)
+
+    def __bytes__(self) -> bytes:
+        return self._content
 
 
 class Signer(Protocol):
@@ -70,6 +87,17 @@ class Signer(Protocol):
         A plain method runs on background threads, so it may block and must be thread-safe. With `seriatim.aio`, the
         method may also be ``async``. It then runs in the event loop that opened the account.
         """
+
+
+class KeySigner(Protocol):
+    """One key of a signing policy: a `Key`, a `StoredKey`, or your own object that calls a key service."""
+
+    @property
+    def public_key(self) -> PublicKey:
+        """``ed25519:`` or ``p256:``, followed by the key in hexadecimal. A P-256 key is a SEC 1 point."""
+
+    def sign(self, request: SigningRequest, /) -> bytes | Awaitable[bytes]:
+        """As `Signer.sign`. A P-256 key signs the message's SHA-256 hash, and returns r and s, 32 bytes each."""
 
 
 class Key:
@@ -117,6 +145,11 @@ class Key:
         """The party for which the key signs."""
         return self._native.party()
 
+    @property
+    def public_key(self) -> PublicKey:
+        """The key's name in a signing policy."""
+        return f"ed25519:{self.party}"
+
     def sign(self, request: SigningRequest, /) -> bytes:
         """Sign a request. A `Signer` that enforces a policy can delegate to this method."""
         return self._native.sign(request.message)
@@ -128,6 +161,40 @@ class Key:
         return f"<Key of {self.party}>"
 
 
+class StoredKey:
+    """A key in a file or an HSM. It does not identify a party, so pass it to `Ledger.account_with_keys`.
+
+    Args:
+        source: The path of a key file, or a PKCS#11 URI. The call blocks while it logs in to the HSM.
+        create: Create the file with a new policy key if it does not exist. For an HSM, use ``seriatim key``.
+    """
+
+    __slots__ = ("_native", "_source")
+
+    def __init__(self, source: FilePath, *, create: bool = False) -> None:
+        self._native, self._source = run(_native.open_key(os.fspath(source), create))
+
+    @property
+    def source(self) -> str:
+        """The key's absolute path or URI."""
+        return self._source
+
+    @property
+    def public_key(self) -> PublicKey:
+        """The key's name in a signing policy."""
+        return self._native.public_key()
+
+    def sign(self, request: SigningRequest, /) -> bytes:
+        """Sign a request."""
+        return run(self._native.sign(request.message))
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a StoredKey cannot be pickled: pass its source, and open it again")
+
+    def __repr__(self) -> str:
+        return f"<StoredKey {self.public_key}>"
+
+
 class Signers:
     """Serves one connection's signing requests on daemon threads, so that a hung signer cannot prevent an exit.
 
@@ -137,27 +204,46 @@ class Signers:
     def __init__(self, queue: _native.SigningQueue) -> None:
         self.queue = queue
         self.ids = itertools.count()
-        self.signers: dict[int, tuple[Signer, asyncio.AbstractEventLoop | None]] = {}
+        self.signers: dict[int, tuple[Signer | KeySigner, asyncio.AbstractEventLoop | None]] = {}
         self.lock = threading.Lock()
         self.idle_threads = 0
 
     def open_account(
         self, ledger: _native.Ledger, signer: Signer, party: Party | None, loop: asyncio.AbstractEventLoop | None
     ) -> _native.Call[_native.Account]:
+        if hasattr(signer, "public_key") and not hasattr(signer, "party"):
+            raise TypeError("this key does not identify a party: use account_with_keys(party, [key])")
         if not (hasattr(signer, "party") and callable(getattr(signer, "sign", None))):
             raise TypeError(f"a signer must be a Key or have `party` and `sign(request)`, not {type(signer).__name__}")
         owner = to_party(signer.party if party is None else party)
         # A subclass may override sign().
         if type(signer) is Key:
             return ledger.account(owner, signer._native)
-        if loop is None and inspect.iscoroutinefunction(signer.sign):
-            raise TypeError("an async signer needs an event loop: connect with seriatim.aio")
         signer_id = next(self.ids)
         call = ledger.external_account(owner, to_party(signer.party), signer_id)
+        self.register(signer_id, signer, loop)
+        return call
+
+    def bind(self, ledger: _native.Ledger, key: KeySigner, loop: asyncio.AbstractEventLoop | None) -> _native.KeySigner:
+        if type(key) is Key:
+            return key._native.signer()
+        if type(key) is StoredKey:
+            return key._native
+        if not (hasattr(key, "public_key") and callable(getattr(key, "sign", None))):
+            raise TypeError(
+                f"a key must be a Key or a StoredKey, or have `public_key` and `sign(request)`, not {type(key).__name__}"
+            )
+        signer_id = next(self.ids)
+        native = ledger.external_key(to_public_key(key.public_key), signer_id)
+        self.register(signer_id, key, loop)
+        return native
+
+    def register(self, signer_id: int, signer: Signer | KeySigner, loop: asyncio.AbstractEventLoop | None) -> None:
+        if loop is None and inspect.iscoroutinefunction(signer.sign):
+            raise TypeError("an async signer needs an event loop: connect with seriatim.aio")
         self.signers[signer_id] = signer, loop
         with self.lock:
             self.ensure_idle_thread()
-        return call
 
     def ensure_idle_thread(self) -> None:
         if self.idle_threads == 0:
@@ -187,28 +273,29 @@ class Signers:
             return
         signer, loop = entry
         try:
-            signature = signer.sign(decode(request))
+            signature = signer.sign(SigningRequest.from_bytes(request.content))
             if inspect.isawaitable(signature):
                 signature = await_signature(signature, loop, request)
-            if not isinstance(signature, (bytes, bytearray)) or len(signature) != 64:
-                raise TypeError("sign() must return the 64 bytes of an Ed25519 signature")
-            request.respond(bytes(signature))
+            request.respond(to_signature(signature))
         except BaseException as error:
             request.fail(f"the signer raised {error!r}")
             LOG.info("An external signer failed", exc_info=True)
 
 
-def decode(request: _native.SigningRequest) -> SigningRequest:
-    def convert(fields: dict[str, Any]) -> dict[str, Any]:
-        if "minor_units" in fields:
-            fields["minor_units"] = int(fields["minor_units"])
-        if "expires_at" in fields:
-            fields["expires_at"] = from_unix_millis(fields["expires_at"])
-        return fields
+def convert_fields(fields: dict[str, Any]) -> dict[str, Any]:
+    if "minor_units" in fields:
+        fields["minor_units"] = int(fields["minor_units"])
+    if "expires_at" in fields:
+        fields["expires_at"] = from_unix_millis(fields["expires_at"])
+    if fields.get("policy") is not None:
+        fields["policy"] = policy_from(fields["policy"])
+    return fields
 
-    body = json.loads(request.decoded, object_hook=convert)
-    kind, valid_until = body.pop("kind"), from_unix_millis(body.pop("valid_until"))
-    return SigningRequest(kind, request.message, valid_until, request.encoded, body)
+
+def to_signature(signature: object) -> bytes:
+    if not isinstance(signature, (bytes, bytearray)) or len(signature) != 64:
+        raise TypeError("sign() must return the 64 bytes of an Ed25519 signature, or of r and s (not DER) for P-256")
+    return bytes(signature)
 
 
 def await_signature(

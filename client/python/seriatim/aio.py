@@ -7,6 +7,7 @@ event.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Coroutine, Generator, Iterable
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -14,9 +15,11 @@ from typing import TYPE_CHECKING, Any
 from . import _native
 from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_trade
 from ._calls import run_async
+from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
 from ._convert import Duration, FilePath, to_millis, to_party
+from ._policy import PublicKey, RecoveryStatus, recovery_from
 from ._proofs import TrustedKeys, verification
-from ._signing import Signer
+from ._signing import KeySigner, Signer
 from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, balance_from
 
 if TYPE_CHECKING:
@@ -67,7 +70,50 @@ class Ledger(BaseLedger):
         See `seriatim.Ledger.account`.
         """
         return Account(
-            await run_async(self._signers.open_account(self._native, signer, party, asyncio.get_running_loop()))
+            self, await run_async(self._signers.open_account(self._native, signer, party, asyncio.get_running_loop()))
+        )
+
+    async def account_with_keys(self, party: Party, keys: Iterable[KeySigner]) -> Account:
+        """Open an account that signs under the party's policy, or with its founding key while it has none.
+
+        See `seriatim.Ledger.account_with_keys`.
+        """
+        bound = [self._key(key, asyncio.get_running_loop()) for key in keys]
+        return Account(self, await run_async(self._native.account_with_keys(to_party(party), bound)))
+
+    async def account_from_file(self, path: FilePath) -> Account:
+        """Open the account of a party file or a key file.
+
+        See `seriatim.Ledger.account_from_file`.
+        """
+        return Account(self, await run_async(self._native.account_from_file(os.fspath(path))), has_file=True)
+
+    async def policy(self, party: Party) -> PolicyStatus:
+        """Read any party's signing policy and pending recovery."""
+        return status_from(await run_async(self._native.policy(to_party(party))))
+
+    async def policy_changes(self, party: Party) -> list[PolicyChange]:
+        """Return a party's committed policy changes, oldest first."""
+        return [PolicyChange(change) for change in await run_async(self._native.policy_changes(to_party(party)))]
+
+    async def change_policy(self, change: PolicyChange) -> PolicyStatus:
+        """Submit a signed policy change, and return the party's current policy. The call is safe to repeat.
+
+        See `seriatim.Ledger.change_policy`.
+        """
+        return status_after_change(await run_async(self._native.change_policy(bytes(change))))
+
+    async def complete_recovery(self, party: Party) -> PolicyStatus:
+        """Wait for the delay of a party's pending recovery, without a timeout, and complete the recovery.
+
+        See `seriatim.Ledger.complete_recovery`.
+        """
+        return status_from(await run_async(self._native.complete_recovery(to_party(party))))
+
+    async def marker_secret(self, party: Party, founding_key: KeySigner) -> bytes:
+        """Derive the secret that a desk needs in the party's `PartyFile`. Store it before you destroy the key."""
+        return await run_async(
+            self._native.marker_secret(to_party(party), self._key(founding_key, asyncio.get_running_loop()))
         )
 
     async def asset(self, id: str) -> Asset:
@@ -303,6 +349,35 @@ class Account(BaseAccount):
     async def proof(self, reference: str, *, timeout: Duration | None = None) -> str:
         """Return a settlement's proof as JSON, for `verify_proof`. Fetch it before the ledger prunes the settlement."""
         return await run_async(self._limited(timeout).proof(reference))
+
+    async def rotate_key(self, old: PublicKey, new: KeySigner) -> Rotation:
+        """Replace one key in every role. The party keeps its id and holdings, and the account keeps working.
+
+        See `seriatim.Account.rotate_key`.
+        """
+        return rotation_from(await run_async(self._rotation(old, new, asyncio.get_running_loop())))
+
+    async def sign_policy_change(self, change: PolicyChange) -> PolicyChange:
+        """Return a copy of a change that the account's keys have also signed. Review the change first."""
+        return PolicyChange(await run_async(self._native.sign_policy_change(bytes(change))))
+
+    async def wait_for_recovery(self) -> RecoveryStatus:
+        """Wait without a timeout until a recovery of this party is pending. `Ledger.policy` checks only once."""
+        return recovery_from(await run_async(self._native.wait_for_recovery()))
+
+    async def veto_recovery(self) -> PolicyStatus:
+        """Cancel the pending recovery, if there is one.
+
+        See `seriatim.Account.veto_recovery`.
+        """
+        return status_from(await run_async(self._native.veto_recovery()))
+
+    async def funded_proposals(self, *, timeout: Duration | None = None) -> list[Settlement]:
+        """Return the open proposals that this party has funded, which can still settle after a rotation.
+
+        See `seriatim.Account.funded_proposals`.
+        """
+        return [Settlement(found) for found in await run_async(self._limited(timeout).funded_proposals())]
 
     def events(self, after: Cursor | None = None) -> Events:
         """Stream the party's events in log order, after a stored cursor or from the first batch.

@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use client::settle::{self, ErrorKind, SwapStep};
+use ledger::identifier::canonical_bytes;
 use pyo3::prelude::*;
 
 use crate::call::Call;
 use crate::connection::Connection;
 use crate::events::Events;
 use crate::failure::{Failure, Fallible};
+use crate::keys::KeySigner;
+use crate::policy::{PolicyStatus, change_from, encode_changes, public_key, recovery_fields};
 use crate::runtime::{self, ProcessBound};
 use crate::values::{AmountFields, Party, Settlement, amount_fields};
 
@@ -232,6 +235,43 @@ impl Account {
                 None => handle.connection.fetch_asset(&id).await?,
             };
             Ok(balance_fields(&handle.account.balance(&asset).await?))
+        }))
+    }
+
+    /// `source` is the new key's location, if the account was opened from a file.
+    fn rotate_key(&self, old: &str, new: &KeySigner, source: Option<String>) -> Fallible<Call> {
+        let (handle, old, new) = (self.handle()?, public_key(old)?, Arc::clone(&new.0));
+        Ok(Call::write(async move {
+            let rotation = match source {
+                Some(source) => handle.account.rotate_key_in_file(old, source.parse()?).await?,
+                None => handle.account.rotate_key(old, new).await?,
+            };
+            Ok((PolicyStatus(rotation.status), encode_changes(&rotation.changes), rotation.marker_secret))
+        }))
+    }
+
+    fn sign_policy_change(&self, change: &[u8]) -> Fallible<Call> {
+        let (handle, mut change) = (self.handle()?, change_from(change)?);
+        Ok(Call::read(async move {
+            handle.account.sign_policy_change(&mut change).await?;
+            Ok(canonical_bytes(&change))
+        }))
+    }
+
+    fn wait_for_recovery(&self) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::read(async move { Ok(recovery_fields(handle.account.wait_for_recovery().await?)) }))
+    }
+
+    fn veto_recovery(&self) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::write(async move { Ok(PolicyStatus(handle.account.veto_recovery().await?)) }))
+    }
+
+    fn funded_proposals(&self) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::read(async move {
+            Ok(handle.account.funded_proposals().await?.into_iter().map(Settlement).collect::<Vec<_>>())
         }))
     }
 

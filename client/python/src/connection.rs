@@ -6,14 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::settle::{self, LedgerBuilder};
-use client::{Signer, TlsFiles, TlsOwnFiles};
+use client::{PolicySigner, Signer, TlsFiles, TlsOwnFiles};
 use futures::channel::mpsc;
 use pyo3::prelude::*;
 
 use crate::account::Account;
 use crate::call::Call;
 use crate::failure::{Failure, Fallible};
+use crate::keys::KeySigner;
 use crate::lock;
+use crate::policy::{PolicyStatus, change_from, encode_changes, public_key};
 use crate::runtime::ProcessBound;
 use crate::signer::{ExternalSigner, Message, SigningQueue};
 use crate::values::{AssetFields, Key, Party, Settlement, asset_fields};
@@ -105,6 +107,65 @@ impl Ledger {
     fn external_account(&self, party: &Party, signer_party: &Party, signer_id: u64) -> Fallible<Call> {
         let signer = ExternalSigner::new(signer_id, signer_party.0, self.0.get()?.signing.clone());
         self.open_account(party.0, Arc::new(signer))
+    }
+
+    fn external_key(&self, key: &str, signer_id: u64) -> Fallible<KeySigner> {
+        Ok(KeySigner(Arc::new(ExternalSigner::new(signer_id, public_key(key)?, self.0.get()?.signing.clone()))))
+    }
+
+    fn account_with_keys(&self, party: &Party, keys: Vec<Bound<'_, KeySigner>>) -> Fallible<Call> {
+        let (connection, party) = (self.connection()?, party.0);
+        let keys = keys.iter().map(|key| Arc::clone(&key.get().0)).collect();
+        Ok(Call::read(async move {
+            let account = connection.ledger.account_with_keys(party, keys).await?;
+            Ok(Account::new(connection, account))
+        }))
+    }
+
+    fn account_from_file(&self, path: PathBuf) -> Fallible<Call> {
+        let connection = self.connection()?;
+        Ok(Call::read(async move {
+            let account = connection.ledger.account_from_file(path).await?;
+            Ok(Account::new(connection, account))
+        }))
+    }
+
+    fn policy(&self, party: &Party) -> Fallible<Call> {
+        let (connection, party) = (self.connection()?, party.0);
+        Ok(Call::read(async move { Ok(PolicyStatus(connection.ledger.policy(party).await?)) }))
+    }
+
+    fn policy_changes(&self, party: &Party) -> Fallible<Call> {
+        let (connection, party) = (self.connection()?, party.0);
+        Ok(Call::read(async move {
+            Ok(encode_changes(
+                &connection.ledger.client().policy_changes(&party).await.map_err(settle::Error::from)?,
+            ))
+        }))
+    }
+
+    fn change_policy(&self, change: &[u8]) -> Fallible<Call> {
+        let (connection, change) = (self.connection()?, change_from(change)?);
+        Ok(Call::write(async move { Ok(PolicyStatus(connection.ledger.change_policy(&change).await?)) }))
+    }
+
+    /// The wait may last for days, so it ends with its caller.
+    fn complete_recovery(&self, party: &Party) -> Fallible<Call> {
+        let (connection, party) = (self.connection()?, party.0);
+        Ok(Call::read(async move { Ok(PolicyStatus(connection.ledger.complete_recovery(party).await?)) }))
+    }
+
+    fn marker_secret(&self, party: &Party, founding: &KeySigner) -> Fallible<Call> {
+        let (connection, party, key) = (self.connection()?, party.0, Arc::clone(&founding.0));
+        Ok(Call::read(async move {
+            let client = connection.ledger.client();
+            Ok(
+                client
+                    .marker_secret(&PolicySigner::new(client, party, vec![key]))
+                    .await
+                    .map_err(settle::Error::from)?,
+            )
+        }))
     }
 
     fn asset(&self, id: String) -> Fallible<Call> {

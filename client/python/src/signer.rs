@@ -1,23 +1,26 @@
 //! Signers written in Python. The runtime queues requests, and Python threads pull them.
 
 mod decoded;
+mod content;
 
 use std::sync::{Arc, Mutex};
 
-use client::{Prepared, Problem, ProblemKind, Signer};
+use client::{KeySigner, Prepared, Problem, ProblemKind, Signer, SigningContent};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use ledger::identifier::canonical_bytes;
+use ledger::policy::PublicKey;
 use ledger::{Party, Pass, Signature, UnsignedPass};
 use pyo3::prelude::*;
-use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::call::Call;
 use crate::failure::Fallible;
 use crate::lock;
 use crate::runtime::ProcessBound;
+
+pub(crate) use content::{Content, decode_request};
 
 /// Unanswered requests per signer. This bounds the queue, and the Python threads that a hung signer can occupy.
 const REQUESTS_MAX: usize = 16;
@@ -26,54 +29,73 @@ const REQUESTS_MAX: usize = 16;
 pub(crate) type Message = (u64, Option<SigningRequest>);
 type Response = Result<[u8; 64], String>;
 
+/// A [`Signer`] if its identity is a party, and a [`KeySigner`] if it is a public key.
 #[derive(Debug)]
-pub(crate) struct ExternalSigner {
+pub(crate) struct ExternalSigner<I> {
     id: u64,
-    party: Party,
+    identity: I,
     queue: mpsc::UnboundedSender<Message>,
     permits: Arc<Semaphore>,
 }
 
-impl ExternalSigner {
-    pub(crate) fn new(id: u64, party: Party, queue: mpsc::UnboundedSender<Message>) -> Self {
-        Self { id, party, queue, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) }
+impl<I> ExternalSigner<I> {
+    pub(crate) fn new(id: u64, identity: I, queue: mpsc::UnboundedSender<Message>) -> Self {
+        Self { id, identity, queue, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) }
     }
 
-    async fn request(&self, message: [u8; 48], encoded: Vec<u8>, decoded: Value) -> Result<Signature, Problem> {
+    async fn request(&self, content: Content) -> Result<Signature, Problem> {
         let closed = || refusal("the connection is closed");
         let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_closed| closed())?;
         let (sender, response) = oneshot::channel();
         let responder = ProcessBound::new(Mutex::new(Some((sender, permit))));
-        let request = SigningRequest { message, encoded, decoded: decoded.to_string(), responder };
+        let request = SigningRequest { content: canonical_bytes(&content), responder };
         self.queue.unbounded_send((self.id, Some(request))).map_err(|_closed| closed())?;
         response.await.map_err(|_closed| closed())?.map(Signature::from_bytes).map_err(refusal)
     }
 }
 
-impl Signer for ExternalSigner {
+impl Signer for ExternalSigner<Party> {
     fn party(&self) -> Party {
-        self.party
+        self.identity
     }
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
         async move {
-            let (body, encoded) = (prepared.body(), prepared.canonical_bytes());
-            let signature = self.request(body.signed_message(), encoded, decoded::transaction(body)).await?;
-            prepared.add_signature(self.party, signature).map_err(|_invalid| invalid_signature())
+            let signature =
+                self.request(Content::Transaction(self.identity, None, prepared.body().clone().into())).await?;
+            prepared.add_signature(self.identity, signature).map_err(|_invalid| invalid_signature())
         }
         .boxed()
     }
 
     fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         async move {
-            let signature = self.request(pass.message(), canonical_bytes(&pass), decoded::credential(&pass)).await?;
+            let signature = self.request(Content::ReadCredential(None, pass)).await?;
             Some(pass.with_signature(signature)).filter(|pass| pass.claim().holds()).ok_or_else(invalid_signature)
         }
         .boxed()
     }
 }
 
-impl Drop for ExternalSigner {
+impl KeySigner for ExternalSigner<PublicKey> {
+    fn public_key(&self) -> PublicKey {
+        self.identity
+    }
+
+    fn sign_message(&self, _: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
+        async { Err(refusal("a Python key signs only content that it can review")) }.boxed()
+    }
+
+    fn sign_content<'a>(
+        &'a self,
+        content: SigningContent<'a>,
+        message: [u8; 48],
+    ) -> BoxFuture<'a, Result<Signature, Problem>> {
+        Content::of(content).map_or_else(|| self.sign_message(message), |content| self.request(content).boxed())
+    }
+}
+
+impl<I> Drop for ExternalSigner<I> {
     fn drop(&mut self) {
         drop(self.queue.unbounded_send((self.id, None)));
     }
@@ -89,13 +111,9 @@ fn invalid_signature() -> Problem {
 
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct SigningRequest {
+    /// An encoded [`Content`].
     #[pyo3(get)]
-    message: [u8; 48],
-    #[pyo3(get)]
-    encoded: Vec<u8>,
-    /// JSON.
-    #[pyo3(get)]
-    decoded: String,
+    content: Vec<u8>,
     responder: ProcessBound<Mutex<Option<Responder>>>,
 }
 

@@ -1,12 +1,14 @@
 //! Parties, keys, and the tuples from which Python builds its own value classes.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use client::{DecimalAmount, KeyFault, settle};
 use pyo3::prelude::*;
 
 use crate::failure::{Failure, Fallible};
+use crate::keys::KeySigner;
 
 /// The id, decimals and name.
 pub(crate) type AssetFields = (String, Option<u8>, Option<String>);
@@ -110,6 +112,10 @@ impl Key {
 
     fn party(&self) -> String {
         self.0.party().to_string()
+    }
+
+    fn signer(&self) -> KeySigner {
+        KeySigner(Arc::new(self.0.clone()))
     }
 
     fn sign(&self, message: [u8; 48]) -> [u8; 64] {

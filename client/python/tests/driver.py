@@ -25,6 +25,7 @@ EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 class BlockingSigner:
     def __init__(self, key: s.Key, fault: str | None) -> None:
         self.party, self.key, self.fault = key.party, key, fault
+        self.public_key = key.public_key
 
     def sign(self, request: s.SigningRequest) -> bytes:
         if self.fault == "error":
@@ -37,6 +38,7 @@ class BlockingSigner:
 class AsyncSigner:
     def __init__(self, key: s.Key, fault: str | None) -> None:
         self.party, self.blocking = key.party, BlockingSigner(key, fault)
+        self.public_key = key.public_key
 
     async def sign(self, request: s.SigningRequest) -> bytes:
         await (asyncio.Event().wait() if self.blocking.fault == "hang" else asyncio.sleep(0))
@@ -58,6 +60,15 @@ async def in_thread(function: Callable[..., Any], /, *arguments: Any, **options:
     return await asyncio.wrap_future(future)
 
 
+def keys(seeds: list[str]) -> list[s.Key]:
+    return [s.Key.from_seed(bytes.fromhex(seed)) for seed in seeds]
+
+
+def policy(request: Json) -> s.Policy:
+    roles = {name: s.Quorum(**request[name]) for name in ("spend", "admin", "recovery") if name in request}
+    return s.Policy(**roles, recovery_delay=timedelta(milliseconds=request.get("delay_ms", 0)))
+
+
 def encode(value: object) -> Json:
     match value:
         case s.Asset():
@@ -69,6 +80,9 @@ def encode(value: object) -> Json:
             return {"available": value.available, "locked": value.locked}
         case s.Transfer():
             return {"payer": value.payer, "receiver": value.receiver, "amount": value.amount}
+        case s.PolicyStatus():
+            pending = value.pending_recovery
+            return {"id": value.id, "revision": value.revision, "recovery": pending and pending.attempt}
         case s.Event():
             return {"settlement": value.settlement, "cursor": value.cursor}
         case s.Settlement():
@@ -135,9 +149,11 @@ class Driver:
             case _ if self.ledger is None:
                 raise s.Invalid("the driver is not connected")
             case "account":
-                key = s.Key.from_seed(bytes.fromhex(request["seed"]))
-                external = (AsyncSigner if self.use_asyncio else BlockingSigner)(key, request.get("signer_fault"))
-                account = await self.call(self.ledger.account, external if request.get("external") else key)
+                if "keys" in request:
+                    signers = [self.signer(key, request) for key in keys(request["keys"])]
+                    account = await self.call(self.ledger.account_with_keys, request["party"], signers)
+                else:
+                    account = await self.call(self.ledger.account, self.signer(*keys([request["seed"]]), request))
                 self.accounts[request["account"]] = account
                 return account.party
             case "cursor":
@@ -146,16 +162,36 @@ class Driver:
                 return await self.call(self.ledger.close)
             case "asset":
                 return self.cache(await self.call(self.ledger.asset, request["asset"]))
+            case "policy" | "complete_recovery":
+                return await self.call(getattr(self.ledger, request["op"]), request["party"])
+            case "prepare_change":
+                status, action = await self.call(self.ledger.policy, request["party"]), request["action"]
+                return bytes(getattr(status, action)(*([policy(request)] if "spend" in request else []))).hex()
+            case "sign_change" | "change_policy":
+                change = s.PolicyChange.from_bytes(bytes.fromhex(request["message"]))
+                change = change.signed_by(*keys(request.get("keys", [])))
+                if request["op"] == "sign_change":
+                    return bytes(change).hex()
+                return await self.call(self.ledger.change_policy, change)
             case _ if request["account"] not in self.accounts:
                 raise s.Invalid("the account is not open")
             case "wait_for_attestation":
                 settlement = await self.account_method(request | {"op": "wait"})
                 return await self.call(self.ledger.wait_for_attestation, settlement)
+            case "rotate_key":
+                new = self.signer(*keys([request["new"]]), request)
+                return (await self.call(self.accounts[request["account"]].rotate_key, request["old"], new)).status
+            case "wait_for_recovery":
+                return (await self.account_method(request)).attempt
             case "events":
                 return await self.events(request)
         return await self.account_method(request)
 
-    async def account_method(self, request: Json) -> object:
+    def signer(self, key: s.Key, request: Json) -> object:
+        external = AsyncSigner if self.use_asyncio else BlockingSigner
+        return external(key, request.get("signer_fault")) if request.get("external") else key
+
+    async def account_method(self, request: Json) -> Any:
         op = request["op"]
         arguments = [request[name] for name in ("reference", "symbol", "name", "decimals") if name in request]
         options: Json = {

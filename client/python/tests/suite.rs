@@ -37,6 +37,16 @@ fn python_sdk_signers() {
 }
 
 #[test]
+fn python_sdk_policies() {
+    run("test_policies.Policies");
+}
+
+#[test]
+fn python_sdk_softhsm() {
+    run("test_policies.Hsm");
+}
+
+#[test]
 fn python_sdk_process() {
     run("test_process");
 }

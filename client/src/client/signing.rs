@@ -75,7 +75,7 @@ impl Client {
         let sign = |prepared: Prepared| async move {
             let Some(key) = founding else { return signer.add_signature(prepared).await };
             let signature =
-                sign_checked(&*key, SigningContent::Transaction(party, &prepared), prepared.message()).await?;
+                sign_checked(&*key, SigningContent::Transaction(party, None, &prepared), prepared.message()).await?;
             Ok(prepared.with_verified(party, Authorization::FoundingKey(signature)))
         };
         let signed = self.call_signer(prepared, sign).await??;

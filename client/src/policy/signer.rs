@@ -10,7 +10,8 @@ use futures::future::{BoxFuture, ready};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use ledger::policy::{
-    Authorization, KeySignatures, P256Key, PolicyChange, PolicyState, PublicKey, ReadCredential, SignedPolicyChange,
+    Authorization, KeySignatures, P256Key, PolicyChange, PolicyId, PolicyState, PublicKey, ReadCredential,
+    SignedPolicyChange,
 };
 use ledger::{Party, Pass, Signature, UnsignedPass};
 use proto::convert::Consistency;
@@ -47,10 +48,10 @@ pub trait KeySigner: Send + Sync + Debug + 'static {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum SigningContent<'a> {
-    /// A transaction, on behalf of this party.
-    Transaction(Party, &'a Prepared),
-    /// A read credential.
-    ReadCredential(&'a UnsignedPass),
+    /// A transaction, on behalf of this party, under this policy or with the founding key.
+    Transaction(Party, Option<PolicyId>, &'a Prepared),
+    /// A read credential, under this policy or with the founding key.
+    ReadCredential(Option<PolicyId>, &'a UnsignedPass),
     /// A policy change.
     PolicyChange(&'a PolicyChange),
 }
@@ -177,7 +178,7 @@ impl PolicySigner {
         }
         let state = self.client.known_policy(&self.party);
         let (keys, needed) = self.spend_keys(state.as_deref())?;
-        let content = SigningContent::Transaction(self.party, &prepared);
+        let content = SigningContent::Transaction(self.party, state.as_ref().map(|state| state.id), &prepared);
         let authorization = match state {
             Some(state) => {
                 let signatures =
@@ -201,7 +202,7 @@ impl PolicySigner {
         if keys.is_empty() {
             return Err(retired_keys(ProblemKind::Unauthenticated, &self.party, "none of them may read its data"));
         }
-        let shown = SigningContent::ReadCredential(&content);
+        let shown = SigningContent::ReadCredential(state.as_ref().map(|state| state.id), &content);
         let Some(state) = state else {
             return Ok(content.with_signature(sign_checked(&*keys[0], shown, content.message()).await?).into());
         };

@@ -128,7 +128,7 @@ impl Run {
     fn request(&self, party: &str, operation: &str, arguments: &[&str]) -> Result<Value> {
         let mut request = match operation {
             "connect" => json!({ "endpoints": [self.venue.address.to_string()], "ledger": LEDGER_NAME }),
-            "account" => json!({ "seed": hex::encode(key(party)?.signing_key().seed()) }),
+            "account" => json!({ "seed": seed(party)?, "party": key(party)?.party().to_string() }),
             "events" => json!({ "after": null, "limit": 1, "wait_ms": EVENTS_WAIT_MS }),
             "verify_proof" => json!({ "trusted": self.venue.ledger.trusted().to_string() }),
             _ => json!({}),
@@ -189,14 +189,25 @@ fn parse_caller(caller: &str) -> (&str, usize) {
     caller.strip_suffix("@B").map_or((caller, 0), |party| (party, 1))
 }
 
+fn seed(name: &str) -> Result<String> {
+    Ok(hex::encode(key(name)?.signing_key().seed()))
+}
+
 fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
     let value = match name {
         "with" => return Ok(("counterparty".to_owned(), key(text)?.party().to_string().into())),
         "not_after" => return Ok(("not_after_ms".to_owned(), text.parse::<u64>()?.into())),
-        "timeout" | "cancel_after" | "expires_in" | "wait" => {
+        "timeout" | "cancel_after" | "expires_in" | "wait" | "delay" => {
             return Ok((format!("{name}_ms"), u64::try_from(humantime::parse_duration(text)?.as_millis())?.into()));
         }
-        "to" => key(text)?.party().to_string().into(),
+        "new" => seed(text)?.into(),
+        "keys" => text.split(',').map(seed).collect::<Result<_>>()?,
+        "spend" | "admin" | "recovery" => {
+            let (threshold, names) = text.split_once(':').unwrap_or(("1", text));
+            let keys: Result<Value> = names.split(',').map(|name| Ok(key(name)?.party().to_string())).collect();
+            json!({ "threshold": threshold.parse::<u8>()?, "keys": keys? })
+        }
+        "to" | "party" | "old" => key(text)?.party().to_string().into(),
         "asset" => asset(text)?.to_string().into(),
         "amount" | "deliver" | "receive" => {
             let (number, symbol) = text.rsplit_once(' ').context("expected a number and an asset")?;
@@ -205,7 +216,7 @@ fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
         }
         "decimals" | "limit" | "external" => serde_json::from_str(text)?,
         "reference" | "their_reference" | "message" | "after" | "proof" | "symbol" | "name" | "ledger"
-        | "signer_fault" => text.into(),
+        | "signer_fault" | "action" => text.into(),
         _ => bail!("unknown argument {name}"),
     };
     Ok((name.to_owned(), value))

@@ -23,7 +23,8 @@ const ASSETS: [(&str, u8); 2] = [("USD", 2), ("BOND", 0)];
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 
 pub(crate) fn key(name: &str) -> Result<Key> {
-    let (seed, _) = (1..).zip(PARTIES).find(|(_, party)| *party == name).with_context(|| format!("no party {name}"))?;
+    let names = PARTIES.into_iter().chain(["k1", "k2", "k3", "k4"]);
+    let (seed, _) = (1..).zip(names).find(|(_, party)| *party == name).with_context(|| format!("no party {name}"))?;
     Ok(Key::from_seed([seed; 32]))
 }
 

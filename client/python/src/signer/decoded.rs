@@ -1,9 +1,31 @@
 //! The content of a signing request as JSON. The docstring of `seriatim.SigningRequest` describes the fields.
 
+use ledger::policy::{PolicyAction, PolicyChange};
 use ledger::{
     Body, Command, Contract, Intent, Leg, Movements, Note, SupplyChange, Terms, TermsAction, TermsEntry, UnsignedPass,
 };
 use serde_json::{Value, json};
+
+use crate::policy::policy_fields;
+
+pub(super) fn change(change: &PolicyChange) -> Value {
+    let (action, attempt) = match change.action {
+        PolicyAction::Set(_) => ("set", None),
+        PolicyAction::StartRecovery { attempt, .. } => ("start_recovery", Some(attempt)),
+        PolicyAction::Veto { attempt } => ("veto", Some(attempt)),
+        PolicyAction::CompleteRecovery { attempt } => ("complete_recovery", Some(attempt)),
+        _ => ("unknown", None),
+    };
+    json!({
+        "kind": "policy_change",
+        "valid_until": u64::MAX,
+        "ledger": change.cluster.to_string(),
+        "party": change.party.to_string(),
+        "action": action,
+        "attempt": attempt,
+        "policy": change.action.policy().map(policy_fields),
+    })
+}
 
 pub(super) fn credential(pass: &UnsignedPass) -> Value {
     json!({

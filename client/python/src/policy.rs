@@ -1,0 +1,119 @@
+//! Signing policies. A change crosses the bridge in its canonical encoding.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use client::{RecoveryStatus, settle};
+use ledger::Signature;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{ChangeRefusal, Policy, PublicKey, Quorum, SignedPolicyChange};
+use pyo3::prelude::*;
+
+use crate::failure::{Failure, Fallible};
+use crate::signer::Content;
+
+/// The threshold and the keys.
+type QuorumFields = (u8, Vec<String>);
+/// The spend and admin quorums, the readers, and the recovery quorum with its delay in milliseconds.
+type PolicyFields = (QuorumFields, QuorumFields, Vec<String>, Option<(QuorumFields, u64)>);
+/// The attempt, the policy, the start in Unix milliseconds, and the remaining milliseconds.
+type RecoveryFields = (u64, PolicyFields, u64, u128);
+/// Each public key with its signature.
+type Signatures = Vec<(String, [u8; 64])>;
+
+pub(crate) fn policy_fields(policy: &Policy) -> PolicyFields {
+    let keys = |keys: &BTreeSet<PublicKey>| keys.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let quorum = |quorum: &Quorum| (quorum.threshold, keys(&quorum.keys));
+    let recovery = policy.recovery.as_ref().map(|recovery| (quorum(&recovery.quorum), recovery.delay_ms));
+    (quorum(&policy.spend), quorum(&policy.admin), keys(&policy.readers), recovery)
+}
+
+pub(crate) fn recovery_fields(recovery: RecoveryStatus) -> RecoveryFields {
+    (
+        recovery.attempt,
+        policy_fields(&recovery.policy),
+        recovery.started_at.unix_millis(),
+        recovery.remaining.as_millis(),
+    )
+}
+
+fn policy_from((spend, admin, readers, recovery): PolicyFields) -> Fallible<Policy> {
+    let keys = |keys: Vec<String>| keys.iter().map(|key| public_key(key)).collect::<Fallible<Vec<_>>>();
+    let quorum = |(threshold, texts)| keys(texts).map(|keys| Quorum::new(threshold, keys));
+    let policy = Policy::new(quorum(spend)?, quorum(admin)?).with_readers(keys(readers)?);
+    Ok(match recovery {
+        Some((keys, delay_ms)) => policy.with_recovery(quorum(keys)?, Duration::from_millis(delay_ms)),
+        None => policy,
+    })
+}
+
+pub(crate) fn public_key(text: &str) -> Fallible<PublicKey> {
+    text.parse().map_err(Failure::invalid)
+}
+
+pub(crate) fn change_from(bytes: &[u8]) -> Fallible<SignedPolicyChange> {
+    borsh::from_slice(bytes).map_err(|_malformed| {
+        Failure::invalid("this is not a policy change: pass the unchanged result of bytes(change)")
+    })
+}
+
+pub(crate) fn encode_changes(changes: &[SignedPolicyChange]) -> Vec<Vec<u8>> {
+    changes.iter().map(canonical_bytes).collect()
+}
+
+#[pyfunction]
+pub(crate) fn parse_public_key(text: &str) -> Fallible<String> {
+    Ok(public_key(text)?.to_string())
+}
+
+/// Returns the change's signing request and its verified signatures.
+#[pyfunction]
+pub(crate) fn decode_change(bytes: &[u8]) -> Fallible<(Vec<u8>, Signatures)> {
+    let signed = change_from(bytes)?;
+    if let Some(claim) = signed.claims().find(|claim| !claim.holds()) {
+        return Err(Failure::invalid(ChangeRefusal::FalseSignature(claim.key)));
+    }
+    let signatures = signed.claims().map(|claim| (claim.key.to_string(), *claim.signature.as_bytes())).collect();
+    Ok((canonical_bytes(&Content::PolicyChange(signed.change.into())), signatures))
+}
+
+#[pyfunction]
+pub(crate) fn add_signatures(change: &[u8], signatures: Signatures) -> Fallible<Vec<u8>> {
+    let mut signed = change_from(change)?;
+    for (key, signature) in signatures {
+        let key = public_key(&key)?;
+        signed.signatures.insert(key, key.normalize(Signature::from_bytes(signature)));
+    }
+    Ok(canonical_bytes(&signed))
+}
+
+#[pyclass(frozen, module = "seriatim._native")]
+pub(crate) struct PolicyStatus(pub(crate) client::PolicyStatus);
+
+#[pymethods]
+impl PolicyStatus {
+    fn fields(&self) -> (String, Option<String>, u64, Option<PolicyFields>, Option<RecoveryFields>) {
+        let (policy, recovery) = (self.0.policy().map(policy_fields), self.0.pending_recovery().map(recovery_fields));
+        (self.0.party.to_string(), self.0.id().map(|id| id.to_string()), self.0.revision(), policy, recovery)
+    }
+
+    fn set(&self, policy: PolicyFields) -> Fallible<Vec<u8>> {
+        Ok(canonical_bytes(&self.0.set(policy_from(policy)?).map_err(settle::Error::from)?))
+    }
+
+    fn start_recovery(&self, policy: PolicyFields) -> Fallible<Vec<u8>> {
+        Ok(canonical_bytes(&self.0.start_recovery(policy_from(policy)?).map_err(settle::Error::from)?))
+    }
+
+    fn veto(&self) -> Fallible<Vec<u8>> {
+        Ok(canonical_bytes(&self.0.veto().map_err(settle::Error::from)?))
+    }
+
+    fn complete_recovery(&self) -> Fallible<Vec<u8>> {
+        Ok(canonical_bytes(&self.0.complete_recovery().map_err(settle::Error::from)?))
+    }
+
+    fn check(&self, change: &[u8]) -> Fallible<()> {
+        Ok(self.0.check(&change_from(change)?).map_err(settle::Error::from)?)
+    }
+}

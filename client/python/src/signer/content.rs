@@ -1,0 +1,59 @@
+//! The portable form of a signing request. It omits the message, so a signer derives that from the content that it reviews.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use client::SigningContent;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{PolicyChange, PolicyId, ReadCredential, authorization_message};
+use ledger::{Body, Party, UnsignedPass};
+use pyo3::prelude::*;
+
+use super::decoded;
+use crate::failure::{Failure, Fallible};
+
+/// Requests travel between machines, so a new format needs a new variant.
+#[derive(BorshSerialize, BorshDeserialize)]
+pub(crate) enum Content {
+    Transaction(Party, Option<PolicyId>, Box<Body>),
+    ReadCredential(Option<PolicyId>, UnsignedPass),
+    PolicyChange(Box<PolicyChange>),
+}
+
+impl Content {
+    pub(super) fn of(content: SigningContent<'_>) -> Option<Self> {
+        Some(match content {
+            SigningContent::Transaction(party, policy, prepared) => {
+                Self::Transaction(party, policy, prepared.body().clone().into())
+            }
+            SigningContent::ReadCredential(policy, pass) => Self::ReadCredential(policy, *pass),
+            SigningContent::PolicyChange(change) => Self::PolicyChange(change.clone().into()),
+            _ => return None,
+        })
+    }
+}
+
+/// Returns the message to sign, the canonical encoding of the content, and the content as JSON.
+#[pyfunction]
+pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> Fallible<([u8; 48], Vec<u8>, String)> {
+    let invalid = |_| Failure::invalid("this is not a signing request: pass the unchanged result of bytes(request)");
+    py.detach(|| {
+        let (message, encoded, mut json, party, policy) = match borsh::from_slice(bytes).map_err(invalid)? {
+            Content::Transaction(party, policy, body) => {
+                let under = |policy| authorization_message(&body.id(), body.atomic.as_ref(), &party, &policy);
+                let message = policy.map_or_else(|| body.signed_message(), under);
+                (message, canonical_bytes(&body), decoded::transaction(&body), party, policy)
+            }
+            Content::ReadCredential(policy, pass) => {
+                let message = policy.map_or_else(|| pass.message(), |policy| ReadCredential::message(&pass, &policy));
+                (message, canonical_bytes(&pass), decoded::credential(&pass), pass.party, policy)
+            }
+            Content::PolicyChange(change) => {
+                (change.message(), canonical_bytes(&change), decoded::change(&change), change.party, change.previous)
+            }
+        };
+        // A founding key's signature of a transaction covers neither field.
+        if let Some(policy) = policy {
+            (json["party"], json["policy_id"]) = (party.to_string().into(), policy.to_string().into());
+        }
+        Ok((message, encoded, json.to_string()))
+    })
+}
