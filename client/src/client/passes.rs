@@ -43,6 +43,8 @@ pub(super) struct Passes {
 struct PassSource {
     signer: Option<Arc<dyn Signer>>,
     pass: Option<ReadCredential>,
+    /// Set if a node may have refused the pass. It is kept until the renewal, so that no concurrent call omits the party.
+    is_refused: bool,
     /// The policy under which the signer was found to have no key that may read.
     retired_by: Option<PolicyId>,
     /// Held during a renewal, so that one signature serves all calls.
@@ -79,7 +81,7 @@ impl Passes {
         let mut parties = self.lock();
         if refusal == PassRefusal::Invalid {
             self.doubts_policies.store(true, Ordering::Relaxed);
-            parties.values_mut().filter(|source| source.signer.is_some()).for_each(|source| source.pass = None);
+            parties.values_mut().filter(|source| source.signer.is_some()).for_each(|source| source.is_refused = true);
         }
         !parties.is_empty()
     }
@@ -283,7 +285,8 @@ impl Client {
     fn due(&self, parties: &[Party]) -> Vec<Arc<dyn Signer>> {
         let (known, soon) = (self.shared.passes.lock(), self.now().plus_millis(OWN_VALIDITY_MS / 2));
         let sources = parties.iter().filter_map(|party| known.get(party));
-        let due = sources.filter(|source| source.pass.is_none_or(|pass| !self.is_usable(&pass, soon)));
+        let due =
+            sources.filter(|source| source.is_refused || source.pass.is_none_or(|pass| !self.is_usable(&pass, soon)));
         due.filter_map(|source| source.signer.clone()).collect()
     }
 
@@ -294,7 +297,10 @@ impl Client {
         let (renewing, is_valid) = {
             let mut known = self.shared.passes.lock();
             let source = known.entry(party).or_default();
-            (Arc::clone(&source.renewing), source.pass.is_some_and(|pass| self.is_usable(&pass, self.now())))
+            (
+                Arc::clone(&source.renewing),
+                !source.is_refused && source.pass.is_some_and(|pass| self.is_usable(&pass, self.now())),
+            )
         };
         let guard = if is_valid { renewing.try_lock_owned().ok() } else { Some(renewing.lock_owned().await) };
         if guard.is_none() || self.due(&[party]).is_empty() {
@@ -311,7 +317,7 @@ impl Client {
             source.retired_by = client.known_policy(&party).filter(|_| is_retired).map(|state| state.id);
             match signed {
                 Err(problem) if problem.kind == ProblemKind::Unsupported => source.signer = None,
-                signed => source.pass = Some(signed?),
+                signed => (source.pass, source.is_refused) = (Some(signed?), false),
             }
             Ok(())
         });
@@ -357,3 +363,41 @@ fn policy_version(credential: &ReadCredential) -> u64 {
 }
 
 type ReopenStream<T> = dyn Fn(Client, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync;
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use ledger::policy::Policy;
+
+    use super::*;
+    use crate::testkit::LocalLedger;
+    use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, sign_policy_change};
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_rotation_credentials_are_renewed_or_left_out() {
+        let ledger = LocalLedger::new("private");
+        ledger.set_incarnation([1; 16]);
+        let (client, elsewhere) = (ledger.client(), ledger.client());
+        let [following, retired, new] = [1, 2, 3].map(|seed| Arc::new(Key::from_seed([seed; 32])));
+        client.shared.passes.note_private();
+        client.read_for(Arc::new(PolicySigner::new(&client, following.party(), vec![following.clone(), new.clone()])));
+        client.read_for(retired.clone());
+        let versions = async || -> Vec<u64> {
+            let passes = client.passes(Readers::All).await.unwrap();
+            passes.iter().map(|bytes| policy_version(&ReadCredential::decode(bytes).unwrap())).collect()
+        };
+        assert_eq!(versions().await, [0, 0]);
+        for old in [&following, &retired] {
+            let status = elsewhere.policy(&old.party(), Consistency::Local).await.unwrap();
+            let mut change = status.set(Policy::single(new.public_key())).unwrap();
+            sign_policy_change(&mut change, &**old).await.unwrap();
+            sign_policy_change(&mut change, &*new).await.unwrap();
+            assert!(matches!(elsewhere.change_policy(&change).await, ChangeOutcome::Applied(_)));
+        }
+        client.shared.passes.note_refusal(PassRefusal::Invalid);
+        assert_eq!(versions().await, [1]);
+        assert!(has_retired_keys(&client.all_holdings(&retired.party()).await.unwrap_err()));
+        assert!(client.can_read_for(&following.party()) && !client.can_read_for(&retired.party()));
+    }
+}

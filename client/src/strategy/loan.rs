@@ -22,7 +22,8 @@ pub(super) struct LoanRequest {
 /// The result of a loan's transaction. The sender is dropped once the strategy has taken it in.
 pub(super) type LoanEnd = (AttemptResult, oneshot::Sender<()>);
 
-/// Claimed funds. Dropping the loan releases them, so it has to be kept while a signed transaction can spend them.
+/// Claimed funds. Dropping the loan releases them, so it has to be kept while a signed transaction can spend them. The
+/// exception is [`super::Swapper::abandon`].
 #[derive(Debug)]
 pub(super) struct Loan {
     /// The positions, grants and pieces.
