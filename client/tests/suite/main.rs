@@ -11,6 +11,7 @@ mod holdings;
 mod limits;
 mod observed_heads;
 mod outcomes;
+mod policies;
 mod party_files;
 mod proof;
 mod refusals;

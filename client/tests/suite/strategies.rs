@@ -13,3 +13,4 @@ mod swap_fixture;
 mod joint;
 mod netting;
 mod offers;
+mod rotation;

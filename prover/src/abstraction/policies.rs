@@ -193,7 +193,7 @@ fn transition(
     position: usize,
     change: &PolicyChange,
     (purpose, attempt): (SigningPurpose, u64),
-    states @ [before, after]: [Option<&PolicyState>; 2],
+    states @ [before, _]: [Option<&PolicyState>; 2],
 ) -> (TransitionPattern, Vec<i128>) {
     let (entry, proposed, attempt) = (&chunk.entries[position], change.action.policy(), i128::from(attempt));
     let recoveries @ [pending, pending_after] = states.map(|state| state?.pending.as_ref());

@@ -38,7 +38,7 @@ impl PolicyWriter {
     }
 
     fn rarely(&mut self) -> bool {
-        self.draw(0..12) == 0
+        self.draw(0_u8..12) == 0
     }
 
     fn quorum(&mut self) -> Quorum {
@@ -73,7 +73,7 @@ impl PolicyWriter {
         let old = state.map_or_else(|| Policy::single(party.into()), |state| state.policy.clone());
         let attempt = state.map_or(0, |state| state.attempts) + u64::from(self.rarely());
         let kinds = if state.is_some_and(|state| state.pending.is_some()) || self.rarely() { 5 } else { 2 };
-        let (action, mut keys) = match (self.draw(0..kinds), &old.recovery) {
+        let (action, mut keys) = match (self.draw(0_u8..kinds), &old.recovery) {
             (1, Some(recovery)) => (
                 PolicyAction::StartRecovery { attempt: attempt + 1, policy: self.policy() },
                 self.signers(&recovery.quorum),
@@ -95,13 +95,13 @@ fn random_histories_with_policies_are_proved() {
     let (mut writer, mut reached) = (PolicyWriter(TestRunner::deterministic()), BTreeSet::new());
     for _ in 0..cases(40).cases {
         let mut ledger = ProvedLedger::new();
-        ledger.chunk_size = writer.draw(1..30);
+        ledger.chunk_size = writer.draw(1_usize..30);
         for batch in writer.draw(prop_oneof![histories(), histories_with_commands()]) {
             ledger.now = batch.log_time;
             let (mut expected, mut submissions) = (ledger.table.clone(), Vec::new());
             expected.advance(ledger.now, &[]);
             for submission in batch.submissions {
-                let party = party(writer.draw(0..5));
+                let party = party(writer.draw(0_usize..5));
                 let (change, current) = (writer.change(&expected, party), expected.states.get(&party).cloned());
                 if let Ok(state) = PolicyState::after(current.as_deref(), &change, Sequence::default(), expected.clock)
                 {
@@ -132,7 +132,7 @@ fn the_replay_and_the_solver_each_refute_exactly_what_the_ledger_refuses() {
         let mut ledger = ProvedLedger::new();
         for _ in 0..40 {
             ledger.wait(writer.pick(&[0, 1, 999, 1_000, HOUR_MS, 9 * HOUR_MS]));
-            let batch = vec![match writer.draw(0..3) {
+            let batch = vec![match writer.draw(0_usize..3) {
                 2 => writer.authorize(&ledger.table, ledger.body(vec![party(0), party(1), party(2)])),
                 owner => ledger.relay(writer.change(&ledger.table, party(owner))),
             }];
