@@ -32,6 +32,8 @@ fn kept_instructions_settle_once_as_written_and_in_their_time_through_crashes() 
         ("a statement is checked", 40),
         ("a stopped payment stays unsettled", 20),
         ("a file is queued at a twin", 5),
+        ("a stop outlasts a rotation", 1),
+        ("a desk waits for rotated keys", 1),
         ("a stop outlasts a restore of the ledger", 1),
         ("a repeated hold outlasts an earlier release", 1),
         ("a hold binds a sale that another desk has offered", 1),

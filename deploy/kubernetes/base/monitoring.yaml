@@ -136,6 +136,21 @@ spec:
           annotations:
             summary: "More than 5 % of requests to desk {{ $labels.instance }} are failing"
             description: Check the desk's access log for the failed requests and their error codes. It is safe to resubmit instructions.
+        - alert: SeriatimDeskRecoveryPending
+          # see: [policy alerts](../desk/operations.md#policy-alerts)
+          expr: seriatim_desk_pending_recoveries > 0
+          labels: {severity: critical}
+          annotations:
+            summary: "A recovery will replace the keys of a party at desk {{ $labels.instance }}"
+            description: The desk's log names the party. Unless its owner started the recovery, run `seriatim wallet policy veto` before the delay ends.
+        - alert: SeriatimDeskPartyBlocked
+          # see: [key rotation](../desk/operations.md#key-rotation)
+          expr: seriatim_desk_blocked_parties > 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: "Desk {{ $labels.instance }} cannot act for one of its parties"
+            description: The desk's log names the party. Install its current party file and keys. If the owner did not rotate them, a key was stolen.
         - alert: SeriatimTwoLeadersInOneTerm
           expr: count_values by (cluster) ("term", seriatim_raft_term and on (instance) seriatim_raft_role{role="leader"} == 1) > 1
           labels: {severity: critical}
@@ -186,6 +201,13 @@ spec:
           annotations:
             summary: A restored ledger is waiting for its governors' approval
             description: Settlement is blocked until the governors sign the change prepared by `seriatim admin approve-restore`. If the restore was not planned, find out who performed it.
+        - alert: SeriatimRecoveryPending
+          # see: [key recovery](../applications/keys.md#recover-from-a-lost-key)
+          expr: max by (cluster) (seriatim_policy_recoveries_pending) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: A recovery will replace the keys of a party
+            description: Run `seriatim wallet policy check` for your participants' parties, and notify the owner. Unless the owner started the recovery, it must veto before the delay ends.
         - alert: SeriatimValidatorConvicted
           # see: [key rotation](../runbooks/key-rotation.md#replace-a-stolen-key)
           expr: increase(seriatim_pool_convictions_total[10m]) > 0

@@ -258,14 +258,20 @@ fn a_change_of_the_configuration_is_a_batch_without_transactions_and_begins_one_
 fn encodings_match_their_golden_hashes() {
     let scene = Scene::new();
     let chunks = scene.honest();
+    let before_policies =
+        |chunks: &[Chunk]| Vec::from_iter(chunks.iter().map(|it| Chunk { policies: None, ..it.clone() }));
     // the golden chain is of the first version of the checker
     let last = (0..3).fold(Attestation::NONE, |predecessor, batch| {
-        let mut findings = findings(&batch_chunks(&scene, batch), predecessor);
+        let mut findings = findings(&before_policies(&batch_chunks(&scene, batch)), predecessor);
         findings.versions.checker = 1;
         findings.sign(&key("one")).hash()
     });
     let golden = [
-        (Chunk::digest(&chunks), "5e8360cb05248b1e64d6c5cf2c3170af1223d33d65cd25a1646bb8f9bb8c0b56"),
+        (Chunk::digest(&chunks), "9e4155549e023c309f876832bcd70e16212c701f893ba9b02883aaab69bae24b"),
+        (
+            Chunk::digest(&before_policies(&chunks)),
+            "5e8360cb05248b1e64d6c5cf2c3170af1223d33d65cd25a1646bb8f9bb8c0b56",
+        ),
         (last, "9e7b5417214bda9e067fddd56f1460beca77a80eadbfe6789a86cad9679a5f8f"),
         (
             Hash::from_bytes(ledger::identifier::tagged_hash(

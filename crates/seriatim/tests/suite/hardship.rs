@@ -6,6 +6,7 @@ mod killed_clients;
 mod killed_desks;
 mod process;
 mod pruned_desks;
+mod rotated_desks;
 mod site;
 
 mod backups;

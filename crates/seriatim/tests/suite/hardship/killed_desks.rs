@@ -25,7 +25,11 @@ pub(super) struct DeskProcess {
 
 impl DeskProcess {
     pub(super) fn start(node: &NodeProcess, directory: &Path) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+        Self::start_as(Command::new(env!("CARGO_BIN_EXE_seriatim")), node, directory)
+    }
+
+    /// `command` is the binary with its environment.
+    pub(super) fn start_as(mut command: Command, node: &NodeProcess, directory: &Path) -> Self {
         command.args(["desk", "--attached", "--ready-json", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc]);
         let (child, line) = ChildProcess::announced(command.arg("--data-dir").arg(directory)).unwrap();
         let http = serde_json::from_str::<Value>(&line).unwrap()["http"].as_str().unwrap().to_owned();

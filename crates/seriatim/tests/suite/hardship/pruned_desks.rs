@@ -14,7 +14,7 @@ use super::clients::in_time;
 use super::killed_desks::DeskProcess;
 use super::process::NodeProcess;
 
-async fn call(desk: &DeskProcess, path: &str, body: Option<Value>) -> Value {
+pub(super) async fn call(desk: &DeskProcess, path: &str, body: Option<Value>) -> Value {
     let request = hyper::Request::builder()
         .method(if body.is_some() { "POST" } else { "GET" })
         .uri(format!("http://{}/v1/{path}", desk.http))
@@ -25,7 +25,7 @@ async fn call(desk: &DeskProcess, path: &str, body: Option<Value>) -> Value {
     serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
 }
 
-async fn post(desk: &DeskProcess, path: &str, body: Value) -> Value {
+pub(super) async fn post(desk: &DeskProcess, path: &str, body: Value) -> Value {
     let answer = call(desk, path, Some(body)).await;
     assert!(answer.get("code").is_none(), "{answer}");
     answer

@@ -1,0 +1,91 @@
+//! The wallet rotates the keys of a running desk, on a private ledger.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use client::party_file::PartyFile;
+use serde_json::{Value, json};
+
+use super::clients::in_time;
+use super::killed_desks::DeskProcess;
+use super::process::NodeProcess;
+use super::pruned_desks::{call, post};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_seriatim");
+const HSM_KEY: &str = "pkcs11:token=desk;object=alice?module-path=/usr/lib/softhsm/libsofthsm2.so&pin-source=env:PIN";
+
+fn command(program: &str, directory: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(directory).env("SOFTHSM2_CONF", directory.join("softhsm2.conf")).env("PIN", "1234");
+    command
+}
+
+/// Returns the error output of a command that fails.
+fn run(program: &str, directory: &Path, arguments: &str) -> Result<(), String> {
+    let output = command(program, directory).args(arguments.split(' ')).output().unwrap();
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+}
+
+fn pay(reference: &str) -> Value {
+    json!({ "action": "pay", "reference": reference, "party": "alice", "counterparty": "bob", "deliver": "1 X@alice" })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_survives_a_rotation_into_softhsm_on_a_fresh_second_desk() {
+    let directory = tempfile::tempdir().unwrap();
+    let (root, node) = (directory.path(), NodeProcess::start(&directory.path().join("node"), 1).unwrap());
+    let seriatim = |arguments: &str| run(BINARY, root, arguments);
+    let start = |name: &str| DeskProcess::start_as(command(BINARY, root), &node, &root.join(name));
+    fs::create_dir(root.join("tokens")).unwrap();
+    fs::write(root.join("softhsm2.conf"), format!("directories.tokendir = {}/tokens\n", root.display())).unwrap();
+    run("softhsm2-util", root, "--init-token --free --label desk --pin 1234 --so-pin 0000").unwrap();
+    seriatim(&format!("key {HSM_KEY} --algorithm p256")).unwrap();
+    seriatim(&format!("admin make-private --endpoint {}", node.grpc)).unwrap();
+
+    let (first, mut held) = (start("first"), pay("held"));
+    for name in ["alice", "bob"] {
+        post(&first, "parties", json!({ "name": name })).await;
+    }
+    post(
+        &first,
+        "settlements",
+        json!({ "action": "issue", "reference": "I", "party": "alice", "deliver": "9 X@alice" }),
+    )
+    .await;
+    held["hold"] = true.into();
+    post(&first, "instructions", held).await;
+    let rotate = format!("wallet --endpoints {} --key first/keys/alice.key rotate", node.grpc);
+    seriatim(&rotate).unwrap();
+    post(&first, "settlements", pay("with a key file")).await;
+    seriatim(&format!("{rotate} --new-key {HSM_KEY}")).unwrap();
+    post(&first, "settlements", pay("with the HSM")).await;
+
+    let start_fresh = |name: &str, file: &PartyFile| {
+        let keys = root.join(name).join("keys");
+        fs::create_dir_all(&keys).unwrap();
+        fs::copy(root.join("first/keys/bob.key"), keys.join("bob.key")).unwrap();
+        file.save(&keys.join("alice.party")).unwrap();
+        start(name)
+    };
+    let mut file = PartyFile::load(&root.join("first/keys/alice.party")).unwrap();
+    file.keys = vec![HSM_KEY.parse().unwrap()];
+    let second = start_fresh("second", &file);
+    let refused = call(&second, "settlements", Some(pay("held"))).await;
+    assert_eq!(refused["code"], 419, "{refused}");
+    post(&second, "settlements", pay("at the second desk")).await;
+
+    file.marker_secret = None;
+    let third = start_fresh("third", &file);
+    assert_eq!(call(&third, "settlements", Some(pay("held"))).await["code"], 418);
+    assert!(seriatim("desk new-marker-secret second/keys/alice.party --yes").unwrap_err().contains("already has"));
+    assert!(seriatim("desk new-marker-secret third/keys/alice.party").unwrap_err().contains("--yes"));
+    seriatim("desk new-marker-secret third/keys/alice.party --yes").unwrap();
+    in_time(async {
+        while call(&third, "settlements", Some(pay("with a new secret"))).await["status"] != "settled" {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+}
