@@ -165,7 +165,7 @@ fn declared() -> DeclaredRoutes {
         .with("GET", "/settings", settings::FIELDS, None)
         .with("POST", "/settings", &[], Form(settings::FIELDS))
         .with("POST", "/settings/review", &[], Form(settings::FIELDS))
-        .with("POST", "/submit", &[], Form(&["body", "signature-*"]))
+        .with("POST", "/submit", &[], Form(&["body", "signature-*", "policy", "key-*", "key-signature-*"]))
         .with(
             "GET",
             "/failures",
@@ -185,7 +185,7 @@ fn declared() -> DeclaredRoutes {
         .with("POST", "/tokens", &[], Form(TOKEN))
         .with("POST", "/tokens/review", &[], Form(TOKEN))
         .with("GET", "/passes", &["party"], None)
-        .with("POST", "/passes", &[], Form(&["content", "signature"]))
+        .with("POST", "/passes", &[], Form(&["content", "signature", "key"]))
         .with("POST", "/assets", &[], Form(ASSET))
         .with("POST", "/assets/review", &[], Form(ASSET))
         .with("GET", "/blotter/export", blotter::EXPORT_PARAMETERS, None)

@@ -93,6 +93,8 @@ fn a_read_credential_needs_a_key_of_the_current_policy() {
         let text = [&prepared["content"], &signed["signature"]].map(|it| it.as_str().unwrap()).concat();
         let request = json!({ "pass": text, "key": signed["key"] });
         desk.post_ok("passes", request.clone()).await;
+        let form = json!({ "content": prepared["content"], "signature": signed["signature"], "key": signed["key"] });
+        assert_eq!(screen(&desk, "/passes", Some(&serde_urlencoded::to_string(form).unwrap())).await.0, 303);
         set_policy(ledger, &keys).await;
         assert_eq!(desk.post("passes", request).await["status"], 400);
         let content = ledger.client().prepare_pass(keys.0.party(), std::time::Duration::from_secs(60)).await.unwrap();

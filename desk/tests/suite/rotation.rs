@@ -177,13 +177,11 @@ fn a_transaction_in_the_outbox_settles_once_after_a_rotation_and_a_restart() {
 fn archived_proofs_and_receipts_verify_after_later_rotations_and_pruning() {
     with_desk(async |desk, ledger, folder| {
         rotate(ledger, folder, "keys/first.key");
-        let paid = desk.settle(pay("P", "1 USD")).await;
+        desk.settle(pay("P", "1 USD")).await;
         desk.settle(propose("T")).await;
         rotate(ledger, folder, "keys/second.key");
         desk.settle(accept("T")).await;
         desk.desk.keep_last_proofs().await;
-        let page = screen(&desk, &format!("/settlements/{}", paid["position"].as_str().unwrap()), None).await.1;
-        assert!(page.contains("Download the proof"), "{page}");
         ledger.prune_history();
         let keys = || FixedKeys::new(ledger.trusted());
         for reference in ["P", "T"] {

@@ -4,13 +4,18 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::Arc;
 
 use client::verdict::{FixedKeys, InvalidFile, ProofFile, VerifiedFile, verify_proof};
-use client::{InvalidProof, SettlementProof, TrustedNodes};
+use client::{
+    Account, ChangeOutcome, Client, Consistency, InvalidProof, Key, KeySigner, PolicySigner, Problem, SettlementProof,
+    TrustedNodes, sign_policy_change,
+};
 use ledger::identifier::{canonical_bytes, tagged_hash};
+use ledger::policy::{P256Key, Policy};
 use ledger::signature::{message, transaction_message, verifying_once};
 use ledger::transaction::ReceivedTransaction;
-use ledger::{ClusterId, Party, Signature, TransactionId, Unlock};
+use ledger::{ClusterId, Party, SettlementReference, Signature, TransactionId, Unlock};
 use serde_json::{Value, json};
 
 use super::log::*;
@@ -262,7 +267,8 @@ async fn fresh_proofs() -> (Trusted, Vec<(&'static str, String)>) {
     let proposed = client.terms_proof(&terms.id()).await;
     assert!(bob.settle(&proposal.unwrap()).await.unwrap().is_committed());
     let settled = client.terms_proof(&terms.id()).await;
-    let files = [("settled", paid), ("proposed", proposed), ("settled", settled)];
+    let rotated = paid_between_rotations(client).await;
+    let files = [("settled", paid), ("proposed", proposed), ("settled", settled), ("settled", rotated)];
     let trusted = Trusted {
         ledger: "world",
         nodes: vec![ledger.node_key()],
@@ -271,6 +277,30 @@ async fn fresh_proofs() -> (Trusted, Vec<(&'static str, String)>) {
         provers_required: 0,
     };
     (trusted, files.map(|(verdict, file)| (verdict, file.unwrap().unwrap().to_json())).into())
+}
+
+/// The proof of an issuance by a P-256 key, collected after that key was replaced.
+async fn paid_between_rotations(client: &Client) -> Result<Option<ProofFile>, Problem> {
+    let (issuer, reference) = (party(41), "I-1".parse::<SettlementReference>().unwrap());
+    let keys: [Arc<dyn KeySigner>; 3] = [
+        Arc::new(Key::from_seed([41; 32])),
+        Arc::new(P256Key::from_seed([42; 32])),
+        Arc::new(Key::from_seed([43; 32])),
+    ];
+    let rotate_to = async |new: usize| {
+        let status = client.policy(&issuer, Consistency::Linearizable).await.unwrap();
+        let mut change = status.set(Policy::single(keys[new].public_key())).unwrap();
+        for key in &keys[new - 1..=new] {
+            sign_policy_change(&mut change, &**key).await.unwrap();
+        }
+        assert!(matches!(client.change_policy(&change).await, ChangeOutcome::Applied(_)));
+    };
+    rotate_to(1).await;
+    let account = Account::open_for(client, Arc::new(PolicySigner::new(client, issuer, keys.to_vec()))).await?;
+    let issued = account.with_reference(reference.clone()).issue(symbol("GOLD"), party(BOB), quantity(5)).await;
+    assert!(issued.unwrap().is_committed());
+    rotate_to(2).await;
+    client.reference_proof(&issuer, &reference).await
 }
 
 fn path(within_repository: &str) -> PathBuf {

@@ -1,4 +1,4 @@
-//! The wallet rotates the keys of a running desk, on a private ledger.
+//! The wallet rotates the keys of a running desk.
 
 use std::fs;
 use std::path::Path;
@@ -42,7 +42,6 @@ async fn a_hold_survives_a_rotation_into_softhsm_on_a_fresh_second_desk() {
     fs::write(root.join("softhsm2.conf"), format!("directories.tokendir = {}/tokens\n", root.display())).unwrap();
     run("softhsm2-util", root, "--init-token --free --label desk --pin 1234 --so-pin 0000").unwrap();
     seriatim(&format!("key {HSM_KEY} --algorithm p256")).unwrap();
-    seriatim(&format!("admin make-private --endpoint {}", node.grpc)).unwrap();
 
     let (first, mut held) = (start("first"), pay("held"));
     for name in ["alice", "bob"] {
