@@ -137,6 +137,21 @@ impl PartyFile {
         saved.map_err(PartyFileFault::file(path))
     }
 
+    /// Waits for the lock under which a party file is loaded, changed and saved. Dropping the result releases it.
+    ///
+    /// # Errors
+    /// If the lock file beside the party file cannot be created.
+    #[doc(hidden)]
+    pub fn lock(path: &Path) -> io::Result<fs::File> {
+        let lock = path.canonicalize().unwrap_or_else(|_| path.to_owned()).with_extension("party.lock");
+        let created = fs::File::options().append(true).create(true).open(&lock);
+        let file = created.or_else(|fault| fs::File::open(&lock).or(Err(fault)))?;
+        match file.lock() {
+            Err(fault) if fault.kind() != io::ErrorKind::Unsupported => Err(fault),
+            Ok(()) | Err(_) => Ok(file),
+        }
+    }
+
     /// Opens every key, in order. Blocks while it logs in to an HSM.
     ///
     /// # Errors

@@ -406,9 +406,11 @@ fn unknown_change(cause: impl fmt::Display) -> Error {
 /// Edits the party file that belongs to a path, and creates it if necessary.
 async fn edit_file(path: PathBuf, edit: impl FnOnce(&mut PartyFile) + Send + 'static) -> Result<(), Error> {
     blocking(move || {
+        let target = PartyFile::locate(&path)?.unwrap_or_else(|| PartyFile::beside(&path));
+        let _lock = PartyFile::lock(&target).map_err(|source| PartyFileFault::File { path: target.clone(), source })?;
         let mut file = PartyFile::open(&path)?;
         edit(&mut file);
-        file.save(&PartyFile::locate(&path)?.unwrap_or_else(|| PartyFile::beside(&path)))
+        file.save(&target)
     })
     .await
 }

@@ -3,8 +3,6 @@
 //! Invariant: key files are never replaced or deleted, and a party file loses a key only after the ledger has retired that key.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -322,13 +320,7 @@ impl Keyring {
     /// Changes the newest content of the party file under a lock, so that concurrent commands keep each other's keys.
     async fn update(&mut self, change: impl FnOnce(&mut PartyFile)) -> anyhow::Result<()> {
         let (path, cluster) = (self.party_file_path().await?, self.client.cluster().await?.identity.cluster);
-        let lock = path.canonicalize().unwrap_or_else(|_| path.clone()).with_extension("party.lock");
-        let locked =
-            File::options().append(true).create(true).open(&lock).or_else(|fault| File::open(&lock).or(Err(fault)));
-        let locked = locked.and_then(|file| match file.lock() {
-            Err(fault) if fault.kind() != ErrorKind::Unsupported => Err(fault),
-            Ok(()) | Err(_) => Ok(file),
-        });
+        let locked = PartyFile::lock(&path);
         let _locked = locked.with_context(|| format!("the directory of {} must be writable", path.display()))?;
         let mut file = if path.exists() { PartyFile::load(&path)? } else { self.party_file() };
         let is_own = (file.party, *file.ledger.get_or_insert(cluster)) == (self.party(), cluster);
