@@ -160,7 +160,8 @@ pub enum StateFault {
     },
     /// A row of the signing policies is missing or altered.
     #[error(
-        "the stored signing policies are corrupt: {0}. Replace these tables from a healthy node or an intact backup"
+        "the stored signing policies are corrupt: {0}. A node repairs them from a peer when it starts. If this \
+         is a backup, use another one"
     )]
     PoliciesCorrupt(&'static str),
     /// The ledger's protocol version is newer than this program knows.

@@ -75,7 +75,7 @@ pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> 
     }
     if (Protocol::POLICIES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
         let summary = meta(policies::SUMMARY)?.and_then(|row| borsh::from_slice(&row).ok());
-        core.policies = Some(summary.ok_or(StateFault::Row("meta/policies"))?);
+        core.policies = Some(summary.ok_or(StateFault::PoliciesCorrupt("their digest is missing"))?);
     }
     let hold = meta(hold::HOLD)?.map(|row| borsh::from_slice(&row).map(Arc::new));
     core.hold = hold.transpose().map_err(|_reason| StateFault::Row("meta/restore-hold"))?;

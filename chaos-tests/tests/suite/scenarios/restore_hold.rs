@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chaos_tests::sim::clock::NodeClock;
-use chaos_tests::sim::disk::SimDisk;
+use chaos_tests::sim::disk::{CorruptFile, Corruption, SimDisk};
 use ledger::identifier::canonical_bytes;
 use ledger::pass::UnsignedPass;
 use ledger::policy::{
@@ -221,6 +221,10 @@ impl Scenario {
             }
         });
         written.and_then(|()| kv.sync()).unwrap();
+        if !forges_summary {
+            // the simulator allows a repair only on a disk that it has corrupted itself
+            self.cluster.disk(id).corrupt_tables(CorruptFile::SnapshotOnly, Corruption::Latent);
+        }
         self.cluster.start(id).await;
         id
     }

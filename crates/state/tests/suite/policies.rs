@@ -181,7 +181,10 @@ fn every_deleted_or_altered_row_is_detected() {
         altered[10] ^= 1;
         for damaged in [None, Some(altered.as_slice())] {
             set(key, damaged);
-            assert!(LedgerState::open(kv.clone(), identity(), Limits::V1).is_err(), "{key:?}");
+            assert!(
+                LedgerState::open(kv.clone(), identity(), Limits::V1).is_err_and(|it| it.is_corruption()),
+                "{key:?}"
+            );
         }
         set(key, Some(row));
     }

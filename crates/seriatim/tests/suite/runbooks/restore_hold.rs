@@ -91,7 +91,7 @@ async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
 
     drop(spawn(&stage, 'd', "--id 4").ready().await);
     let _d = spawn(&stage, 'd', "--id 4").ready().await;
-    let _e = spawn(&stage, 'e', &format!("--id 5 --members 4={}", stage.grpc('d')));
+    let _e = spawn(&stage, 'e', &format!("--id 5 --members 4={} --advertise {}", stage.grpc('d'), stage.grpc('e')));
     stage.own_status('e').await;
     json(&stage, 'd', &format!("admin join 5 {}", stage.grpc('e'))).await;
     for host in ['d', 'e'] {

@@ -102,7 +102,8 @@ impl Names {
         } else if usize::try_from(status.revision()).is_ok_and(|revision| revision < changes) {
             Some(
                 "the ledger has lost changes to its signing policy, so a revoked key may be valid again. Ask the \
-                ledger's operator to run `seriatim admin reapply`"
+                ledger's operator to run `seriatim admin reapply`. On a new `seriatim dev` cluster, remove the \
+                party file and restart the desk instead"
                     .to_owned(),
             )
         } else if count < usize::from(threshold) {
