@@ -22,7 +22,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use client::party_file::PartyFile;
 use client::{AccountFault, AddressBook, BuildFault, Client, Consistency, Key};
 use ledger::Party;
 use proto::Problem;
@@ -227,9 +226,13 @@ async fn print_pass(client: &Client, keys: &Keyring, validity: Duration, as_json
 
 /// Never replaces a key, and warns if the file's name stands for a party already.
 fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
+    ensure!(
+        keyring::uri_of(file).is_none(),
+        "`keygen` writes a file: create a key in an HSM with `seriatim key`"
+    );
     let created = Key::generate(&OsEntropy);
     let existed = file.symlink_metadata().is_ok();
-    if let Some(taken) = (!existed).then(|| PartyFile::locate(file)).transpose()?.flatten() {
+    if let Some((taken, _)) = (!existed).then(|| keyring::load_party_file(file)).transpose()?.flatten() {
         anyhow::bail!("this name stands for the party in {}: choose another file with --key", taken.display());
     }
     created.save(file).with_context(|| match existed {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Error, bail, ensure};
-use client::party_file::{KeySource, PartyFile, is_policy_key};
+use client::party_file::{KeySource, PartyFile, is_party_file, is_policy_key};
 use client::{Client, Consistency, Key, KeySigner, PolicySigner, PolicyStatus, Signer};
 use ledger::policy::{Policy, PolicyRecord, PublicKey};
 use ledger::{Party, Signature};
@@ -191,8 +191,8 @@ impl Keyring {
         match (self.held.last(), self.status.id()) {
             (Some(key), Some(id)) if unavailable.is_empty() && !policy.keys().contains(&key.public()) => bail!(
                 "the key {} is retired, or not active yet: version {} of the party's signing policy does not include \
-                 it. Use the party file that lists the current keys, or add them with `seriatim wallet policy \
-                 attach`. If you did not expect this, run `seriatim wallet policy show --history`",
+                 it. Use a party file that lists the current keys (`policy attach` adds them), or have their holders \
+                 sign with --prepare. If you did not expect this, run `seriatim wallet policy show --history`",
                 key.source,
                 id.version
             ),
@@ -344,8 +344,10 @@ pub(super) fn uri_of(path: &Path) -> Option<KeySource> {
     path.to_str()?.parse().ok().filter(|source| matches!(source, KeySource::Pkcs11(_)))
 }
 
-fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, PartyFile)>> {
+pub(super) fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, PartyFile)>> {
     let located = if uri_of(key).is_some() { None } else { PartyFile::locate(key)? };
+    // a script may redirect the output of `keygen` or `party` to NAME.party
+    let located = located.filter(|path| is_party_file(path) || File::open(path).is_err());
     Ok(located.map(|path| PartyFile::load(&path).map(|file| (path, file))).transpose()?)
 }
 

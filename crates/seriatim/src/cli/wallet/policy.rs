@@ -95,6 +95,9 @@ impl WalletSession {
         if keys.contains(&new) {
             let is_repeated = is_replaced || (new == old && version > 0 && old_key.is_none());
             ensure!(is_repeated, "{new} already signs for this party: choose another --new-key");
+            added.retain(|key| policy.may_read(&key.public()));
+            self.keys.save(&added).await?;
+            self.keys.held.extend(added);
             return self.conclude(ChangeSummary { is_earlier: true, ..summary }).await;
         }
         ensure!(!is_replaced, "{old} was replaced already: `seriatim wallet policy show` lists the current keys");

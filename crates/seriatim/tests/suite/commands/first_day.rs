@@ -279,7 +279,7 @@ fn messages_name_each_cause_once_and_say_what_to_do() {
     assert_eq!(printed(&["wallet", "--key", "no-such.key", "party"]).matches("os error").count(), 1);
     let unreachable = printed(&["admin", "status", "--endpoint", "127.0.0.1:1,127.0.0.1:2"]);
     assert!(unreachable.contains("127.0.0.1:1: ") && unreachable.contains("127.0.0.1:2: "), "{unreachable}");
-    assert!(printed(&["explain", "126"]).contains("Sign the 48 bytes"));
+    assert!(printed(&["explain", "126"]).contains("sign the 48 bytes"));
     let too_long = printed(&["explain", "201"]);
     assert!(too_long.contains("did not enter the log") && !too_long.contains("final"), "{too_long}");
 }

@@ -118,6 +118,7 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
         w alice terms $(terms dropped) => withdrawn
         w alice rotate --new-key alice.1.key !> is a retired key
         w alice rotate --new-key alice.2.key --json => "earlier":true
+        cp -p stolen.key second.key && w second rotate --old-key second.key --new-key alice.2.key && w second pass
         rm alice.key alice.1.key && w alice balance => 995  CASH
         w alice keygen !> stands for the party
         w alice proof P -o proof && seriatim verify proof proof $TRUST
@@ -178,6 +179,7 @@ async fn any_two_of_three_officers_commit_a_request_once() {
         w nobody request merge a policy !> the requests differ
         w nobody request submit a > first && w bob request submit c > second && cmp first second
         w alice balance => 899  CASH
+        w alice proof P -o proof && seriatim verify proof proof $TRUST
         approve outdated transfer bob 1 CASH && w ann policy attach alice
         w ann rotate !> 1 of the admin keys
         w ann rotate --prepare rotation && sign rotation boss && seriatim admin reapply rotation => 1 reapplied
@@ -229,6 +231,8 @@ async fn mistakes_in_a_policy_are_refused_before_anything_changes() {
         w ann policy attach alice !> not in this party's policy
         seriatim wallet --key bob.party policy attach alice !> founding key of another party
         ! ls *.party && w alice policy show => has no signing policy
+        w dan keygen --json > dan.party && w dan issue X 1
+        w dan rotate !> dan.party exists
         w alice policy set --spend ann.key --recovery ben.key => remains an admin key
         w alice rotate !> --old-key
         w alice policy set --no-recovery => recovery keys are removed",
@@ -270,7 +274,7 @@ async fn interrupted_and_concurrent_rotations_lose_no_key() {
     let new = read_key(&shell.directory.path().join("alice.1.key")).unwrap().party();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rotate = format!("exec seriatim wallet --key alice.key rotate --endpoint {}", listener.local_addr().unwrap());
-    let mut child = shell.command(&rotate).spawn().unwrap();
+    let mut child = shell.command(&rotate).stderr(Stdio::null()).spawn().unwrap();
     let _sockets = in_time(relay_until(&listener, cluster.address(1).as_str(), new.as_bytes())).await;
     child.kill().and_then(|()| child.wait()).unwrap();
     let file = shell.party_file();
