@@ -300,8 +300,10 @@ impl CheckResults {
 
     /// Every property that was checked or violated, with the number of checks and the violations.
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
-        let optional = [Property::Policies, Property::Availability, Property::Coverage, Property::Governors];
-        Property::ALL.into_iter().chain(optional).chain(Property::OF_DESKS).filter_map(|property| {
+        let (numbered, named) = Property::ALL.split_at(11);
+        let optional = [Property::Availability, Property::Coverage, Property::Governors];
+        let all = [numbered, &[Property::Policies], named, &optional, &Property::OF_DESKS].concat();
+        all.into_iter().filter_map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();
             let checked = self.checked.get(&property).copied();

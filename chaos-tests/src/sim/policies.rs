@@ -31,7 +31,7 @@ const LEAP_MS: i64 = 3 * 3_600_000;
 const LONG_DELAY: Duration = Duration::from_secs(2 * 3_600);
 
 /// Makes a healthy cluster private, and exercises every guard of signing policies on it, regardless of the seed. The results are
-/// among the world's findings. The nodes must flush often, so that they load policies from disk when they restart.
+/// among the world's findings. The nodes must flush every few entries, so that a restart loads policies from disk.
 ///
 /// # Panics
 /// If the cluster does not respond.
@@ -52,7 +52,6 @@ pub async fn run_script(world: &Simulation, network: &SimNetwork, cluster: &SimC
 }
 
 async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
-    // This party's only change is on disk long before the restart.
     let mut dormant = Owner::new(connection);
     dormant.recovery_delay = LONG_DELAY;
     dormant.rotate().await;
@@ -61,6 +60,11 @@ async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
         Box::pin(owner.take(step)).await;
     }
 
+    // Forces flushes, so that the restarted nodes replay nothing that involves a policy.
+    for _ in 0..16 {
+        connection.advance_log_time().await;
+    }
+    sleep(SETTLING_TIME).await;
     cluster.nodes().into_iter().for_each(|id| _ = cluster.crash(id));
     cluster.start_all().await;
     sleep(SETTLING_TIME).await;

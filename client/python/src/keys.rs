@@ -60,6 +60,7 @@ pub(crate) fn load_party_file(path: PathBuf) -> Fallible<(String, PartyFileField
 #[pyfunction]
 pub(crate) fn save_party_file(path: PathBuf, party: &Party, fields: PartyFileFields) -> Fallible<()> {
     let (keys, ledger, marker_secret, changes) = fields;
+    let _lock = PartyFile::lock(&path).map_err(|source| PartyFileFault::File { path: path.clone(), source })?;
     // `save` refuses to replace a file that is invalid or belongs to another party
     let mut file = PartyFile::load(&path).unwrap_or_else(|_| PartyFile::new(party.0));
     file.party = party.0;

@@ -107,7 +107,7 @@ impl Load {
         if self.idle_policies > 0 {
             let keys = |number| PartyKeys::new(self.trade.run, &format!("idle {number}"), Some(Algorithm::Ed25519));
             let progress = |set| observer.preloaded("policies", set, self.idle_policies);
-            done.acknowledged.extend(set_policies(&preparing, (0..self.idle_policies).map(keys), &progress).await?);
+            set_policies(&preparing, (0..self.idle_policies).map(keys), &progress).await?;
         }
         observer.endowing(self.trade.pairs);
         let market = Market::open(&preparing, self.trade).await?;

@@ -1,8 +1,8 @@
 //! Fills a ledger with live outputs before a measurement: positions of one asset, spread over many parties.
 
 use client::{Client, Outcome, SignedTransaction, Submitter, SubmitterOptions};
+use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use futures::{StreamExt, TryFutureExt};
 use ledger::{AssetType, Party, Quantity, TransactionId};
 
 use crate::party::key_of;
@@ -55,7 +55,7 @@ pub async fn preload(
             }
             let transaction = builder.prepare()?.sign(&issuer)?.finish()?;
             asked += count;
-            open.push(commit("a preload issuance", client, &submitter, transaction).map_ok(move |id| (id, count)));
+            open.push(issue(client, &submitter, transaction, count));
         }
         if let Some(issued) = open.next().await {
             let (transaction, count) = issued?;
@@ -67,13 +67,12 @@ pub async fn preload(
     Ok(preloaded)
 }
 
-/// Submits a transaction that prepares the load, and waits until it has committed.
-pub(crate) async fn commit(
-    what: &'static str,
+async fn issue(
     client: &Client,
     submitter: &Submitter,
     transaction: SignedTransaction,
-) -> Result<TransactionId, TradeFault> {
+    count: u64,
+) -> Result<(TransactionId, u64), TradeFault> {
     let id = transaction.id();
     let mut outcome = submitter.submit(transaction).await;
     // this ends, because a transaction has a definite outcome once its validity is over
@@ -81,10 +80,10 @@ pub(crate) async fn commit(
         outcome = client.resolve(&token).await;
     }
     match outcome {
-        Outcome::Committed { .. } => Ok(id),
+        Outcome::Committed { .. } => Ok((id, count)),
         Outcome::Refused { problem } => Err(TradeFault::Refused(problem)),
         other @ (Outcome::Rejected { .. } | Outcome::Unknown { .. }) => {
-            Err(TradeFault::NotCommitted(what, format!("{other:?}")))
+            Err(TradeFault::NotCommitted("a preload issuance", format!("{other:?}")))
         }
     }
 }

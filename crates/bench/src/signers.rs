@@ -1,18 +1,16 @@
 //! How the parties of a workload sign: with their founding keys, or under 2-of-3 policies.
 
-use client::{Client, Key, Prepared, SignatureFault, SignedTransaction, Submitter, SubmitterOptions};
-use futures::{StreamExt, TryStreamExt, stream};
+use client::{ChangeOutcome, Client, Key, Prepared, SignatureFault};
+use futures::{StreamExt, stream};
 use ledger::policy::{P256Key, Policy, PolicyAction, PolicyChange, PolicyId, PublicKey, Quorum, SignedPolicyChange};
-use ledger::transaction::ReceivedTransaction;
-use ledger::{Party, Signature, TransactionId};
+use ledger::{ClusterId, Party, Signature};
 
 use crate::party::key_of;
-use crate::preload::commit;
 use crate::trade::TradeFault;
 
 const THRESHOLD: u8 = 2;
 /// The number of policy changes in flight.
-const IN_FLIGHT_MAX: usize = 512;
+const IN_FLIGHT_MAX: usize = 256;
 
 /// The algorithm of a policy's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,22 +77,14 @@ impl PartyKeys {
         })
     }
 
-    async fn set_policy(self, client: &Client, submitter: &Submitter) -> Result<Option<TransactionId>, TradeFault> {
-        let Some((_, officers)) = &self.policy else { return Ok(None) };
-        let context = client.context().await?;
-        let change =
-            PolicyChange::new(context.identity.cluster, self.party(), None, PolicyAction::Set(policy_of(officers)));
+    /// The signed change that sets the party's policy, if it has one.
+    fn first_change(&self, cluster: ClusterId) -> Option<SignedPolicyChange> {
+        let (_, officers) = self.policy.as_ref()?;
+        let change = PolicyChange::new(cluster, self.party(), None, PolicyAction::Set(policy_of(officers)));
         let (message, founding) = (change.message(), OfficerKey::Ed25519(self.founding.clone()));
         let mut signed = SignedPolicyChange::from(change);
         signed.signatures.extend(officers.iter().chain([&founding]).map(|key| (key.public_key(), key.sign(&message))));
-        let (_, bytes) = ReceivedTransaction::encode_policy_change(
-            signed,
-            context.identity.group,
-            context.valid_until,
-            context.nonce,
-        );
-        let transaction = SignedTransaction::decode(bytes.into()).expect("an encoded transaction decodes");
-        commit("a policy change", client, submitter, transaction).await.map(Some)
+        Some(signed)
     }
 }
 
@@ -103,18 +93,23 @@ fn policy_of(officers: &[OfficerKey]) -> Policy {
     Policy::new(quorum.clone(), quorum)
 }
 
-/// Sets the policies of these distinct parties, and returns the transactions. Calls `progress` with the number set so far.
+/// Sets the policies of these distinct parties. Calls `progress` with the number set so far.
 pub(crate) async fn set_policies(
     client: &Client,
     parties: impl Iterator<Item = PartyKeys> + Send,
     progress: &(dyn Fn(u64) + Sync),
-) -> Result<Vec<TransactionId>, TradeFault> {
-    let submitter = Submitter::start(client, SubmitterOptions::default());
-    let changes = stream::iter(parties).map(|keys| keys.set_policy(client, &submitter));
-    let (mut changes, mut committed) = (changes.buffer_unordered(IN_FLIGHT_MAX), Vec::new());
-    while let Some(transaction) = changes.try_next().await? {
-        committed.extend(transaction);
-        progress(u64::try_from(committed.len()).unwrap_or(u64::MAX));
+) -> Result<(), TradeFault> {
+    let cluster = client.cluster().await?.identity.cluster;
+    let changes = stream::iter(parties.filter_map(move |keys| keys.first_change(cluster)));
+    let outcomes = changes.map(|signed| async move { client.change_policy(&signed).await });
+    let mut outcomes = outcomes.buffer_unordered(IN_FLIGHT_MAX).zip(stream::iter(1..));
+    while let Some((outcome, count)) = outcomes.next().await {
+        match outcome {
+            ChangeOutcome::Applied(_) => progress(count),
+            ChangeOutcome::Refused(refusal) => return Err(TradeFault::NotCommitted("a policy", refusal.to_string())),
+            ChangeOutcome::Unknown(problem) => return Err(problem.into()),
+            other => return Err(TradeFault::NotCommitted("a policy", format!("{other:?}"))),
+        }
     }
-    Ok(committed)
+    Ok(())
 }

@@ -132,7 +132,7 @@ impl Market {
         if options.policies.is_some() {
             let parties: BTreeMap<_, _> =
                 pairs.iter().flat_map(|pair| &pair.sides).map(|side| (side.key.party(), side.key.clone())).collect();
-            acknowledged = set_policies(client, parties.into_values(), &|_| ()).await?;
+            set_policies(client, parties.into_values(), &|_| ()).await?;
         }
         for (side, issuer) in issuers.iter().enumerate() {
             for chunk in pairs.chunks_mut(ISSUE_OUTPUTS) {

@@ -35,7 +35,7 @@ scenarios! {
 
 async fn only_current_keys_spend_read_and_change_a_policy(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |options| {
-        (options.log_bytes_max, options.flush_size.entries) = (16 * 1024, 4);
+        options.flush_size.entries = 4;
         options.provers.push(ProverKey { key: SigningKey::from_seed([7; 32]), behaviour: ProverBehaviour::Honest });
     })
     .await;

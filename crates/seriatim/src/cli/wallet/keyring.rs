@@ -347,7 +347,7 @@ pub(super) fn uri_of(path: &Path) -> Option<KeySource> {
 pub(super) fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, PartyFile)>> {
     let located = if uri_of(key).is_some() { None } else { PartyFile::locate(key)? };
     // a script may redirect the output of `keygen` or `party` to NAME.party
-    let located = located.filter(|path| is_party_file(path) || File::open(path).is_err());
+    let located = located.filter(|path| is_party_file(path) || std::fs::File::open(path).is_err());
     Ok(located.map(|path| PartyFile::load(&path).map(|file| (path, file))).transpose()?)
 }
 
