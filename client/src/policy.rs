@@ -30,6 +30,8 @@ pub struct PolicyStatus {
     pub(crate) clock: RecoveryClock,
     /// The client's time of the read. Log time lags behind it on an idle ledger.
     pub(crate) read_at: LogTime,
+    /// False if the node's release predates policies.
+    pub(crate) is_supported: bool,
 }
 
 /// A recovery that will replace a party's policy unless its admin keys veto it.
@@ -147,6 +149,9 @@ impl PolicyStatus {
     pub(crate) fn check_at(&self, signed: &SignedPolicyChange, clock: RecoveryClock) -> Result<(), ChangeRefusal> {
         if signed.change.cluster != self.head.cluster {
             return Err(ChangeRefusal::OtherLedger);
+        }
+        if !self.is_supported {
+            return Err(ChangeRefusal::NotActive);
         }
         if signed.change.party != self.party {
             return Err(ChangeRefusal::OtherPolicy);

@@ -9,7 +9,7 @@ use ledger::policy::{
     ChangeRefusal, PolicyRecord, PolicyState, RecoveryClock, SignedPolicyChange, SignedPolicyStatement,
 };
 use ledger::transaction::ReceivedTransaction;
-use ledger::{Contract, Head, Party, Rejection, Sequence, SignedHead};
+use ledger::{Contract, Head, Party, Sequence, SignedHead};
 use proto::addressee::LedgerMismatch;
 use proto::convert::{self, Consistency, Proposal};
 use proto::{Problem, ProblemKind, wire};
@@ -120,7 +120,9 @@ impl Client {
         let consistency = Some(consistency.into());
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetPoliciesRequest { parties: parties.iter().map(bytes_of).collect(), consistency };
-            let (states, head, elapsed_ms) = match node.get_policies(request).await {
+            let answer = node.get_policies(request).await;
+            let is_supported = answer.is_ok();
+            let (states, head, elapsed_ms) = match answer {
                 Ok(answer) => (answer.states, decode::<Head>("head", &answer.head)?, answer.recovery_clock_ms),
                 Err(problem) if problem.kind == ProblemKind::Unsupported && self.shared.policies.is_empty() => {
                     let answer = node.get_head(wire::GetHeadRequest { consistency }).await?;
@@ -141,7 +143,7 @@ impl Client {
             let (clock, mut page) = (RecoveryClock { elapsed_ms, log_time: head.log_time }, Vec::new());
             for (&party, bytes) in parties.iter().zip(&states) {
                 let state = if bytes.is_empty() { None } else { Some(Arc::new(decode("states", bytes)?)) };
-                page.push(PolicyStatus { party, head, state, clock, read_at: self.now() });
+                page.push(PolicyStatus { party, head, state, clock, read_at: self.now(), is_supported });
             }
             Ok(page)
         };
@@ -259,9 +261,7 @@ impl Client {
             let relay = ReceivedTransaction::encode_policy_change(signed.clone(), group, valid_until, context.nonce);
             let problem = match self.submit(&SignedTransaction::of_encoded(relay)).await {
                 Outcome::Committed { .. } => break,
-                // nodes of older releases cannot decode the transaction
-                Outcome::Rejected { rejection: Rejection::Malformed {}, .. }
-                | Outcome::Refused { problem: Problem { kind: ProblemKind::Unsupported, .. } } => {
+                Outcome::Refused { problem: Problem { kind: ProblemKind::Unsupported, .. } } => {
                     return Ok(ChangeOutcome::Refused(ChangeRefusal::NotActive));
                 }
                 Outcome::Rejected { rejection, .. } => Problem::new(ProblemKind::DoubtfulAnswer, rejection.to_string()),
