@@ -42,6 +42,11 @@ fn python_sdk_policies() {
 }
 
 #[test]
+fn python_sdk_private_rotation() {
+    run("test_private_rotation");
+}
+
+#[test]
 fn python_sdk_softhsm() {
     run("test_policies.Hsm");
 }

@@ -238,8 +238,9 @@ impl Engine {
             return None;
         }
         let until = self.funds_deadline(id)?;
-        if now >= until
-            && let Some(problem) = self.refresh_error.clone()
+        let is_error_recent = self.refresh.is_none() && self.refresh_started_at >= arrived;
+        if let Some(problem) = self.refresh_error.clone()
+            && (now >= until || (is_error_recent && crate::policy::has_retired_keys(&problem)))
         {
             self.fail_first(id, Unsettled::Refused(problem));
             return None;

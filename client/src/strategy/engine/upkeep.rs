@@ -158,6 +158,10 @@ impl Engine {
             Err(problem) => {
                 tracing::debug!(%problem, "the party's outputs could not be read");
                 self.funds.lock().abandon_refresh();
+                if crate::policy::has_retired_keys(&problem) {
+                    // waiting does not help, so the requests that need this read fail now
+                    self.mark_all_dirty();
+                }
                 self.refresh_error = Some(problem);
                 self.next_refresh_at = Instant::now() + self.sender.client.jittered_pause(3);
             }
