@@ -47,7 +47,7 @@ pub(crate) struct KeyArguments {
     /// Set to `key` to create a new key even though a validator's or prover's key at this path was lost
     #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
     accept_lost: Option<String>,
-    /// Print output as JSON
+    /// Print output as JSON. For a plain key file, also pass --show
     #[arg(long)]
     json: bool,
 }
@@ -63,7 +63,9 @@ pub(crate) async fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
     let path = &arguments.file;
     let is_party = is_party_file(path) || path.extension().is_some_and(|name| name == "party") && !path.exists();
     let (text, json) = if is_party { listed_keys(arguments)? } else { single_key(arguments).await? };
-    println!("{}", if arguments.json { json.to_string() } else { text });
+    // Releases up to 0.3.0 ignored --json for a plain key file, so scripts may expect the bare key.
+    let is_plain = text.parse::<Party>().is_ok() && arguments.party_file.is_none();
+    println!("{}", if arguments.json && !is_plain { json.to_string() } else { text });
     Ok(ExitCode::SUCCESS)
 }
 
