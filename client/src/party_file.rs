@@ -79,8 +79,8 @@ impl PartyFile {
             let target = fs::canonicalize(path).ok().filter(|_| path.is_symlink());
             return target.map_or(Ok(None), |target| Self::locate(&target));
         }
-        // Earlier releases gave `NAME.party` no meaning, and scripts keep a party's id under that name.
-        if peek(&beside).is_some_and(|text| text.trim().parse::<Party>().is_ok()) {
+        // Earlier releases gave `NAME.party` no meaning, and scripts save the output of `keygen` under that name.
+        if !is_party_file(&beside) && fs::File::open(&beside).is_ok() {
             return Ok(None);
         }
         if let (Some(Ok(key)), Ok(file)) = (path.is_file().then(|| Key::load(path)), Self::load(&beside))

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ledger::Limits;
 use ledger::note::{ASSET_NAME_BYTES_MAX, DECIMALS_MAX, NOTES_MAX, REFERENCE_BYTES_MAX};
+use ledger::policy::SIGNATURES_MAX;
 use service::{connections, http};
 
 use crate::{api, grpc, intake};
@@ -42,6 +43,7 @@ pub fn of_transactions() -> Vec<Limit> {
             meaning: "Transaction size",
         },
         Limit { name: "signers_max", value: Count(limits.signers_max), meaning: "Signers" },
+        Limit { name: "signatures_max", value: Count(SIGNATURES_MAX), meaning: "Signatures under signing policies" },
         Limit { name: "inputs_max", value: Count(limits.inputs_max), meaning: "Inputs" },
         Limit { name: "references_max", value: Count(limits.references_max), meaning: "References" },
         Limit { name: "outputs_max", value: Count(limits.outputs_max), meaning: "Outputs" },

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Error, bail, ensure};
-use client::party_file::{KeySource, PartyFile, is_party_file, is_policy_key};
+use client::party_file::{KeySource, PartyFile, is_policy_key};
 use client::{Client, Consistency, Key, KeySigner, PolicySigner, PolicyStatus, Signer};
 use ledger::policy::{Policy, PolicyRecord, PublicKey};
 use ledger::{Party, Signature};
@@ -346,8 +346,6 @@ pub(super) fn uri_of(path: &Path) -> Option<KeySource> {
 
 pub(super) fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, PartyFile)>> {
     let located = if uri_of(key).is_some() { None } else { PartyFile::locate(key)? };
-    // a script may redirect the output of `keygen` or `party` to NAME.party
-    let located = located.filter(|path| is_party_file(path) || std::fs::File::open(path).is_err());
     Ok(located.map(|path| PartyFile::load(&path).map(|file| (path, file))).transpose()?)
 }
 

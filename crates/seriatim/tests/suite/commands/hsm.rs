@@ -20,7 +20,7 @@ fn the_key_command_creates_and_shows_both_kinds_of_key_file() {
         assert_eq!(key(again).unwrap(), policy);
     }
     let json = |line| serde_json::from_str::<Value>(&key(line).unwrap()).unwrap();
-    assert_eq!(json("plain.key --json")["party"], plain);
+    assert_eq!(json("plain.key --show --json")["party"], plain);
     assert_eq!(json("new/officer.key --json")["party"], Value::Null);
     for (line, advice) in [
         ("--show missing.key", "missing.key"),
