@@ -49,7 +49,8 @@ pub enum PartyFileFault {
     /// The ledger lacks the newest change that the file records.
     #[error(
         "the signing policy of {} was rolled back: the ledger lacks a change that the party file records, so a revoked key may \
-         work again. Run `seriatim wallet policy reapply`, or give the party file to the operator for `seriatim admin reapply`",
+         work again. Review the lost changes with `seriatim wallet policy reapply`. If the cluster is held, give the party \
+         file to the operator for `seriatim admin reapply`",
         .party.address()
     )]
     RolledBack {

@@ -83,7 +83,11 @@ impl Ledger {
                 let signer = PartyFile::load(&found)?.signer(self.client()).await?;
                 self.account_with_keys(signer.party(), signer.key_signers()).await?
             }
-            None => self.account(Key::load(&path)?).await?,
+            None => {
+                // a policy may keep the founding key
+                let key = Key::load(&path)?;
+                self.account_with_keys(key.party(), vec![Arc::new(key)]).await?
+            }
         };
         account.state.file.get_or_init(|| path);
         Ok(account)

@@ -162,3 +162,14 @@ async fn the_owner_notices_a_recovery_and_can_veto_it_in_time() -> Result<(), Er
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_key_file_works_while_the_policy_keeps_the_founding_key() -> Result<(), Error> {
+    let (Venue { local, alice, bob, usd, .. }, directory) = (venue().await?, tempfile::tempdir().unwrap());
+    let (ledger, path) = (connect(&local).await?, directory.path().join("alice.key"));
+    key(1).save(&path)?;
+    let mut change = ledger.policy(alice.party()).await?.set(ledger::policy::Policy::single(public(1))).unwrap();
+    client::sign_policy_change(&mut change, &key(1)).await?;
+    ledger.change_policy(&change).await?;
+    ledger.account_from_file(&path).await?.pay("P-1", bob.party(), usd.amount("1")?).await.map(drop)
+}

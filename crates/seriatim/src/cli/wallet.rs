@@ -173,7 +173,9 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
             let mut session = session(named(edit.party())?).await?;
             Box::pin(session.edit_policy(edit)).await
         }
-        WalletCommand::Policy(PolicyCommand::Reapply) => policy::reapply(&connect()?, files()?, json).await,
+        WalletCommand::Policy(PolicyCommand::Reapply(arguments)) => {
+            policy::reapply(&connect()?, files()?, arguments, yes, json).await
+        }
         WalletCommand::Request(RequestCommand::Show { file }) => request::show(&file, &book()?, json),
         WalletCommand::Request(RequestCommand::Sign { file }) => {
             request::sign(&file, &files()?, &book()?, yes, json).await

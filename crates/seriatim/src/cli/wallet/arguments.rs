@@ -71,7 +71,7 @@ pub(crate) struct WalletArguments {
     /// Treat an amount without a decimal point as minor units without asking for confirmation
     #[arg(long, global = true)]
     pub(super) minor_units: bool,
-    /// Sign a request without asking for confirmation. Implies --minor-units
+    /// Sign a request or reapply policy changes without asking for confirmation. Implies --minor-units
     #[arg(long, global = true)]
     pub(super) yes: bool,
     #[command(subcommand)]

@@ -7,6 +7,7 @@ mod arguments;
 mod roles;
 mod show;
 mod allocations;
+mod rollback;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,13 +16,13 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use client::party_file::{KeySource, is_policy_key, write_policy_key};
 use client::{ChangeOutcome, Client, Consistency, Key, PolicyStatus};
-use ledger::policy::{Policy, PolicyAction, PublicKey, SignedPolicyChange};
+use ledger::policy::{Policy, PolicyAction, PolicyRecord, PublicKey, SignedPolicyChange};
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
 use seams::OsEntropy;
 use serde_json::{Value, json};
 
-use super::keyring::{HeldKey, KeyFiles, uri_of};
+use super::keyring::{HeldKey, uri_of};
 use super::request::{RequestedOperation, SigningRequest};
 use super::session::WalletSession;
 use crate::cli::explain::with_causes;
@@ -32,11 +33,14 @@ use show::{duration_text, status_json, status_text};
 
 pub(super) use arguments::{PolicyCommand, PolicyEdit, RotateArguments};
 pub(super) use roles::risks;
+pub(super) use rollback::reapply;
 pub(super) use show::{action_text, policy_text, query, warn_of_recovery};
 
 /// The bounds of the pause between two batches that `complete --wait` causes. The recovery clock needs one per hour.
 const WAIT_STEP_MIN: Duration = Duration::from_millis(200);
 const WAIT_STEP_MAX: Duration = Duration::from_secs(60);
+/// How long after a rotation that the party file does not record a plain `rotate` counts as its repeat.
+const REPEAT_WINDOW_MS: u64 = 10 * 60_000;
 
 /// The error of a policy change that may have committed.
 #[derive(Debug)]
@@ -76,9 +80,13 @@ impl WalletSession {
         let last = self.keys.held.iter().find(|key| key.source.is_same(&last_generated)).cloned();
         let retired = self.keys.retired().await?;
         let is_replaced = retired.contains(&old);
+        // An old copy of the party file must not turn a rotation into a repeat, which would leave a stolen key valid.
+        let is_recent = |record: &PolicyRecord| self.client.now() < record.log_time.plus_millis(REPEAT_WINDOW_MS);
+        let was_interrupted =
+            self.keys.was_outdated && !withdraws && self.keys.records().await?.last().is_some_and(is_recent);
         let new = match (&new_key, last.filter(|key| keys.contains(&key.public()))) {
             // an earlier run has submitted this rotation
-            (None, Some(last)) if is_replaced || (self.keys.was_outdated && old_key.is_none()) => {
+            (None, Some(last)) if is_replaced || (was_interrupted && old_key.is_none()) => {
                 added.push(last.clone());
                 last.public()
             }
@@ -98,6 +106,7 @@ impl WalletSession {
             added.retain(|key| policy.may_read(&key.public()));
             self.keys.save(&added).await?;
             self.keys.held.extend(added);
+            eprintln!("an earlier command made this rotation, so no further key was replaced");
             return self.conclude(ChangeSummary { is_earlier: true, ..summary }).await;
         }
         ensure!(!is_replaced, "{old} was replaced already: `seriatim wallet policy show` lists the current keys");
@@ -374,20 +383,6 @@ impl WalletSession {
         (report["outcome"], report["party_file"]) = (outcome.into(), json!(file));
         report
     }
-}
-
-/// `wallet policy reapply`. The changes are already signed, so no key is opened.
-pub(super) async fn reapply(client: &Client, files: KeyFiles, as_json: bool) -> anyhow::Result<ExitCode> {
-    let (_, file) = files.stored.context("there is no party file: pass it with --key")?;
-    for (number, signed) in (1..).zip(&file.changes) {
-        submit(client, signed).await.with_context(|| format!("change {number} of {}", file.changes.len()))?;
-    }
-    let status = client.policy(&file.party, Consistency::Linearizable).await?;
-    warn_of_recovery(&status);
-    let mut report = status_json(&status);
-    report["outcome"] = "committed".into();
-    println!("{}", if as_json { report.to_string() } else { format!("committed: {}", status_text(&status)) });
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn submit(client: &Client, signed: &SignedPolicyChange) -> anyhow::Result<PolicyStatus> {

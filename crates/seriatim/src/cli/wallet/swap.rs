@@ -13,7 +13,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use client::{Claim, Consistency, Context, DecimalAmount, Prepared, SwapAcceptance, SwapFault, SwapOffer, SwapShare};
+use client::{
+    Claim, Consistency, Context, DecimalAmount, Outcome, Prepared, Problem, ProblemKind, SwapAcceptance, SwapFault,
+    SwapOffer, SwapShare,
+};
 use ledger::policy::{Authorization, AuthorizationFault, KeySignatures};
 use ledger::{Leg, Rejection, SettlementReference, Terms};
 use serde_json::json;
@@ -211,9 +214,9 @@ impl WalletSession {
             return Ok(ended);
         }
         self.expect_unexpired(offer)?;
-        // the client checks a founding key's signature only against a policy that it has read
-        self.client.policy(&own.pays.receiver, Consistency::Linearizable).await?;
-        self.client.check_acceptance(acceptance, &own.pays.receiver).await?;
+        if let Some(unknown) = self.check_acceptor_keys(offer, acceptance).await? {
+            return self.print_outcome(&unknown, Some(offer.terms()));
+        }
         let has_quorum = self.check_offer_keys(&accepted.signed).await?;
         if self.prepare.is_some() {
             return self.request(RequestedOperation::Swap(prepared.body().clone().into(), accepted.text())).await;
@@ -223,6 +226,29 @@ impl WalletSession {
             self.ask(&own).await?;
         }
         self.submit_signed(offer, self.client.sign_with(&*self.keys.signer(), prepared).await?).await
+    }
+
+    /// Returns an unknown outcome if the acceptor has rotated its keys: an earlier run may have sent this party's signature, to which
+    /// the acceptor can still add a new one.
+    async fn check_acceptor_keys(
+        &self,
+        offer: &SwapOffer,
+        acceptance: &SwapAcceptance,
+    ) -> anyhow::Result<Option<Outcome>> {
+        let acceptor = self.own_legs(offer)?.pays.receiver;
+        let status = self.client.policy(&acceptor, Consistency::Linearizable).await?;
+        match acceptance.authorization().check(status.id().as_ref().zip(status.policy())) {
+            Ok(()) => Ok(None),
+            Err(AuthorizationFault::Retired) => {
+                let message =
+                    "the counterparty has replaced the keys that signed the acceptance: ask it to countersign again";
+                let problem = Problem::new(ProblemKind::OutcomeUnknown, message);
+                Ok(Some(Outcome::Unknown { token: acceptance.unresolved(), problem }))
+            }
+            Err(_) => bail!(SwapFault::NotAsAgreed(
+                "the acceptance is not signed by a quorum of the counterparty's spend keys: ask it to countersign again"
+            )),
+        }
     }
 
     /// Finishes `submit` with the signatures of a request.

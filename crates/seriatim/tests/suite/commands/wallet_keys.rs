@@ -136,7 +136,10 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
     let other = format!("--endpoint {}", restored.address(1));
     shell.expect(&format!(
         "w alice balance {other} !> rolled back
-        w alice policy reapply {other} && w alice policy reapply {other} => policy version 2
+        w alice policy reapply {other} !> reapply change 2
+        cp -p alice.party copy.party && w copy policy reapply --discard-from 2 --yes {other} => policy version 1
+        w copy balance {other} && w copy policy reapply --discard-from 1 --yes {other} !> is on the ledger
+        w alice policy reapply --yes {other} && w alice policy reapply {other} => policy version 2
         w alice issue CASH 1 {other}"
     ));
 }
@@ -153,7 +156,8 @@ async fn a_rotation_invalidates_swap_files_until_they_are_signed_again() {
         {countersign} !> current keys
         w alice submit accepted !> current keys
         {offer} && {countersign} && w bob rotate
-        w alice submit accepted !> keys
+        w alice submit accepted !> replaced the keys
+        w alice submit accepted --json !> \"outcome\":\"unknown\"
         {countersign} && w alice submit accepted && w bob outcome accepted
         w alice balance => 990  CASH"
     ));
@@ -282,7 +286,8 @@ async fn interrupted_and_concurrent_rotations_lose_no_key() {
     shell.expect(
         "cp -p alice.party unfinished && w alice rotate => policy version 1
         cp -p unfinished alice.party && w alice rotate => committed earlier
-        w alice rotate --prepare unsent && w alice issue CASH 1 && w alice rotate => using the existing key alice.2.key
+        cp -p unfinished alice.party && w alice rotate --withdraw => policy version 2
+        w alice rotate --prepare unsent && w alice issue CASH 1 && w alice rotate => using the existing key alice.3.key
         w alice rotate & one=$!; w alice rotate & two=$!; w alice rotate && wait $one && wait $two
         w alice rotate --new-key x.key & w alice rotate --new-key y.key; wait; w alice issue CASH 1
         cmp alice.key stolen.key && cmp alice.1.key copy",

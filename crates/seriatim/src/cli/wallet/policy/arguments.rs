@@ -29,8 +29,15 @@ pub(in crate::cli::wallet) enum PolicyCommand {
     Read(PolicyQuery),
     #[command(flatten)]
     Change(PolicyEdit),
-    /// Submit the party file's changes again, after a restore of the ledger has lost them
-    Reapply,
+    /// List the party file's changes that a restore of the ledger has lost. With --yes, submit them again
+    Reapply(ReapplyArguments),
+}
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli::wallet) struct ReapplyArguments {
+    /// Remove this lost change and all later ones from the party file, for example because an attacker made them
+    #[arg(long, value_name = "NUMBER")]
+    pub(super) discard_from: Option<std::num::NonZeroUsize>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,0 +1,59 @@
+//! `wallet policy reapply`: reconciles a party file with a ledger that was restored from a backup.
+//!
+//! A party file records every committed change, including an attacker's. The user must therefore review the lost changes.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+use client::party_file::{PartyFile, PartyFileFault};
+use client::{Client, Consistency};
+
+use super::super::keyring::KeyFiles;
+use super::arguments::ReapplyArguments;
+use super::show::{action_text, status_json, status_text, warn_of_recovery};
+use super::submit;
+
+/// The changes are already signed, so no key is opened.
+pub(in crate::cli::wallet) async fn reapply(
+    client: &Client,
+    files: KeyFiles,
+    ReapplyArguments { discard_from }: ReapplyArguments,
+    is_confirmed: bool,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
+    let (path, file) = files.stored.context("there is no party file: pass it with --key")?;
+    match file.check(client).await {
+        Ok(()) | Err(PartyFileFault::RolledBack { .. }) => {}
+        Err(fault) => bail!(fault),
+    }
+    let committed = client.policy_changes(&file.party).await?;
+    let shared = file.changes.iter().zip(&committed).take_while(|(own, other)| own.change == other.change).count();
+    let kept = discard_from.map_or(file.changes.len(), |number| number.get() - 1);
+    ensure!(kept >= shared, "change {} is on the ledger, so it cannot be discarded: rotate instead", kept + 1);
+    let lost = Vec::from_iter((1..).zip(&file.changes).skip(shared));
+    for (number, signed) in &lost {
+        let plan = if *number <= kept { "reapply" } else { "discard" };
+        eprintln!("{plan} change {number}: {}", action_text(&signed.change.action));
+    }
+    ensure!(
+        is_confirmed || lost.is_empty(),
+        "nothing was changed: review these changes, and confirm with --yes. To drop a change that you did not make, and \
+         all later ones, add --discard-from NUMBER"
+    );
+    if kept < file.changes.len() {
+        let _locked = PartyFile::lock(&path)?;
+        let mut newest = PartyFile::load(&path)?;
+        newest.changes.truncate(kept);
+        newest.save(&path)?;
+        eprintln!("warning: the keys that the discarded changes retired may be valid again: rotate them now");
+    }
+    for (number, signed) in lost.into_iter().filter(|(number, _)| *number <= kept) {
+        submit(client, signed).await.with_context(|| format!("change {number} of {}", file.changes.len()))?;
+    }
+    let status = client.policy(&file.party, Consistency::Linearizable).await?;
+    warn_of_recovery(&status);
+    let mut report = status_json(&status);
+    report["outcome"] = "committed".into();
+    println!("{}", if as_json { report.to_string() } else { format!("committed: {}", status_text(&status)) });
+    Ok(ExitCode::SUCCESS)
+}
