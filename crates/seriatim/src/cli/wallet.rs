@@ -167,7 +167,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
         }
         WalletCommand::Rotate(arguments) => Box::pin(session(None).await?.rotate(arguments)).await,
         WalletCommand::Policy(PolicyCommand::Read(query)) => {
-            policy::query(&connect()?, &book()?, || files()?.party(), &query, json).await
+            policy::query(&connect()?, &book()?, files(), &query, json).await
         }
         WalletCommand::Policy(PolicyCommand::Change(edit)) => {
             let mut session = session(named(edit.party())?).await?;

@@ -32,6 +32,10 @@ impl HeldKey {
         self.signer.public_key()
     }
 
+    pub(super) const fn is_in_hsm(&self) -> bool {
+        matches!(self.source, KeySource::Pkcs11(_))
+    }
+
     pub(super) async fn sign(&self, message: [u8; 48]) -> anyhow::Result<Signature> {
         let signature = self.public().normalize(self.signer.sign_message(message).await?);
         ensure!(
@@ -54,7 +58,10 @@ pub(super) struct KeyFiles {
 
 impl KeyFiles {
     pub(super) fn find(path: &Path, sign_with: &[KeySource]) -> anyhow::Result<Self> {
-        let founding = load_founding_key(path).map_err(|fault| with_causes(&fault));
+        let founding = load_founding_key(path).map_err(|fault| match path.is_file() && is_policy_key(path) {
+            true => format!("{}, or create one with `policy attach PARTY`", with_causes(&fault)),
+            false => with_causes(&fault),
+        });
         Ok(Self { path: path.to_owned(), sign_with: sign_with.to_vec(), stored: load_party_file(path)?, founding })
     }
 

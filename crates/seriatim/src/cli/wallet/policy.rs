@@ -93,6 +93,10 @@ impl WalletSession {
             _ if !(keys.contains(&old) || (is_replaced && new_key.is_some())) => {
                 bail!("{old} is not in the party's policy: `seriatim wallet policy show` lists the keys")
             }
+            (None, _) if self.keys.held.iter().any(|key| key.public() == old && key.is_in_hsm()) => bail!(
+                "the current key is in an HSM: create the next key with `seriatim key URI --algorithm ALGORITHM`, and \
+                 pass its URI with --new-key. To move the party out of the HSM, pass a file name instead"
+            ),
             (None, _) => generate(&self.generated_path(&(version + 1).to_string()).await?, &mut added).await?,
             (Some(text), _) if is_public_key(text) || uri_of(text.as_ref()).is_some() => {
                 resolve_key(text, &mut added).await?
@@ -228,6 +232,7 @@ impl WalletSession {
     async fn attach(&mut self) -> anyhow::Result<ExitCode> {
         let mut active = self.keys.policy().keys();
         active.extend(self.keys.status.pending_recovery().iter().flat_map(|pending| pending.policy.keys()));
+        self.open_generated_keys().await?;
         // a retired founding key still provides the marker secret
         let unknown = self.keys.matching(|key| !active.contains(key) && *key != PublicKey::from(self.keys.party()));
         for key in unknown.iter().filter(|key| !self.keys.is_own(key)) {
@@ -242,11 +247,28 @@ impl WalletSession {
         }
         self.keys.save(&self.keys.matching(|key| active.contains(key))).await?;
         self.keys.record_changes().await?;
-        let report = self.report("attached");
+        let mut report = self.report("attached");
+        let warning = self.keys.require_reader().is_err().then_some(
+            "no key in the party file can act for the party now: to add one, repeat this command with --sign-with KEY",
+        );
+        warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        report["warnings"] = json!(warning.as_slice());
         if self.json {
             println!("{report}");
         }
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// Finds the current keys that `rotate` and `recover` wrote beside the party file, which may have been lost since.
+    async fn open_generated_keys(&mut self) -> anyhow::Result<()> {
+        let policy = self.keys.policy();
+        for version in 1..=self.policy_version() {
+            for label in [version.to_string(), format!("{version}-recovered")] {
+                let key = HeldKey::open(KeySource::File(self.generated_path(&label).await?)).await;
+                self.keys.held.extend(key.ok().filter(|key| policy.may_read(&key.public())));
+            }
+        }
+        Ok(())
     }
 
     fn policy_version(&self) -> u64 {
@@ -276,8 +298,9 @@ impl WalletSession {
         }
         if let (None, Err(missing)) = (&self.prepare, request.require_complete()) {
             let advice = "add keys with --sign-with, or collect signatures with --prepare FILE";
-            let missing =
-                || anyhow::anyhow!("nothing was submitted, because {missing}{}: {advice}", self.keys.unavailable);
+            // a recovery expects the party's own keys to be missing
+            let unavailable = if is_recovery { "" } else { &self.keys.unavailable };
+            let missing = || anyhow::anyhow!("nothing was submitted, because {missing}{unavailable}: {advice}");
             return Err(was_retired.unwrap_or_else(missing));
         }
         if let Some(policy) = change.action.policy() {
@@ -352,7 +375,8 @@ impl WalletSession {
         if let Some(key) = new_key {
             report["new_key"] = json!({ "public_key": key.public().to_string(), "source": key.source.to_string() });
             if !self.json {
-                println!("new key: {} (back it up with the party file)", key.source);
+                let backup = if key.is_in_hsm() { "back up the token and" } else { "back it up with" };
+                println!("new key: {} ({backup} the party file)", key.source);
             }
         }
         self.keys.enable_reads();

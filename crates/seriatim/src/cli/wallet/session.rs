@@ -49,7 +49,10 @@ impl WalletSession {
         if command.signs_transaction() && self.prepare.is_none() {
             self.keys.require_spend_quorum()?;
         }
-        self.keys.check_reader()?;
+        // whoever prepares a request for officers often has only the retired founding key
+        if self.prepare.is_none() || self.client.is_known_private() {
+            self.keys.check_reader()?;
+        }
         let ended = Box::pin(self.execute(command)).await;
         match self.recorder.recorded() {
             bodies if bodies.is_empty() => ended,

@@ -111,7 +111,9 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
         w stolen transfer bob 1 CASH --json !> "outcome":"failed"
         w stolen rotate !> is retired
         w stolen pass !> is retired
-        w alice.1 balance !> does not identify a party
+        w alice.1 balance !> create one with `policy attach PARTY`
+        cp -p alice.key moved.key && w moved policy attach --json => "warnings":["no key in the party file
+        rm alice.party && w alice policy attach && w alice pass
         w alice issue CASH 1 --reference FIRST !> 214
         w alice issue CASH 5 && w bob accept $(terms kept) && w alice transfer bob 3 CASH --reference P
         w alice rotate --withdraw --json => "withdrawn":true
@@ -136,6 +138,11 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
     let other = format!("--endpoint {}", restored.address(1));
     shell.expect(&format!(
         "w alice balance {other} !> rolled back
+        w alice policy show {other} => rolled back
+        cp -p bob.key twin.key && w bob rotate && w twin rotate {other}
+        w bob policy reapply --yes {other} !> add `--discard-from 1`
+        w bob policy reapply --yes --discard-from 1 {other} && w bob policy attach --sign-with twin.1.key {other}
+        w bob issue BOND 1 {other}
         w alice policy reapply {other} !> reapply change 2
         cp -p alice.party copy.party && w copy policy reapply --discard-from 2 --yes {other} => policy version 1
         w copy balance {other} && w copy policy reapply --discard-from 1 --yes {other} !> is on the ledger
@@ -169,7 +176,9 @@ async fn any_two_of_three_officers_commit_a_request_once() {
     shell.expect(TWO_OF_THREE);
     shell.expect(
         "w alice transfer bob 1 CASH --sign-with ann.key --sign-with ann.key !> but this wallet has 1
-        w alice transfer bob 100 CASH --reference P --prepare pay && cp pay a && cp pay b && cp pay c
+        w alice transfer bob 100 CASH --reference P --prepare pay 2> warnings && ! grep . warnings
+        cp pay a && cp pay b && cp pay c
+        w alice policy set --spend ann.key !> --spend-threshold 1
         w alice transfer bob 100 CASH --prepare pay !> choose another file
         w alice transfer bob 100 CASH --prepare ann.key !> choose another file
         w alice transfer bob 5000 CASH --prepare large !> cannot pay
@@ -251,7 +260,7 @@ async fn a_recovery_needs_its_delay_and_can_be_vetoed() {
         keys spare && mkdir new && w alice party > id
         w new/alice policy recover $(cat id) --sign-with spare.key !> no recovery keys
         w alice policy set --recovery spare.key && test -z "$(w alice policy check 2>&1)"
-        w new/alice policy recover $(cat id) !> 1 of the recovery keys
+        w new/alice policy recover $(cat id) 2>&1 | grep -v keygen => 1 of the recovery keys
         w new/alice policy recover $(cat id) --sign-with spare.key --prepare start && w bob request submit start
         w new/alice policy recover --sign-with spare.key --json => "attempt":1
         w nobody policy check alice; echo code $? => code 3
@@ -259,7 +268,7 @@ async fn a_recovery_needs_its_delay_and_can_be_vetoed() {
         w alice find FIRST > /dev/null => policy veto
         w new/alice policy complete !> add --wait
         w new/alice transfer $(cat id) 1 CASH !> not active yet
-        w alice policy veto && w alice policy veto
+        w alice policy veto && w alice policy veto => recovery 1 was vetoed
         w bob request submit start !> was later
         w alice policy check && w new/alice policy complete !> no recovery is pending
         w alice policy set --recovery-delay 1s => delay is only 1s
@@ -337,6 +346,8 @@ async fn a_wallet_signs_with_both_algorithms_in_softhsm() {
         "mkdir tokens && softhsm2-util --init-token --free --label bank --pin $PIN --so-pin 0000
         seriatim key $ED --algorithm ed25519 --party-file firm.party && seriatim key $EC --algorithm p256
         w firm issue GOLD 1 && w firm rotate --new-key $EC && w firm issue GOLD 1 && grep marker firm.party
+        w firm rotate !> the current key is in an HSM
+        ! ls firm.*.key && w firm rotate --new-key file.key && w firm issue GOLD 1
         w alice rotate --new-key $EC && w alice pass && w alice offer bob 10 CASH 1 BOND@bob -o offer => p256:
         w bob countersign offer -o accepted --expect alice 1 BOND 10 CASH@alice && w alice submit accepted
         export PIN=0; w alice transfer bob 1 CASH !> PIN

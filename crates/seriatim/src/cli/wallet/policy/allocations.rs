@@ -42,7 +42,11 @@ impl WalletSession {
         }
         if !self.json {
             let naming = Naming::of(&self.client, &self.book, open.iter().map(|(_, locked)| locked.asset)).await?;
-            println!("these locked funds can still settle, unless you run `seriatim wallet withdraw TERMS`:");
+            if withdraws {
+                println!("withdrawing these locked funds:");
+            } else {
+                println!("these locked funds can still settle, unless you run `seriatim wallet withdraw TERMS`:");
+            }
             for (_, Allocation { terms, asset, quantity, expires_at, .. }) in &open {
                 let (amount, asset) = (naming.number(asset, quantity), naming.asset(asset));
                 println!("    terms {terms}: {amount} {asset} until {}", time(*expires_at));

@@ -53,8 +53,13 @@ async fn set_quorum(
         None if keys.len() > 1 => {
             bail!("there are several {role} keys: set how many must sign with --{role}-threshold")
         }
-        // the threshold stays, so that one key cannot replace a quorum by mistake
-        None => {}
+        // one key must not replace a quorum by mistake
+        None => ensure!(
+            keys.is_empty() || quorum.threshold == 1,
+            "{} {role} keys must sign, but --{role} replaces them all with one: repeat --{role} for every key, or add \
+             `--{role}-threshold 1`",
+            quorum.threshold
+        ),
     }
     Ok(())
 }

@@ -36,6 +36,12 @@ pub(in crate::cli::wallet) async fn reapply(
         eprintln!("{plan} change {number}: {}", action_text(&signed.change.action));
     }
     ensure!(
+        kept.min(file.changes.len()).min(committed.len()) == shared,
+        "the ledger has a different change {0}, so these changes can never commit: review it with `seriatim wallet \
+         policy show --history`. To accept it, add `--discard-from {0}`, and then add its keys with `policy attach`",
+        shared + 1
+    );
+    ensure!(
         is_confirmed || lost.is_empty(),
         "nothing was changed: review these changes, and confirm with --yes. To drop a change that you did not make, and \
          all later ones, add --discard-from NUMBER"

@@ -3,23 +3,24 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use client::party_file::PartyFileFault;
 use client::{AddressBook, Client, Consistency, PolicyStatus};
 use json::policies::{PolicyRecordView, PolicyView};
-use ledger::Party;
 use ledger::policy::{Policy, PolicyAction, PolicyRecord, Quorum};
 use serde_json::{Value, json};
 
 use super::super::history::time;
+use super::super::keyring::KeyFiles;
 use super::arguments::PolicyQuery;
 
 /// The exit code of `policy check`. Errors have code 1, and usage errors code 2.
 const RECOVERY_PENDING: u8 = 3;
 
-/// Runs a query. `own` finds the wallet's party, and is called only if the query names none.
+/// Runs a query. The wallet's files are required only if the query names no party.
 pub(in crate::cli::wallet) async fn query(
     client: &Client,
     book: &AddressBook,
-    own: impl FnOnce() -> anyhow::Result<Party>,
+    files: anyhow::Result<KeyFiles>,
     query: &PolicyQuery,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
@@ -28,9 +29,15 @@ pub(in crate::cli::wallet) async fn query(
         PolicyQuery::Check { parties } => parties,
     };
     let parties: Vec<_> = named.iter().map(|name| book.party(name)).collect::<Result<_, _>>()?;
-    let parties = if parties.is_empty() { vec![own()?] } else { parties };
+    let stored = files.as_ref().ok().and_then(|files| files.stored.clone());
+    let parties = if parties.is_empty() { vec![files?.party()?] } else { parties };
     let statuses = client.policies(&parties, Consistency::Linearizable).await?;
     statuses.iter().for_each(warn_of_recovery);
+    if let Some((_, file)) = stored.filter(|(_, file)| parties.contains(&file.party))
+        && let Err(fault @ PartyFileFault::RolledBack { .. }) = file.check(client).await
+    {
+        eprintln!("warning: {fault}");
+    }
     if let (PolicyQuery::Show { history, .. }, [status]) = (query, statuses.as_slice()) {
         let has_records = *history && status.revision() > 0;
         let records = if has_records { client.policy_records(&status.party).await? } else { Vec::new() };
@@ -96,7 +103,11 @@ pub(super) fn status_text(status: &PolicyStatus) -> String {
         let (due, keys) = (due_text(recovery.remaining), policy_text(&recovery.policy));
         format!("\nrecovery {} is pending: `policy complete` can activate these keys {due}{keys}", recovery.attempt)
     });
-    format!("{party} has policy version {}{}{}", id.version, policy_text(policy), pending.unwrap_or_default())
+    let vetoed = status.state().map(|state| state.attempts).filter(|attempt| *attempt > 0).map(|attempt| {
+        format!("\nrecovery {attempt} was vetoed: if the recovery keys were stolen, replace them with `policy set`")
+    });
+    let recovery = pending.or(vetoed).unwrap_or_default();
+    format!("{party} has policy version {}{}{recovery}", id.version, policy_text(policy))
 }
 
 fn record_text(PolicyRecord { sequence, log_time, signed, state }: &PolicyRecord) -> String {
