@@ -1,10 +1,13 @@
 //! The refusals of a private ledger that a pass can mend, and how a client recognises them.
 
+use ledger::Party;
+
 use crate::{Problem, ProblemKind};
 
 /// The kind in [`Problem::resource`].
 const RESOURCE: &str = "pass";
 const RESUME: &str = "resume-at-";
+const BLOCKED_RESOURCE: &str = "blocked-party";
 
 /// What a node says about a caller's passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +42,26 @@ impl PassRefusal {
         };
         Problem { resource: Some((RESOURCE.to_owned(), name)), ..Problem::new(ProblemKind::Unauthenticated, message) }
     }
+}
+
+/// The refusal of a party that a restore hold blocks.
+#[must_use]
+pub fn party_is_blocked(party: &Party) -> Problem {
+    let why = format!(
+        "{} is blocked, because a restore undid a change of its keys. Ask an operator to run `seriatim admin reapply`. A \
+         recovery must first wait for its delay again",
+        party.address()
+    );
+    Problem {
+        resource: Some((BLOCKED_RESOURCE.to_owned(), party.to_string())),
+        ..Problem::new(ProblemKind::Forbidden, why)
+    }
+}
+
+/// The party that a problem from [`party_is_blocked`] names.
+#[must_use]
+pub fn blocked_party(problem: &Problem) -> Option<Party> {
+    problem.resource.as_ref().filter(|(kind, _)| kind == BLOCKED_RESOURCE)?.1.parse().ok()
 }
 
 #[cfg(test)]

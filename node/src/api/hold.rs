@@ -11,6 +11,7 @@ use ledger::policy::{ChangeRefusal, PolicyAction, PolicyChange, PolicyState, Sig
 use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use proto::convert::{Consistency, Decision};
+use proto::privacy::party_is_blocked;
 use proto::{Problem, ProblemKind, wire};
 use seams::offload;
 use seams::traces::{Parent, Span, SpanKind};
@@ -39,7 +40,8 @@ enum RelayOutcome {
 
 impl Api {
     /// Relays those of one party's changes that the ledger lacks, in their original order. Stops at the first that does not apply.
-    /// If that is a recovery within its delay, a held party stays blocked until its last change has committed. Safe to repeat.
+    /// If that is a recovery within its delay, a held party stays blocked until its last change has committed. After a
+    /// refusal, it stays blocked until an operator unblocks it. Safe to repeat.
     ///
     /// # Errors
     /// If the changes are not those of one party, or the cluster cannot commit them now.
@@ -57,6 +59,23 @@ impl Api {
         let mut known = self.read_for_operator(move |state| state.policy_change_hashes(&party)).await?;
         changes.retain(|signed| known.insert(signed.change.hash()));
         changes.sort_by_key(|signed| chain_position(&signed.change));
+        let cluster = self.info().identity.cluster;
+        let has_lost_changes = changes.iter().any(|signed| signed.change.cluster == cluster);
+        let mut response = self.relay_in_order(party, changes).await?;
+        let is_held = self.replica()?.state().restore_hold().is_some_and(|hold| hold.blocks(&party));
+        if is_held && has_lost_changes && !response.refusal.is_empty() {
+            // Anyone may relay an awaited change, and a refused one may be a thief's. So await one that can never commit.
+            let impossible = PolicyChange::new(cluster, party, None, PolicyAction::Veto { attempt: 0 });
+            response.is_blocked = self.update_hold(HoldUpdate::Await(Box::new(impossible))).await?.blocks(&party);
+        }
+        Ok(response)
+    }
+
+    async fn relay_in_order(
+        &self,
+        party: Party,
+        changes: Vec<SignedPolicyChange>,
+    ) -> Result<wire::ReapplyResponse, Problem> {
         let mut response = wire::ReapplyResponse::default();
         let Some(last) = changes.last().map(|signed| Box::new(signed.change.clone())) else { return Ok(response) };
         if !changes.is_sorted_by(|one, next| chain_position(&one.change) < chain_position(&next.change)) {
@@ -202,13 +221,7 @@ fn refuse_held<'a>(hold: &RestoreHold, parties: impl IntoIterator<Item = &'a Par
     if hold.is_closed {
         return Err(Problem::new(ProblemKind::NotInitialized, CLOSED).after(RETRY_PAUSE));
     }
-    let Some(party) = parties.into_iter().find(|party| hold.blocks(party)) else { return Ok(()) };
-    let why = format!(
-        "{} is blocked, because a restore undid a change of its keys. Ask an operator to run `seriatim admin reapply`. A \
-         recovery must first wait for its delay again",
-        party.address()
-    );
-    Err(Problem::new(ProblemKind::Forbidden, why))
+    parties.into_iter().find(|party| hold.blocks(party)).map_or(Ok(()), |party| Err(party_is_blocked(party)))
 }
 
 fn blocked_warning(hold: &RestoreHold) -> Option<String> {
@@ -219,7 +232,8 @@ fn blocked_warning(hold: &RestoreHold) -> Option<String> {
     };
     Some(format!(
         "{subject} blocked until the policy changes that the restore undid have committed again: run `seriatim admin reapply`, \
-         and repeat it after any recovery delay"
+         and repeat it after any recovery delay. If it has refused a party's changes, that party also needs `seriatim admin \
+         resume --unblock PARTY` once its keys are correct"
     ))
 }
 

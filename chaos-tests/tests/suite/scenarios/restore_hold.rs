@@ -31,6 +31,7 @@ use super::{SECOND, Scenario, Verdict, require, scenarios, within};
 scenarios! {
     a_restore_revives_no_revoked_key, RestoreNotHeld => "a revoked key";
     conflicting_copies_are_refused_and_an_operator_can_unblock;
+    a_conflict_or_a_gap_keeps_the_party_blocked;
     a_node_with_a_deleted_policy_repairs_itself, StoredPoliciesOverlooked => "the policy is lost";
     peers_detect_policies_that_match_a_forged_digest;
 }
@@ -300,6 +301,30 @@ async fn conflicting_copies_are_refused_and_an_operator_can_unblock(seed: u64) -
     sleep(DELAY).await;
     require(node.relays(bob.recovery(22).remove(1)).await, "a blocked party cannot complete its recovery")?;
     node.serves(bob.successor(22)).await
+}
+
+async fn a_conflict_or_a_gap_keeps_the_party_blocked(seed: u64) -> Verdict {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    scenario
+        .on(1, async |it| it.configure(Setting::MakePrivate.change(), Instant::now() + SECOND).await.unwrap())
+        .await;
+    let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
+    let carol = KeyHolder::founder(&scenario, 30);
+    let disk = scenario.restore(4).await;
+    scenario.cluster.end();
+    let node = scenario.start_restored(4, &disk).await;
+    for changes in [vec![alice.rotation(12), alice.rotation(66)], vec![bob.successor(22).rotation(23)]] {
+        require(node.reapply(changes).await.is_blocked, "a refusal does not block the party")?;
+    }
+    node.reapply(vec![KeyHolder { cluster: ClusterId::of_name("other"), ..carol }.rotation(31)]).await;
+    node.resume(&[]).await;
+    node.refuses(&[alice, bob], "after its changes were refused").await?;
+    node.reapply(vec![carol.rotation(31), carol.rotation(66)]).await;
+    node.serves(carol).await?;
+    node.reapply(vec![alice.rotation(12)]).await;
+    node.resume(&[alice]).await;
+    node.serves(alice.successor(12)).await?;
+    node.refuses(&[alice, bob], "after another party was unblocked").await
 }
 
 async fn a_node_with_a_deleted_policy_repairs_itself(seed: u64) -> Verdict {

@@ -137,7 +137,9 @@ async fn relay(endpoints: &Endpoints, changes: Vec<Bytes>) -> Result<wire::Reapp
 
 fn describe(wire::ReapplyResponse { applied, remaining_ms, is_blocked, refusal }: &wire::ReapplyResponse) -> String {
     if !refusal.is_empty() {
-        format!("{applied} reapplied, then REFUSED: {}", client::visible_text(refusal))
+        let block = ". The party stays blocked: once its keys are correct, run `seriatim admin resume --unblock PARTY`";
+        let block = if *is_blocked { block } else { "" };
+        format!("{applied} reapplied, then REFUSED: {}{block}", client::visible_text(refusal))
     } else if *remaining_ms > 0 {
         let remaining = humantime::format_duration(Duration::from_secs(remaining_ms.div_ceil(1_000)));
         let access = if *is_blocked { "the party is blocked" } else { "the party's OLD KEYS ARE VALID" };
