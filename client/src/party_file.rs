@@ -79,8 +79,7 @@ impl PartyFile {
             let target = fs::canonicalize(path).ok().filter(|_| path.is_symlink());
             return target.map_or(Ok(None), |target| Self::locate(&target));
         }
-        // Earlier releases gave `NAME.party` no meaning, and scripts save the output of `keygen` under that name.
-        if !is_party_file(&beside) && fs::File::open(&beside).is_ok() {
+        if is_unrelated_file(&beside) {
             return Ok(None);
         }
         if let (Some(Ok(key)), Ok(file)) = (path.is_file().then(|| Key::load(path)), Self::load(&beside))
@@ -226,6 +225,14 @@ impl fmt::Debug for PartyFile {
         fields.field("party", &self.party).field("ledger", &self.ledger).field("keys", &self.keys);
         fields.field("changes", &self.changes.len()).finish_non_exhaustive()
     }
+}
+
+/// Whether a readable `NAME.party` is not a party file. Earlier releases gave that name no meaning, and scripts save the output
+/// of `keygen` under it.
+#[doc(hidden)]
+#[must_use]
+pub fn is_unrelated_file(path: &Path) -> bool {
+    !is_party_file(path) && fs::File::open(path).is_ok()
 }
 
 /// The directory at which a party file's relative paths start.

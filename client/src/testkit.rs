@@ -76,6 +76,8 @@ pub struct LocalBackup(Arc<LocalLedgerState>);
 
 #[derive(Debug)]
 struct LocalLedgerInner {
+    /// `None` while reads need no credentials.
+    blocked_readers: watch::Sender<Option<Vec<Party>>>,
     name: String,
     identity: LedgerIdentity,
     node_key: SigningKey,
@@ -121,6 +123,7 @@ impl LocalLedger {
     fn with_work(name: &str, work: Option<(Mutex<WorkClock>, Instant)>) -> Self {
         let identity = LedgerIdentity { cluster: ClusterId::of_name(name), group: 0 };
         let core = LocalLedgerInner {
+            blocked_readers: watch::Sender::new(None),
             name: name.to_owned(),
             identity,
             node_key: SigningKey::from_seed([0xAB; 32]),
@@ -231,6 +234,13 @@ impl LocalLedger {
     /// Gives the ledger an incarnation, as forming or restoring a cluster does. It has none at first.
     pub fn set_incarnation(&self, incarnation: [u8; 16]) {
         self.core.state().incarnation = Some(incarnation);
+    }
+
+    /// Makes reads of transactions, holdings and events require current credentials, and refuses those of the blocked parties.
+    /// Unlike a private ledger, it does not filter the responses.
+    #[doc(hidden)]
+    pub fn require_credentials(&self, blocked: &[Party]) {
+        self.core.blocked_readers.send_replace(Some(blocked.to_vec()));
     }
 
     /// Forgets the updates of batches before `batch`, as pruning does.

@@ -16,6 +16,8 @@ use tokio::time::sleep;
 
 /// A policy change is not a settlement, so the desk's event stream does not announce it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Marks a copy whose changes the ledger has replaced with others.
+const SUPERSEDED: &str = "superseded";
 
 type CopyFault = Box<dyn Error + Send + Sync>;
 
@@ -79,11 +81,12 @@ impl PolicyWatch {
                     copied.insert(status.party, status.revision());
                 }
             }
+            engine.names().recheck_blocks().await;
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Returns whether the copy now equals the ledger's changes.
+    /// Returns whether the copy now equals the ledger's changes, and no lost change awaits a review.
     async fn update_copy(&self, engine: &Engine, status: &PolicyStatus) -> bool {
         let (party, folder, mut file) = (status.party, self.folder.clone(), PartyFile::new(status.party));
         file.ledger = Some(status.head.cluster);
@@ -97,7 +100,8 @@ impl PolicyWatch {
         let rollback = matches!(stored, Ok(false)).then(|| {
             format!(
                 "the ledger has lost changes to the signing policy of {name}, so a revoked key may be valid again. Send \
-                 the desk's directory `policies` to the ledger's operator for `seriatim admin reapply`"
+                 the desk's directory `policies` to the ledger's operator for `seriatim admin reapply`. If other changes \
+                 have replaced them, or they are an attacker's, see docs/desk/operations.md#discard-lost-changes"
             )
         });
         self.set(party, PolicyAlert::RolledBack, rollback);
@@ -151,7 +155,8 @@ fn recovery_warning(engine: &Engine, status: &PolicyStatus) -> Option<String> {
     ))
 }
 
-/// Stores the ledger's changes, and never discards one. Returns false if the ledger has only the beginning of the stored changes.
+/// Stores the ledger's changes, and never discards one. Returns false if the ledger lacks a stored change, including one
+/// in a superseded copy.
 fn store_copy(folder: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
     let path = folder.join(format!("{}.party", file.party.address()));
     let stored = if path.try_exists()? { PartyFile::load(&path)? } else { PartyFile::new(file.party) };
@@ -160,7 +165,8 @@ fn store_copy(folder: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
         if shared == file.changes.len() && stored.ledger == file.ledger {
             return Ok(false);
         }
-        let aside = path.with_extension(format!("superseded-{}", lost.change.hash()));
+        let reason = if stored.ledger == file.ledger { SUPERSEDED } else { "other-ledger" };
+        let aside = path.with_extension(format!("{reason}-{}", lost.change.hash()));
         std::fs::rename(&path, &aside)?;
         tracing::warn!(
             file = %aside.display(),
@@ -171,5 +177,10 @@ fn store_copy(folder: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
         LocalDisk.create_folder(folder)?;
         file.save(&path)?;
     }
-    Ok(true)
+    if file.changes.is_empty() {
+        return Ok(true);
+    }
+    let prefix = format!("{}.{SUPERSEDED}-", file.party.address());
+    let entries = folder.read_dir()?.collect::<Result<Vec<_>, _>>()?;
+    Ok(!entries.iter().any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)))
 }

@@ -1,6 +1,6 @@
 //! The attempts of a call, and streams: each goes only to a node of the client's ledger, and ends when that node freezes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,8 +10,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
+use ledger::Party;
 use proto::addressee::LedgerMismatch;
-use proto::privacy::PassRefusal;
+use proto::privacy::{PassRefusal, blocked_party};
 use proto::problem::{Effect, Retry};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -36,6 +37,8 @@ struct Attempts {
     may_have_happened: bool,
     /// How many were refused for their passes.
     refused_passes: u32,
+    /// The parties that a restore hold has refused.
+    blocked: BTreeSet<Party>,
     /// The endpoints at which no node of the ledger was reached.
     unreached: BTreeMap<usize, Problem>,
 }
@@ -107,8 +110,15 @@ impl Client {
         F: Future<Output = Result<T, Problem>>,
     {
         let (started, unreached) = (Instant::now(), BTreeMap::new());
-        let mut failed =
-            Attempts { started, deadline, count: 0, may_have_happened: false, refused_passes: 0, unreached };
+        let mut failed = Attempts {
+            started,
+            deadline,
+            count: 0,
+            may_have_happened: false,
+            refused_passes: 0,
+            blocked: BTreeSet::new(),
+            unreached,
+        };
         // attempts at nodes that were left as silent, whose answers still count
         let mut overdue = FuturesUnordered::new();
         loop {
@@ -198,6 +208,10 @@ impl Client {
             true => failed.unreached.insert(self.table_index(position), problem.clone()),
             false => failed.unreached.remove(&self.table_index(position)),
         };
+        if blocked_party(&problem).is_some_and(|it| self.shared.passes.note_blocked(&it) && failed.blocked.insert(it)) {
+            // the next attempt omits that credential, unless the call needs it
+            return Ok(Duration::ZERO);
+        }
         let refusal = PassRefusal::of(&problem).filter(|refusal| self.shared.passes.note_refusal(*refusal));
         failed.refused_passes += u32::from(refusal.is_some());
         // a policy can change again while a credential is being renewed

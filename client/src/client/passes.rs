@@ -18,6 +18,7 @@ use proto::convert::Consistency;
 use proto::privacy::PassRefusal;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
+use tokio::time::Instant;
 
 use super::Client;
 use crate::policy::has_retired_keys;
@@ -25,6 +26,8 @@ use crate::signer::Signer;
 
 /// How long the client's own passes are valid, in milliseconds. They are renewed when half of that has passed.
 const OWN_VALIDITY_MS: u64 = 10 * 60 * 1_000;
+/// How long reads for several parties omit the credential of a party that a restore hold blocks.
+const BLOCKED_PAUSE: Duration = Duration::from_secs(10);
 
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
 
@@ -47,8 +50,16 @@ struct PassSource {
     is_refused: bool,
     /// The policy under which the signer was found to have no key that may read.
     retired_by: Option<PolicyId>,
+    /// When a node last reported that a restore hold blocks the party.
+    blocked_at: Option<Instant>,
     /// Held during a renewal, so that one signature serves all calls.
     renewing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl PassSource {
+    fn is_paused(&self) -> bool {
+        self.blocked_at.is_some_and(|at| at.elapsed() < BLOCKED_PAUSE)
+    }
 }
 
 /// Whose passes a call shows.
@@ -73,6 +84,12 @@ impl Passes {
 
     pub(super) fn note_private(&self) {
         self.is_private.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that a restore hold blocks the party. Returns whether the client sends credentials for it.
+    pub(super) fn note_blocked(&self, party: &Party) -> bool {
+        self.is_private.load(Ordering::Relaxed)
+            && self.lock().get_mut(party).map(|source| source.blocked_at = Some(Instant::now())).is_some()
     }
 
     /// Learns from a node's refusal. Returns whether another attempt may succeed.
@@ -109,6 +126,23 @@ impl Client {
     pub fn stop_reading_for(&self, party: &Party) {
         self.shared.passes.lock().remove(party);
         self.shared.policies.stop_watching(party);
+    }
+
+    /// Whether a restore hold has refused the party's credential, and [`Self::recheck_block`] has not seen the block end.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_known_blocked(&self, party: &Party) -> bool {
+        self.shared.passes.lock().get(party).is_some_and(|source| source.blocked_at.is_some())
+    }
+
+    /// Tries the credential of a blocked party again. Returns whether the block has just ended.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn recheck_block(&self, party: &Party) -> bool {
+        if !self.is_known_blocked(party) || self.holdings(party, None, 1, Consistency::Local).await.is_err() {
+            return false;
+        }
+        self.shared.passes.lock().get_mut(party).and_then(|source| source.blocked_at.take()).is_some()
     }
 
     /// Lets the client read for a party that signs elsewhere, until the pass expires. Of two passes, the longer one is kept.
@@ -186,7 +220,8 @@ impl Client {
         self.shared.passes.is_private.load(Ordering::Relaxed)
     }
 
-    /// Whether the client has a party's signer or a valid pass of it, or knows of no need for them.
+    /// Whether the client has a party's signer or a valid pass of it, or knows of no need for them. False for ten seconds
+    /// after a restore hold has refused the party.
     #[must_use]
     pub fn can_read_for(&self, party: &Party) -> bool {
         let is_retired = self.is_retired(party);
@@ -194,7 +229,8 @@ impl Client {
             (source.signer.is_some() && !is_retired)
                 || source.pass.is_some_and(|pass| self.is_usable(&pass, self.now()))
         };
-        !self.is_known_private() || self.shared.passes.lock().get(party).is_some_and(is_ready)
+        !self.is_known_private()
+            || self.shared.passes.lock().get(party).is_some_and(|it| !it.is_paused() && is_ready(it))
     }
 
     /// Makes the strategies of this client put only settlements of the same parties into one transaction, as they do on a private
@@ -244,7 +280,7 @@ impl Client {
         if !self.is_known_private() {
             return Ok(Vec::new());
         }
-        let parties: Vec<Party> = match (readers, &self.readers) {
+        let mut parties: Vec<Party> = match (readers, &self.readers) {
             (Readers::Named(named @ [_, ..]), _) => named.to_vec(),
             (_, Some(chosen)) => chosen.to_vec(),
             (Readers::OrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
@@ -258,6 +294,14 @@ impl Client {
         }
         // one party's retired keys must not fail the reads of the others
         let needs_all = parties.len() == 1 || matches!(readers, Readers::Named([_, ..]));
+        if !needs_all {
+            let known = self.shared.passes.lock();
+            let is_open = |party: &Party| known.get(party).is_some_and(|source| !source.is_paused());
+            // if all are blocked, the node's refusal explains why
+            if parties.iter().any(is_open) {
+                parties.retain(is_open);
+            }
+        }
         for signer in self.due(&parties) {
             if needs_all || !self.is_retired(&signer.party()) {
                 match self.renew(signer).await {

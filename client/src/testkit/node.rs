@@ -11,11 +11,12 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use ledger::description::{FirstDescription, SignedDescription};
 use ledger::identifier::canonical_bytes;
-use ledger::policy::SignedPolicyStatement;
+use ledger::policy::{ReadCredential, SignedPolicyStatement};
 use ledger::transaction::SeenHead;
 use ledger::{Head, LogTime, Party, Receipt, Sequence, SignedHead, TermsId};
 use proto::addressee::Addressee;
 use proto::convert::{self, BatchEvents, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
+use proto::privacy::{PassRefusal, party_is_blocked};
 use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -319,6 +320,7 @@ impl LedgerApi for LocalNode {
     ) -> BoxFuture<'static, Result<wire::TransactionStatus, Problem>> {
         self.answer(|core| {
             core.expect_fresh(request.consistency.as_ref())?;
+            check_credentials(core, &request.passes)?;
             let transaction = convert::identifier("transaction", &request.transaction)?;
             let state = core.state();
             let sequenced = state.record(&transaction);
@@ -381,6 +383,7 @@ impl LedgerApi for LocalNode {
     ) -> BoxFuture<'static, Result<wire::ListHoldingsResponse, Problem>> {
         self.answer(|core| {
             core.expect_fresh(request.consistency.as_ref())?;
+            check_credentials(core, &request.passes)?;
             let owner = convert::identifier("owner", &request.owner)?;
             let after = match request.after.as_ref() {
                 [] => None,
@@ -437,7 +440,8 @@ impl LedgerApi for LocalNode {
             let events = state.events(batch, parties, request.with_unattributed)?;
             (!events.events.is_empty() || is_newest).then(|| (&events).into())
         };
-        ready(watch(self, request.from_batch, &request.parties, render)).boxed()
+        let checked = check_credentials(&self.core, &request.passes);
+        ready(checked.and_then(|()| watch(self, request.from_batch, &request.parties, render))).boxed()
     }
 
     fn find_reference(
@@ -579,6 +583,25 @@ impl LedgerApi for LocalNode {
             })
         })
     }
+}
+
+fn check_credentials(core: &LocalLedgerInner, passes: &[Bytes]) -> Result<(), Problem> {
+    let Some(blocked) = core.blocked_readers.borrow().clone() else { return Ok(()) };
+    if passes.is_empty() {
+        return Err(PassRefusal::Needed.problem("the ledger is private"));
+    }
+    for bytes in passes {
+        let credential =
+            ReadCredential::decode(bytes).map_err(|fault| PassRefusal::Invalid.problem(fault.to_string()))?;
+        let party = credential.content.party;
+        if blocked.contains(&party) {
+            return Err(party_is_blocked(&party));
+        }
+        if !credential.is_current(core.state().policies.states.get(&party).map(|state| &**state)) {
+            return Err(PassRefusal::Invalid.problem("the read credential is revoked"));
+        }
+    }
+    Ok(())
 }
 
 /// A limit of 0 asks for the largest page.

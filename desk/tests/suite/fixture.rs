@@ -49,7 +49,15 @@ impl TestDesk {
     }
 
     pub(crate) async fn with(ledger: &LocalLedger, options: DeskOptions) -> Result<Self, DeskFault> {
-        let (node, token_file) = (ledger.node(), options.token_file.clone());
+        Self::through(ledger, ledger.node(), options).await
+    }
+
+    pub(crate) async fn through(
+        ledger: &LocalLedger,
+        node: Arc<LocalNode>,
+        options: DeskOptions,
+    ) -> Result<Self, DeskFault> {
+        let token_file = options.token_file.clone();
         let desk = Desk::open(ledger.client_builder().node(node.clone()).connect().unwrap(), options)?;
         tokio::select! {
             fault = tokio::spawn(Arc::clone(&desk).run()) => return Err(fault.unwrap()),

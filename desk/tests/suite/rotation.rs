@@ -13,6 +13,7 @@ use desk::{Desk, DeskOptions, KeyFolder};
 use desk_engine::{DeskLocations, back_up};
 use ledger::Party;
 use ledger::policy::{Policy, Quorum, SignedPolicyChange};
+use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
@@ -284,5 +285,161 @@ fn the_inventory_and_the_backup_cover_party_files_and_their_keys() {
         let options =
             DeskOptions { keys: Arc::new(KeyFolder(folder.join("restored/keys"))), ..options(folder, "restored") };
         TestDesk::with(&ledger, options).await.unwrap().settle(pay("P", "1 USD")).await;
+    });
+}
+
+#[test]
+fn a_blocked_party_stalls_nobody_and_its_events_arrive_later() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let folder = directory.path();
+    let issue = |reference, party, amount| json!({ "action": "issue", "reference": reference, "party": party, "deliver": amount });
+    ledger.set_incarnation([1; 16]);
+    drop(run_process(TestDesk::funded(&ledger, folder)));
+    run_process(async {
+        TestDesk::open(&ledger, folder, "other").await.settle(issue("MISSED", "alice", "1 USD")).await
+    });
+    let alice = Key::load(&folder.join("keys/alice.key")).unwrap().party();
+    ledger.require_credentials(&[alice]);
+    run_process(async {
+        let desk = TestDesk::open(&ledger, folder, "first").await;
+        let settled = desk.settle(issue("B", "bob", "1 BOND")).await;
+        until(async || warning(&desk).await.contains("is blocked")).await;
+        assert_eq!(desk.refusal(pay("P", "1 USD")).await, 418);
+        assert!(!desk.get("settlements").await.to_string().contains("MISSED"));
+
+        let (client, id) = (ledger.client(), settled["transaction"].as_str().unwrap().parse().unwrap());
+        for file in ["keys/alice.key", "keys/bob.key"] {
+            client.read_for(Arc::new(Key::load(&folder.join(file)).unwrap()));
+        }
+        client.transaction(&id, Consistency::Local, false).await.unwrap();
+        assert!(client.all_holdings(&alice).await.unwrap_err().message.contains("is blocked"));
+
+        ledger.require_credentials(&[]);
+        until(async || warning(&desk).await.is_empty()).await;
+        assert!(desk.get("settlements").await.to_string().contains("MISSED"));
+        desk.settle(pay("P", "1 USD")).await;
+    });
+}
+
+#[test]
+fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
+    for has_settled in [false, true] {
+        let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+        let folder = directory.path();
+        ledger.set_incarnation([1; 16]);
+        let node = run_process(async {
+            TestDesk::funded(&ledger, folder).await;
+            let mut options = options(folder, "serial");
+            options.strategies.usual = "serial".parse().unwrap();
+            let desk = TestDesk::with(&ledger, options).await.unwrap();
+            desk.node.hold_submissions();
+            let issue = changed(&pay("CRASH", "1 USD"), json!({ "action": "issue", "counterparty": "alice" }));
+            tokio::select! {
+                response = desk.settle(issue) => panic!("{response}"),
+                () = desk.node.wait_until_held(1) => Arc::clone(&desk.node),
+            }
+        });
+        run_process(async {
+            if has_settled {
+                node.release_submissions();
+            }
+            let file = rotate_elsewhere(&ledger, folder, "keys/new.key").await;
+            ledger.require_credentials(&[]);
+            ledger.clock().advance(Duration::from_secs(600));
+            // the resubmission does not reveal the outcome either
+            node.plan(vec![Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "retired keys")); 10_000]);
+            node.release_submissions();
+            let desk = TestDesk::through(&ledger, node, options(folder, "serial")).await.unwrap();
+            desk.node.forget_plans();
+            let unknown = desk.get("settlements/CRASH").await.to_string();
+            assert!(unknown.contains("will not resubmit"), "{unknown}");
+            install(folder, &file);
+            until(async || desk.refusal(pay("P", "10 USD")).await.is_null()).await;
+            let issue = changed(&pay("CRASH", "1 USD"), json!({ "action": "issue", "counterparty": "alice" }));
+            let repeated = desk.post("settlements", issue).await;
+            assert_eq!(repeated["code"].is_null(), has_settled, "{repeated}");
+            assert_eq!(desk.free("alice").await, [if has_settled { "991.00 USD" } else { "990.00 USD" }]);
+        });
+    }
+}
+
+#[test]
+fn a_desk_starts_after_both_signers_of_a_stored_swap_have_rotated_on_a_private_ledger() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let folder = directory.path();
+    ledger.set_incarnation([1; 16]);
+    drop(run_process(TestDesk::funded(&ledger, folder)));
+    run_process(async {
+        let mut options = options(folder, "serial");
+        options.strategies.usual = "serial".parse().unwrap();
+        let desk = TestDesk::with(&ledger, options).await.unwrap();
+        desk.node.hold_submissions();
+        tokio::select! {
+            response = desk.settle(swap("CRASH")) => panic!("{response}"),
+            () = desk.node.wait_until_held(1) => {}
+        }
+    });
+    run_process(async {
+        for file in ["keys/alice.key", "keys/bob.key"] {
+            let (old, new) = (Key::load(&folder.join(file)).unwrap(), Key::from_seed([9; 32]));
+            let change = status(&ledger, old.party()).await.set(Policy::single(new.public_key())).unwrap();
+            apply(&ledger, change, &[&old, &new]).await;
+        }
+        ledger.require_credentials(&[]);
+        ledger.clock().advance(Duration::from_secs(600));
+        let unknown = TestDesk::open(&ledger, folder, "serial").await.get("settlements/CRASH").await.to_string();
+        assert!(unknown.contains("will not resubmit"), "{unknown}");
+    });
+}
+
+#[test]
+fn an_unrelated_party_file_is_ignored_but_a_corrupt_one_is_reported() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let folder = directory.path();
+    let open = || {
+        run_process(async {
+            Desk::open_unless_state_is_lost(ledger.client(), options(folder, "first"), None).map(drop)
+        })
+    };
+    drop(run_process(TestDesk::funded(&ledger, folder)));
+    let party = rotate(&ledger, folder, "keys/new.key").party.to_string();
+    let unrelated = [json!({ "party": party }).to_string(), party, String::new()];
+    for text in &unrelated {
+        fs::write(folder.join("keys/bob.party"), text).unwrap();
+        open().unwrap();
+    }
+    for text in unrelated.iter().map(String::as_str).chain(["party = 1"]) {
+        fs::write(folder.join("keys/alice.party"), text).unwrap();
+        assert!(open().unwrap_err().to_string().contains("alice.party"), "{text}");
+    }
+}
+
+#[test]
+fn a_rollback_is_reported_until_the_replaced_change_is_discarded() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let folder = directory.path();
+    let (backup, mut file) = run_process(async {
+        TestDesk::funded(&ledger, folder).await;
+        let (backup, file) = (ledger.backup(), rotate(&ledger, folder, "keys/new.key"));
+        until(async || folder.join(format!("first/policies/{}.party", file.party.address())).exists()).await;
+        (backup, file)
+    });
+    ledger.restore(&backup);
+    run_process(async {
+        // the desk's key can still spend, but so can the revoked one
+        let (old, new) = (Key::load(&folder.join("keys/alice.key")).unwrap(), file.keys[0].open().unwrap());
+        let mut policy = Policy::single(old.public_key());
+        policy.spend = Quorum::new(1, [old.public_key(), new.public_key()]);
+        apply(&ledger, status(&ledger, file.party).await.set(policy).unwrap(), &[&old, &*new]).await;
+        let desk =
+            TestDesk::with(&ledger, DeskOptions { new_journal: true, ..options(folder, "first") }).await.unwrap();
+        assert_eq!(desk.refusal(pay("P", "1 USD")).await, 418);
+        until(async || warning(&desk).await.contains("discard-lost-changes")).await;
+        file.changes.clear();
+        install(folder, &file);
+        until(async || desk.refusal(pay("P", "1 USD")).await.is_null()).await;
+        assert!(warning(&desk).await.contains("discard-lost-changes"));
+        fs::rename(folder.join("first/policies"), folder.join("reviewed")).unwrap();
+        until(async || warning(&desk).await.is_empty()).await;
     });
 }

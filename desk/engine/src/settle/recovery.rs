@@ -9,8 +9,8 @@ use futures::future::try_join_all;
 use futures::{StreamExt, stream};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Note, Party, SettlementReference};
-use proto::ProblemKind;
 use proto::privacy::PassRefusal;
+use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
 use crate::base::disk::DeskDisk;
@@ -75,7 +75,7 @@ impl Recovery {
         self.catch_up().await;
         for (transaction, _) in finished.iter().filter(|(_, is_forgotten)| *is_forgotten) {
             let (id, references) = (transaction.id(), references_of(transaction));
-            tracing::warn!(transaction = %id, "the ledger has pruned the outcome of this transaction");
+            tracing::warn!(transaction = %id, "the ledger has pruned the outcome of this transaction, or the desk has no key that may read it");
             self.journal.set_forgotten(id, references).await.map_err(DeskFault::Journal)?;
         }
         let ids: Vec<_> = finished.iter().map(|(transaction, _)| transaction.id()).collect();
@@ -92,16 +92,27 @@ impl Recovery {
         self.watch_open_proposals().await
     }
 
-    /// Brings the transactions of the outbox to an outcome. Returns them, each with whether the ledger has forgotten it.
+    /// Brings the transactions of the outbox to an outcome. Returns them, each with whether its outcome is unavailable.
     async fn finish(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         loop {
             if self.names.has_party_files() {
                 Box::pin(self.sign_again()).await?;
             }
+            let now = self.client.now();
             let found =
                 self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
-            if found.iter().all(|(_, outcome)| outcome.is_definite() || is_forgotten(outcome)) {
-                return Ok(found.into_iter().map(|(sent, outcome)| (sent, is_forgotten(&outcome))).collect());
+            // A copy with newer signatures may have committed, so the references stay reserved, as for a pruned outcome.
+            let is_hidden = |sent: &SignedTransaction, outcome: &Outcome| {
+                now >= sent.valid_until()
+                    && self.is_unreadable(sent)
+                    && (outcome.is_unauthorised()
+                        || matches!(outcome, Outcome::Unknown { problem, .. } if is_denied(problem)))
+            };
+            if found
+                .iter()
+                .all(|(sent, outcome)| outcome.is_definite() || is_forgotten(outcome) || is_hidden(sent, outcome))
+            {
+                return Ok(found.into_iter().map(|(sent, outcome)| (sent, !outcome.is_definite())).collect());
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -112,14 +123,15 @@ impl Recovery {
     async fn look_up(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         let mut found = Vec::new();
         'kept: for sent in self.stored().await? {
-            let signers =
-                ReceivedTransaction::decode(sent.bytes()).map(|received| received.into_transaction().body.signers);
-            let client = self.client.reading_as(signers.unwrap_or_default());
+            let client = self.client.reading_as(signers_of(&sent));
             let status = loop {
                 match client.transaction(&sent.id(), Consistency::Linearizable, false).await {
                     Ok(status) => break status,
-                    // its key is missing, so a private ledger does not tell
-                    Err(problem) if PassRefusal::of(&problem) == Some(PassRefusal::Needed) => {
+                    // its key is missing, retired or blocked, so a private ledger does not tell
+                    Err(problem)
+                        if PassRefusal::of(&problem) == Some(PassRefusal::Needed)
+                            || (is_denied(&problem) && self.is_unreadable(&sent)) =>
+                    {
                         found.push((sent, true));
                         continue 'kept;
                     }
@@ -135,6 +147,11 @@ impl Recovery {
             found.push((sent, is_forgotten));
         }
         Ok(found)
+    }
+
+    /// Whether a private ledger withholds the outcome, because the desk can read for none of the signers.
+    fn is_unreadable(&self, sent: &SignedTransaction) -> bool {
+        !signers_of(sent).iter().any(|party| self.client.can_read_for(party))
     }
 
     /// Resubmits the outbox, with new signatures where a rotation has retired them. Otherwise a swap would delay the start until
@@ -190,6 +207,14 @@ impl Recovery {
 
 fn is_forgotten(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::PositionUnavailable)
+}
+
+const fn is_denied(problem: &Problem) -> bool {
+    matches!(problem.kind, ProblemKind::Forbidden | ProblemKind::Unauthenticated)
+}
+
+fn signers_of(transaction: &SignedTransaction) -> Vec<Party> {
+    ReceivedTransaction::decode(transaction.bytes()).map(|it| it.into_transaction().body.signers).unwrap_or_default()
 }
 
 pub(crate) fn references_of(transaction: &SignedTransaction) -> Vec<(Party, SettlementReference)> {

@@ -7,9 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use client::party_file::{KeySource, PartyFile, is_policy_key};
+use client::party_file::{KeySource, PartyFile, is_policy_key, is_unrelated_file};
 use client::{AddressBook, Key, Signer};
-use ledger::Party;
 use seams::OsEntropy;
 
 use super::DeskDisk;
@@ -59,11 +58,9 @@ impl KeyFolder {
 
     /// The party files by name, including those beside the target of a link to a key file.
     pub(crate) fn party_paths(&self) -> Result<BTreeMap<String, PathBuf>, DeskFault> {
-        // scripts keep a party's id in a file of this name
-        let is_id = |path: &Path| seams::files::read_text(path).is_ok_and(|text| text.trim().parse::<Party>().is_ok());
         let links = self.files(".key", |path| path.is_symlink() && !is_policy_key(path))?.into_iter();
         let linked = links.filter_map(|(name, path)| Some((name, PartyFile::locate(&path).ok()??)));
-        Ok(linked.chain(self.files(".party", |path| !is_id(path))?).collect())
+        Ok(linked.chain(self.files(".party", |path| !is_unrelated_file(path))?).collect())
     }
 
     fn founding_key_paths(&self) -> Result<Vec<(String, PathBuf)>, DeskFault> {

@@ -89,7 +89,8 @@ async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bo
 /// Whether the ledger's memory of references has the event, at the same place and time; `None` if it may have forgotten it.
 async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
     let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
-    if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
+    let is_readable = || record.parties().into_iter().any(|party| client.can_read_for(&party));
+    if !is_readable() {
         return Ok(None);
     }
     let status = client.reference_status(party, reference, Consistency::Linearizable).await?;
@@ -98,7 +99,8 @@ async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<
     });
     // a record from the ledger's state has no time of its own
     let is_own_reference = *given_to == record.event && record.batch > 0;
-    let would_know = status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
+    // the read itself may have revealed that a party is blocked
+    let would_know = is_readable() && status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
     Ok((is_remembered || would_know).then_some(is_remembered))
 }
 

@@ -7,7 +7,7 @@ use client::party_file::{KeySource, PartyFile};
 use client::{Client, KeySigner, PolicySigner, Prepared, Signer};
 use futures::future::BoxFuture;
 use ledger::policy::{PolicyId, PublicKey, ReadCredential};
-use ledger::{Party, UnsignedPass};
+use ledger::{Hash, Party, UnsignedPass};
 use proto::Problem;
 
 use super::Names;
@@ -29,6 +29,8 @@ pub(super) struct KeyState {
     /// The last valid party file, and those of its keys that could be opened, by their sources.
     pub(super) file: Option<PartyFile>,
     pub(super) keys: BTreeMap<String, Arc<dyn KeySigner>>,
+    /// The file's last change and the ledger's revision when they were last compared, and whether the ledger lacked that change.
+    pub(super) rollback_check: Option<((Hash, u64), bool)>,
     /// Why the other keys could not be opened.
     faults: Vec<String>,
     /// Why the desk cannot act for the party, with the remedy.
@@ -56,6 +58,7 @@ impl PartyKeys {
             signer: founding.clone().unwrap_or_else(|| Arc::new(PolicySigner::new(client, party, Vec::new()))),
             policy: None,
             file: None,
+            rollback_check: None,
             keys: BTreeMap::new(),
             faults: Vec::new(),
             obstacle: None,

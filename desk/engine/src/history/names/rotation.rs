@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use client::party_file::PartyFile;
 use client::{Consistency, PolicySigner, PolicyStatus, Signer};
+use futures::future::join_all;
 use ledger::Party;
 use ledger::policy::Policy;
 use proto::Problem;
+use proto::privacy::party_is_blocked;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -31,6 +33,16 @@ impl Names {
         self.policies.answer(Box::pin(self.compare_with_ledger())).await
     }
 
+    /// Follows parties again whose block by a restore hold has ended. Call it regularly. It is separate from
+    /// [`Self::refresh_keys`], because signing a read credential may wait for a refresh.
+    pub async fn recheck_blocks(&self) {
+        let parties: Vec<Party> =
+            self.followed.borrow().iter().copied().filter(|it| self.client.is_known_blocked(it)).collect();
+        let checks = parties.iter().map(|party| timeout(KEY_SERVICE_TIMEOUT, self.client.recheck_block(party)));
+        let has_any_ended = join_all(checks).await.contains(&Ok(true));
+        self.followed.send_if_modified(|_| has_any_ended);
+    }
+
     async fn compare_with_ledger(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
         let parties: Vec<Party> = self.followed.borrow().iter().copied().collect();
         let mut is_confirmation = false;
@@ -42,7 +54,8 @@ impl Names {
             let mut found = Vec::new();
             for status in &*statuses {
                 if let Some(keys) = self.keys_of(&status.party) {
-                    found.push((status, self.assess(&keys, status).await, keys));
+                    let is_rolled_back = self.is_rolled_back(&keys, status).await?;
+                    found.push((status, self.assess(&keys, status, is_rolled_back).await, keys));
                 }
             }
             // a whole rotation may have happened between reading the files and reading the ledger
@@ -86,26 +99,44 @@ impl Names {
         }
     }
 
-    /// Returns why the desk cannot act for a party, and whether it holds a key that may read.
-    async fn assess(&self, keys: &PartyKeys, status: &PolicyStatus) -> (Option<String>, bool) {
-        let file = keys.state().file.as_ref().map(|file| (file.ledger, file.changes.len()));
-        if file.is_none() && status.id().is_none() {
-            return (None, true);
+    /// Whether the ledger lacks the last change in the party file. Other changes may have taken its place.
+    async fn is_rolled_back(&self, keys: &PartyKeys, status: &PolicyStatus) -> Result<bool, Problem> {
+        let last = keys.state().file.as_ref().and_then(|file| Some(file.changes.last()?.change.hash()));
+        let Some(last) = last else { return Ok(false) };
+        let compared = (last, status.revision());
+        let known = keys.state().rollback_check.filter(|(earlier, _)| *earlier == compared);
+        if let Some((_, is_lost)) = known {
+            return Ok(is_lost);
         }
-        let (ledger, changes) = file.unwrap_or_default();
+        let committed = self.client.policy_changes(&status.party).await?;
+        let is_lost = !committed.iter().any(|signed| signed.change.hash() == last);
+        keys.state().rollback_check = Some((compared, is_lost));
+        Ok(is_lost)
+    }
+
+    /// Returns why the desk cannot act for a party, and whether it holds a key that may read.
+    async fn assess(&self, keys: &PartyKeys, status: &PolicyStatus, is_rolled_back: bool) -> (Option<String>, bool) {
+        let file = keys.state().file.as_ref().map(|file| file.ledger);
+        let block = self.client.is_known_blocked(&status.party).then(|| party_is_blocked(&status.party).message);
+        if file.is_none() && status.id().is_none() {
+            return (block, true);
+        }
         let held: BTreeSet<_> = keys.key_signers().iter().map(|key| key.public_key()).collect();
         let founding = Policy::single(status.party.into());
         let policy = status.policy().unwrap_or(&founding);
         let (count, threshold) = (policy.spend.keys.intersection(&held).count(), policy.spend.threshold);
-        let obstacle = if ledger.is_some_and(|ledger| ledger != status.head.cluster) {
+        let obstacle = if file.flatten().is_some_and(|ledger| ledger != status.head.cluster) {
             Some("its party file is for a different ledger. Install the party file for this ledger".to_owned())
-        } else if usize::try_from(status.revision()).is_ok_and(|revision| revision < changes) {
+        } else if is_rolled_back {
             Some(
                 "the ledger has lost changes to its signing policy, so a revoked key may be valid again. Ask the \
-                ledger's operator to run `seriatim admin reapply`. On a new `seriatim dev` cluster, remove the \
+                ledger's operator to run `seriatim admin reapply`, or review and discard the changes with \
+                `seriatim wallet policy reapply`. On a new `seriatim dev` cluster, remove the \
                 party file and restart the desk instead"
                     .to_owned(),
             )
+        } else if block.is_some() {
+            block
         } else if count < usize::from(threshold) {
             Some(format!(
                 "the desk holds {count} of its current spend keys, but needs {threshold}. Copy its current party file and \
@@ -121,8 +152,9 @@ impl Names {
     }
 
     fn set_obstacle(&self, status: &PolicyStatus, keys: &Arc<PartyKeys>, obstacle: Option<String>, can_read: bool) {
-        let (party, is_lost) = (&status.party, !can_read && self.client.is_known_private());
-        if is_lost {
+        let (party, is_revoked) = (&status.party, !can_read && self.client.is_known_private());
+        let is_lost = is_revoked || self.client.is_known_blocked(party);
+        if is_revoked {
             // every time, because a strategy that opens registers its signer again
             self.client.stop_reading_for(party);
         }
@@ -153,7 +185,8 @@ impl Names {
 
     /// Records that the journal continues without one of the desk's parties. The client may notice a revocation before a refresh does.
     pub(crate) fn note_unfollowed(&self, party: &Party) {
-        if let Some(keys) = self.keys_of(party).filter(|_| self.client.known_policy(party).is_some()) {
+        let is_refused = self.client.known_policy(party).is_some() || self.client.is_known_blocked(party);
+        if let Some(keys) = self.keys_of(party).filter(|_| is_refused) {
             keys.state().access = ReadAccess::Lost;
         }
     }
@@ -169,7 +202,7 @@ impl Names {
         }
     }
 
-    /// Whether the journal may lack events of one of the desk's parties, because its key was revoked.
+    /// Whether the journal may lack events of one of the desk's parties, because its key was revoked or blocked.
     pub(crate) fn has_lapsed(&self, party: &Party) -> bool {
         self.keys_of(party).is_some_and(|keys| keys.state().access != ReadAccess::Current)
     }
