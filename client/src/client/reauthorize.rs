@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ledger::Party;
 use ledger::policy::{Authorization, AuthorizationFault};
+use ledger::transaction::ReceivedTransaction;
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
@@ -101,13 +102,29 @@ impl Client {
             && let Some(signer) = self.shared.passes.signer_of(party)
             && !token.lacks_a_signature()
         {
-            let outcome = self.resolve_own(token, &[signer]).await;
+            let mut outcome = self.resolve_copy(token, self.deadline()).await;
+            if outcome.is_unauthorised() && self.satisfies_previous_policy(token, party).await {
+                outcome = self.reauthorize_group(token.submission(), &[signer], outcome).await;
+            }
             // the earlier process may have sent a newer copy
             if !outcome.is_unauthorised() && !matches!(outcome, Outcome::Refused { .. }) {
                 return outcome;
             }
         }
         self.resolve(token).await
+    }
+
+    /// Whether the sole signer's keys were valid until its last rotation. Otherwise anyone who can write to an outbox could have a
+    /// transaction signed.
+    async fn satisfies_previous_policy(&self, token: &Unresolved, party: &Party) -> bool {
+        let Ok(records) = self.policy_records(party).await else { return false };
+        let current = records.last().map(|record| record.state.id);
+        let previous = records.iter().map(|record| &record.state).rfind(|state| Some(state.id) != current);
+        let previous = previous.map(|state| (&state.id, &state.policy));
+        token.members.iter().all(|bytes| {
+            ReceivedTransaction::decode(bytes)
+                .is_ok_and(|received| received.authorizations().all(|it| it.check(previous).is_ok()))
+        })
     }
 
     #[compiled_once]

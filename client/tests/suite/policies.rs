@@ -98,6 +98,26 @@ async fn a_rotated_issuer_keeps_its_assets_and_references() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_grant_survives_the_rotation_of_its_issuer_and_its_holder() {
+    let fixture = ClientFixture::new().await;
+    let (client, usd, alice) = (&fixture.client, fixture.asset("USD"), fixture.alice.party());
+    let commit = async |prepared: Prepared, signer: Arc<dyn Signer>| {
+        let signed = client.sign_with(&*signer, prepared).await.unwrap().finish().unwrap();
+        assert_eq!(reason(&client.submit(&signed).await), "committed");
+    };
+    let granting = client.begin().await.unwrap().grant(usd, alice).prepare().unwrap();
+    let grant = granting.outputs()[0];
+    commit(granting, signer(client, 1, &[1])).await;
+    rotate(client, 1, 1, 11).await;
+    rotate(client, 2, 2, 12).await;
+
+    let mut borrowing = client.begin().await.unwrap();
+    borrowing.under_grant(&grant).transfer(alice, fixture.bob.party(), usd, quantity(5));
+    commit(borrowing.prepare().unwrap(), signer(client, 2, &[12])).await;
+    commit(client.begin().await.unwrap().revoke(&grant).prepare().unwrap(), signer(client, 1, &[11])).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_policy_the_bytes_are_those_of_the_founding_key() {
     let fixture = ClientFixture::new().await;
     let prepared = issue(&fixture, None).await;

@@ -149,5 +149,12 @@ async fn an_outbox_signs_again_only_what_was_not_reported_as_rejected() {
     for _ in 0..2 {
         assert_eq!(reason(&outbox.recover(client).await.unwrap()[0].1), "committed");
     }
+
+    let (outbox, first) = (Outbox::open(directory.path().join("forged")).unwrap(), rotate(client, 1, 11, 12).await);
+    rotate(client, 1, 12, 11).await;
+    let prepared =
+        client.prepare_command(ledger::Command::Transfer { asset: fixture.cash, from, to, quantity }, None).await;
+    outbox.keep(&crate::policies::sign_under(prepared.unwrap(), &first, &[99]).finish().unwrap()).await.unwrap();
+    assert!(!outbox.recover(client).await.unwrap()[0].1.is_committed(), "these keys were never the party's");
     assert_eq!(fixture.gains(1).await, [1, 0]);
 }
