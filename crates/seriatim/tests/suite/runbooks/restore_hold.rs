@@ -60,7 +60,7 @@ async fn assert_response(stage: &Stage, host: char, name: &str, expected: &str) 
 /// Backs up a ledger that has no policies yet, into a directory and a repository. Returns the batch of both.
 async fn back_up(stage: &Stage) -> Value {
     for name in ["alice", "bob", "carol", "backup"] {
-        json(stage, 'a', &format!("key {name}.key")).await;
+        assert!(attempt(stage, 'a', &format!("key {name}.key")).await.status.success());
     }
     assert_response(stage, 'a', "alice.key", "Committed").await;
     json(stage, 'a', "admin backup plain").await;
