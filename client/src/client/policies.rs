@@ -259,11 +259,15 @@ impl Client {
             let context = self.context().await?;
             let (group, valid_until) = (context.identity.group, context.valid_until);
             let relay = ReceivedTransaction::encode_policy_change(signed.clone(), group, valid_until, context.nonce);
-            let problem = match self.submit(&SignedTransaction::of_encoded(relay)).await {
+            let outcome = self.submit(&SignedTransaction::of_encoded(relay)).await;
+            let needs_rebuild = outcome.needs_rebuild();
+            let problem = match outcome {
                 Outcome::Committed { .. } => break,
                 Outcome::Refused { problem: Problem { kind: ProblemKind::Unsupported, .. } } => {
                     return Ok(ChangeOutcome::Refused(ChangeRefusal::NotActive));
                 }
+                // `submit` has already retried until the deadline
+                Outcome::Refused { problem } if !needs_rebuild => return Err(problem),
                 Outcome::Rejected { rejection, .. } => Problem::new(ProblemKind::DoubtfulAnswer, rejection.to_string()),
                 Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => problem,
             };
