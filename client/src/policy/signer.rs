@@ -66,6 +66,7 @@ impl KeySigner for Key {
     }
 }
 
+#[doc(hidden)]
 impl KeySigner for P256Key {
     fn public_key(&self) -> PublicKey {
         Self::public_key(self)

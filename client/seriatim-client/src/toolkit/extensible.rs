@@ -19,7 +19,7 @@ pub mod checker {
     pub use checker::replay::{Accepted, Replay};
     pub use checker::state::{Snapshot, SnapshotFault};
     pub use checker::verdict::{Counterexample, Finding, Invariant, Named, Verdict};
-    pub use ledger::policy::{PendingRecovery, PolicyState};
+    pub use ledger::policy::{PendingRecovery, PolicyState, RecoveryClock};
 }
 
 /// Certificate roles and TLS connections.

@@ -13,6 +13,9 @@ use crate::Table;
 
 /// Sorted runs of a live table at which compaction begins.
 const LIVE_RUNS_MAX: i32 = 8;
+/// The size of the level that absorbs the flushes of `Meta`, and of its files. Every flush spans that table's whole key range, so
+/// with RocksDB's default of 256 MiB, every fourth flush would rewrite all signing policies.
+const META_LEVEL_BYTES: u64 = 8 << 20;
 /// Periods that are merged into one. Each process draws its own number, so that replicas do not all merge at once.
 const PERIODS_MERGED: Range<u8> = 12..17;
 /// Sorted runs of history beyond which the newest are merged whatever their sizes.
@@ -34,6 +37,10 @@ pub(super) fn options(table: Table) -> Options {
     if matches!(table, Table::Live | Table::Owners) {
         family.set_compaction_style(DBCompactionStyle::Universal);
         family.set_level_zero_file_num_compaction_trigger(LIVE_RUNS_MAX);
+    }
+    if table == Table::Meta {
+        family.set_max_bytes_for_level_base(META_LEVEL_BYTES);
+        family.set_target_file_size_base(META_LEVEL_BYTES);
     }
     // All tables are flushed together, so the lowest limit of any would stop the order. The number of runs is the only limit:
     // the bytes that await compaction grow with the ledger.
@@ -111,6 +118,31 @@ mod tests {
             let (history, files) = rewrites(table, 100, None);
             assert!(history <= 1.0 && live > 1.5 && files < 25, "{history} against {live}, in {files} files");
         }
+    }
+
+    #[test]
+    fn small_flushes_do_not_rewrite_a_large_meta_table() {
+        let path = tempfile::tempdir().unwrap();
+        let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
+        let large_files_after = |keys: &[u16], flushes| {
+            for _ in 0..flushes {
+                let write = |rows: &mut dyn crate::KvChanges| {
+                    keys.iter().for_each(|key| rows.put(Table::Meta, &key.to_be_bytes(), &[0; 4_096]))
+                };
+                kv.write(WriteOptions::default(), &write).unwrap();
+                kv.sync().unwrap();
+                kv.shared.content().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+            }
+            let files = kv.shared.content().live_files().unwrap().into_iter();
+            files
+                .filter(|file| file.num_entries > 2)
+                .map(|file| (file.name, file.num_entries))
+                .collect::<BTreeMap<_, _>>()
+        };
+        large_files_after(&Vec::from_iter(1..4_000), 1);
+        let settled = large_files_after(&[0, u16::MAX], 4);
+        assert!(settled.values().sum::<u64>() >= 3_999);
+        assert_eq!(large_files_after(&[0, u16::MAX], 12), settled);
     }
 
     #[test]
