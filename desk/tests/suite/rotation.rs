@@ -352,13 +352,12 @@ fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
             let desk = TestDesk::through(&ledger, node, options(folder, "serial")).await.unwrap();
             desk.node.forget_plans();
             let unknown = desk.get("settlements/CRASH").await.to_string();
-            assert!(unknown.contains("will not resubmit"), "{unknown}");
+            assert!(unknown.contains("Forbidden"), "{unknown}");
             install(folder, &file);
             until(async || desk.refusal(pay("P", "10 USD")).await.is_null()).await;
             let issue = changed(&pay("CRASH", "1 USD"), json!({ "action": "issue", "counterparty": "alice" }));
-            let repeated = desk.post("settlements", issue).await;
-            assert_eq!(repeated["code"].is_null(), has_settled, "{repeated}");
-            assert_eq!(desk.free("alice").await, [if has_settled { "991.00 USD" } else { "990.00 USD" }]);
+            desk.settle(issue).await;
+            assert_eq!(desk.free("alice").await, ["991.00 USD"], "settled before: {has_settled}");
         });
     }
 }
@@ -388,7 +387,7 @@ fn a_desk_starts_after_both_signers_of_a_stored_swap_have_rotated_on_a_private_l
         ledger.require_credentials(&[]);
         ledger.clock().advance(Duration::from_secs(600));
         let unknown = TestDesk::open(&ledger, folder, "serial").await.get("settlements/CRASH").await.to_string();
-        assert!(unknown.contains("will not resubmit"), "{unknown}");
+        assert!(unknown.contains("Forbidden"), "{unknown}");
     });
 }
 

@@ -140,8 +140,7 @@ impl Journal {
                 ProblemKind::OutcomeUnknown,
                 format!(
                     "this reference was sent in transaction {transaction}, and the ledger pruned the outcome while \
-                     the desk was down, or the desk restarted without a key that may read it. The desk will not \
-                     resubmit it: reconcile it with the counterparty"
+                     the desk was down. The desk will not resubmit it: reconcile it with the counterparty"
                 ),
             )),
         }

@@ -106,7 +106,7 @@ impl Executor {
             error.is_retired_key() || (matches!(error, EngineError::NoKey(_)) && attempt.entries.iter().all(is_own));
         let suspension = match is_forgotten {
             true => Some(
-                "the instruction was submitted, but the ledger has pruned the outcome or withheld it. Reconcile it with \
+                "the instruction was submitted, but the ledger has pruned the outcome. Reconcile it with \
                 the counterparty"
                     .to_owned(),
             ),

@@ -9,8 +9,8 @@ use futures::future::try_join_all;
 use futures::{StreamExt, stream};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Note, Party, SettlementReference};
+use proto::ProblemKind;
 use proto::privacy::PassRefusal;
-use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
 use crate::base::disk::DeskDisk;
@@ -101,17 +101,9 @@ impl Recovery {
             let now = self.client.now();
             let found =
                 self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
-            // A copy with newer signatures may have committed, so the references stay reserved, as for a pruned outcome.
-            let is_hidden = |sent: &SignedTransaction, outcome: &Outcome| {
-                now >= sent.valid_until()
-                    && self.is_unreadable(sent)
-                    && (outcome.is_unauthorised()
-                        || matches!(outcome, Outcome::Unknown { problem, .. } if is_denied(problem)))
-            };
-            if found
-                .iter()
-                .all(|(sent, outcome)| outcome.is_definite() || is_forgotten(outcome) || is_hidden(sent, outcome))
-            {
+            // A copy with newer signatures may have committed, so the ledger is asked before its references are used again.
+            let is_hidden = |sent: &SignedTransaction| now >= sent.valid_until() && self.is_unreadable(sent);
+            if found.iter().all(|(sent, outcome)| outcome.is_definite() || is_forgotten(outcome) || is_hidden(sent)) {
                 return Ok(found.into_iter().map(|(sent, outcome)| (sent, !outcome.is_definite())).collect());
             }
             sleep(RETRY_PAUSE).await;
@@ -129,8 +121,7 @@ impl Recovery {
                     Ok(status) => break status,
                     // its key is missing, retired or blocked, so a private ledger does not tell
                     Err(problem)
-                        if PassRefusal::of(&problem) == Some(PassRefusal::Needed)
-                            || (is_denied(&problem) && self.is_unreadable(&sent)) =>
+                        if PassRefusal::of(&problem) == Some(PassRefusal::Needed) || self.is_unreadable(&sent) =>
                     {
                         found.push((sent, true));
                         continue 'kept;
@@ -151,7 +142,7 @@ impl Recovery {
 
     /// Whether a private ledger withholds the outcome, because the desk can read for none of the signers.
     fn is_unreadable(&self, sent: &SignedTransaction) -> bool {
-        !signers_of(sent).iter().any(|party| self.client.can_read_for(party))
+        self.client.is_known_private() && !signers_of(sent).iter().any(|party| self.client.can_read_for(party))
     }
 
     /// Resubmits the outbox, with new signatures where a rotation has retired them. Otherwise a swap would delay the start until
@@ -207,10 +198,6 @@ impl Recovery {
 
 fn is_forgotten(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::PositionUnavailable)
-}
-
-const fn is_denied(problem: &Problem) -> bool {
-    matches!(problem.kind, ProblemKind::Forbidden | ProblemKind::Unauthenticated)
 }
 
 fn signers_of(transaction: &SignedTransaction) -> Vec<Party> {
