@@ -7,8 +7,7 @@
 use std::sync::Arc;
 
 use ledger::Party;
-use ledger::policy::{Authorization, AuthorizationFault};
-use ledger::transaction::ReceivedTransaction;
+use ledger::policy::{Authorization, AuthorizationFault, PolicyRecord};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
@@ -102,29 +101,13 @@ impl Client {
             && let Some(signer) = self.shared.passes.signer_of(party)
             && !token.lacks_a_signature()
         {
-            let mut outcome = self.resolve_copy(token, self.deadline()).await;
-            if outcome.is_unauthorised() && self.satisfies_previous_policy(token, party).await {
-                outcome = self.reauthorize_group(token.submission(), &[signer], outcome).await;
-            }
+            let outcome = self.resolve_own(token, &[signer]).await;
             // the earlier process may have sent a newer copy
             if !outcome.is_unauthorised() && !matches!(outcome, Outcome::Refused { .. }) {
                 return outcome;
             }
         }
         self.resolve(token).await
-    }
-
-    /// Whether the sole signer's keys were valid until its last rotation. Otherwise anyone who can write to an outbox could have a
-    /// transaction signed.
-    async fn satisfies_previous_policy(&self, token: &Unresolved, party: &Party) -> bool {
-        let Ok(records) = self.policy_records(party).await else { return false };
-        let current = records.last().map(|record| record.state.id);
-        let previous = records.iter().map(|record| &record.state).rfind(|state| Some(state.id) != current);
-        let previous = previous.map(|state| (&state.id, &state.policy));
-        token.members.iter().all(|bytes| {
-            ReceivedTransaction::decode(bytes)
-                .is_ok_and(|received| received.authorizations().all(|it| it.check(previous).is_ok()))
-        })
     }
 
     #[compiled_once]
@@ -154,6 +137,15 @@ impl Client {
         outcome
     }
 
+    /// Whether the party's keys satisfied the retired policy that they name. Otherwise anyone who can write to an outbox could
+    /// have a transaction signed.
+    async fn was_authorized(&self, prepared: &Prepared, party: &Party) -> Result<bool, Problem> {
+        let Some(authorization) = prepared.authorization_of(party) else { return Ok(false) };
+        let satisfies =
+            |record: &PolicyRecord| authorization.check(Some((&record.state.id, &record.state.policy))).is_ok();
+        Ok(authorization.check(None).is_ok() || self.policy_records(party).await?.iter().any(satisfies))
+    }
+
     /// The submission with current signatures; `None` if the signers cannot provide them.
     async fn sign_again(
         &self,
@@ -169,6 +161,9 @@ impl Client {
                 match (self.known_fault(&prepared, &party), signer) {
                     (None, _) => {}
                     (Some(AuthorizationFault::Retired), Some(signer)) => {
+                        if !self.was_authorized(&prepared, &party).await? {
+                            return Ok(None);
+                        }
                         prepared = self.sign_with(&**signer, prepared).await?;
                         if matches!(prepared.authorization_of(&party), Some(Authorization::FoundingKey(_))) {
                             return Ok(None);
