@@ -1,1 +1,1 @@
-../../crates/seriatim/build.rs
+../../cli/build.rs

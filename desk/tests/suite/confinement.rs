@@ -1,4 +1,4 @@
-//! Confined tokens, and what a proof discloses. `crates/seriatim/tests/suite/commands/privacy/` calls every route with them.
+//! Confined tokens, and what a proof discloses. `cli/tests/suite/commands/privacy/` calls every route with them.
 
 use std::collections::BTreeSet;
 

@@ -233,7 +233,7 @@ fn change_what_parties_sign(both: &mut Verifiers) {
 
 /// Files of version 1 from real nodes and a real prover of an earlier release.
 fn compare_released_proofs(both: &mut Verifiers) {
-    let released = |name: &str| std::fs::read_to_string(path("crates/seriatim/tests/verdicts").join(name)).unwrap();
+    let released = |name: &str| std::fs::read_to_string(path("cli/tests/verdicts").join(name)).unwrap();
     let attestation: Value = serde_json::from_str(&released("attestation.json")).unwrap();
     both.trusted = Trusted {
         ledger: "dev",

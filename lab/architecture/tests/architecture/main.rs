@@ -56,6 +56,18 @@ fn the_crate_table_is_what_cargo_builds() {
     assert_eq!(uses_on_the_map(), uses_in_the_build());
 }
 
+#[test]
+fn the_shared_libraries_depend_on_no_role_and_not_on_the_sdk() {
+    let uses = uses_in_the_build();
+    let is_shared = |name: &String| root().join("crates").join(name).is_dir();
+    let shared: Vec<_> = uses.iter().filter(|(name, _)| is_shared(name)).collect();
+    assert!(shared.len() > 10, "{shared:?}");
+    for (name, used) in shared {
+        let outside: Vec<_> = used.iter().filter(|used| !is_shared(used) && *used != "ledger").collect();
+        assert!(outside.is_empty(), "{name} depends on {outside:?}, so it does not belong in crates/");
+    }
+}
+
 /// `./demo`, `./test` and `./test CRATE` select this package. A feature that it does not ask for would compile a library twice.
 #[test]
 fn this_package_asks_for_every_feature_of_every_library() {

@@ -1,0 +1,55 @@
+//! Tells a program its commit and where it finds libz3, and adds the settings of its memory allocator.
+
+use std::env;
+use std::path::Path;
+use std::process::Command;
+
+/// The directory of libz3 in a package, relative to the program.
+const PACKAGED: &str = "$ORIGIN/../lib/seriatim";
+/// Linked as an object, not as a library. From a library, the linker would not take this definition, because nothing refers to
+/// it, and the allocator's own would apply.
+const ALLOCATOR: &str = "cli/src/malloc_conf.c";
+
+/// Names the commit where the sources are no checkout, as in a container.
+const COMMIT: &str = "SERIATIM_COMMIT";
+
+/// The workspace's root. The test harness shares this script, and its package is at another depth.
+fn workspace() -> &'static Path {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package.ancestors().find(|directory| directory.join("Cargo.lock").exists()).unwrap_or(package)
+}
+
+/// The output of git, if the workspace is a checkout of its own.
+fn git(arguments: &[&str]) -> Option<String> {
+    let root = Some(workspace()).filter(|root| root.join(".git").exists())?;
+    let output = Command::new("git").args(arguments).current_dir(root).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+fn commit() -> Option<String> {
+    println!("cargo:rerun-if-env-changed={COMMIT}");
+    if let Some(named) = env::var(COMMIT).ok().filter(|named| !named.is_empty()) {
+        return Some(named);
+    }
+    // the first changes with the branch, the second with every commit
+    for name in ["HEAD", "logs/HEAD"] {
+        let file = git(&["rev-parse", "--path-format=absolute", "--git-path", name])?;
+        if Path::new(&file).exists() {
+            println!("cargo:rerun-if-changed={file}");
+        }
+    }
+    git(&["rev-parse", "--short", "HEAD"])
+}
+
+fn main() {
+    println!("cargo:rustc-env={COMMIT}={}", commit().as_deref().unwrap_or("unknown"));
+    let allocator = workspace().join(ALLOCATOR);
+    println!("cargo:rerun-if-changed={}", allocator.display());
+    println!("cargo:rustc-link-arg=-Wl,-rpath,{PACKAGED}");
+    if let Some(path) = prerequisites::Z3_FOLDER {
+        println!("cargo:rustc-link-arg=-Wl,-rpath,{path}");
+    }
+    for object in cc::Build::new().file(allocator).cargo_metadata(false).compile_intermediates() {
+        println!("cargo:rustc-link-arg-bins={}", object.display());
+    }
+}

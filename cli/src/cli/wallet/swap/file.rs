@@ -1,0 +1,191 @@
+//! The files of a swap.
+//!
+//! A wallet keeps nothing between its commands. So the party that offers signs its offer, which comes back inside the acceptance.
+//! That signature tells the other party who offers, and the party itself that this is its offer. It is worth nothing on the ledger.
+
+use std::path::Path;
+
+use anyhow::Context;
+use borsh::{BorshDeserialize, BorshSerialize};
+use client::{SwapAcceptance, SwapFault, SwapOffer};
+use ledger::identifier::{canonical_bytes, tagged_hash};
+use ledger::policy::{Authorization, PolicyId, PublicKey};
+use ledger::signature::message;
+use ledger::{Note, Party, SettlementReference};
+
+use super::super::armor::{self, ACCEPTANCE, OFFER};
+
+/// The version of a file whose offer is signed by a founding key.
+const FOUNDING_VERSION: u8 = 1;
+/// The version of a file whose offer is signed by the keys of a policy.
+const POLICY_VERSION: u8 = 2;
+
+/// An offer with valid signatures. Whether the keys currently sign for its party must be checked against the ledger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SignedOffer {
+    pub(super) offer: SwapOffer,
+    /// Signatures of [`Self::message`].
+    pub(super) signature: Authorization,
+}
+
+/// An offer and the answer to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct AcceptedOffer {
+    pub(super) signed: SignedOffer,
+    pub(super) acceptance: SwapAcceptance,
+}
+
+impl SignedOffer {
+    /// The message that the offering party signs, under its policy if it has one.
+    pub(super) fn message(offer: &SwapOffer, policy: Option<PolicyId>) -> [u8; 48] {
+        let (tag, policy) = match policy {
+            Some(policy) => (b"seriatim offer 2", canonical_bytes(&policy)),
+            None => (b"seriatim offer..", Vec::new()),
+        };
+        message(tag, &tagged_hash(tag, &[&offer.encode(), &policy]))
+    }
+
+    pub(super) fn read(file: &Path) -> anyhow::Result<Self> {
+        read(file, Self::parse)
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, SwapFault> {
+        Self::decode(text, OFFER).map(|(signed, ())| signed)
+    }
+
+    pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
+        write(file, &self.text())
+    }
+
+    pub(super) fn text(&self) -> String {
+        self.encode(OFFER, &())
+    }
+
+    /// The text of a file in which `rest` follows the offer.
+    fn encode(&self, kind: &str, rest: &impl BorshSerialize) -> String {
+        let offer = self.offer.encode();
+        let (version, content) = match &self.signature {
+            Authorization::FoundingKey(signature) => (FOUNDING_VERSION, canonical_bytes(&(offer, signature, rest))),
+            Authorization::Policy { id, signatures } => {
+                (POLICY_VERSION, canonical_bytes(&(offer, id, signatures, rest)))
+            }
+        };
+        armor::encode(kind, version, &content)
+    }
+
+    fn decode<T: BorshDeserialize>(text: &str, kind: &str) -> Result<(Self, T), SwapFault> {
+        let (version, content) = armor::decode(text, kind, POLICY_VERSION).map_err(SwapFault::Unreadable)?;
+        let (offer, signature, rest): (Vec<u8>, _, T) = if version == FOUNDING_VERSION {
+            let (offer, signature, rest) = parts(&content)?;
+            (offer, Authorization::FoundingKey(signature), rest)
+        } else {
+            let (offer, id, signatures, rest) = parts(&content)?;
+            (offer, Authorization::Policy { id, signatures }, rest)
+        };
+        let offer = SwapOffer::decode(&offer)?;
+        let is_signed = match &signature {
+            Authorization::FoundingKey(signature) => {
+                PublicKey::from(offer.party()).verifies(&Self::message(&offer, None), signature)
+            }
+            Authorization::Policy { id, signatures } => {
+                let message = Self::message(&offer, Some(*id));
+                !signatures.is_empty() && signatures.iter().all(|(key, signature)| key.verifies(&message, signature))
+            }
+        };
+        if !is_signed {
+            return Err(SwapFault::NotAsAgreed("the offer is not signed by the offering party"));
+        }
+        Ok((Self { offer, signature }, rest))
+    }
+}
+
+impl AcceptedOffer {
+    pub(super) fn read(file: &Path) -> anyhow::Result<Self> {
+        read(file, Self::parse)
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, SwapFault> {
+        let (signed, acceptance) = SignedOffer::decode::<Vec<u8>>(text, ACCEPTANCE)?;
+        Ok(Self { signed, acceptance: SwapAcceptance::decode(&acceptance)? })
+    }
+
+    pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
+        write(file, &self.text())
+    }
+
+    pub(super) fn text(&self) -> String {
+        self.signed.encode(ACCEPTANCE, &self.acceptance.encode())
+    }
+
+    /// The reference that a party has given the swap.
+    pub(super) fn reference_of(&self, giver: &Party) -> Option<&SettlementReference> {
+        self.acceptance.body().notes.iter().find_map(|note| match note {
+            Note::Reference { party, reference, .. } if party == giver => Some(reference),
+            Note::Reference { .. } | Note::Description(_) => None,
+        })
+    }
+}
+
+fn read<T>(file: &Path, parse: impl FnOnce(&str) -> Result<T, SwapFault>) -> anyhow::Result<T> {
+    let parsed = || anyhow::Ok(parse(&armor::read(file)?.map_err(|why| SwapFault::Unreadable(why.to_owned()))?)?);
+    parsed().with_context(|| format!("{} cannot be used", file.display()))
+}
+
+fn write(file: &Path, text: &str) -> anyhow::Result<()> {
+    seams::files::replace(file, text.as_bytes()).with_context(|| format!("writing {}", file.display()))
+}
+
+fn parts<T: BorshDeserialize>(content: &[u8]) -> Result<T, SwapFault> {
+    borsh::from_slice(content)
+        .map_err(|fault| SwapFault::Unreadable(format!("the file was not written by a wallet: {fault}")))
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use client::testkit::LocalLedger;
+    use client::{Key, SwapShare};
+    use ledger::{AssetType, Leg, Quantity, Terms};
+
+    use super::*;
+
+    #[test]
+    fn the_files_in_the_swap_vectors_are_read() {
+        let vectors = include_str!("../../../../../docs/swap-vectors.json");
+        let vectors: serde_json::Value = serde_json::from_str(vectors).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let [offer, acceptance] = ["offer_file", "acceptance_file"].map(|name| {
+            let path = directory.path().join(name);
+            std::fs::write(&path, vectors[name].as_str().unwrap()).unwrap();
+            path
+        });
+        let accepted = AcceptedOffer::read(&acceptance).unwrap();
+        assert_eq!(SignedOffer::read(&offer).unwrap(), accepted.signed);
+        assert_eq!(vectors["offer_file"].as_str().unwrap().trim(), accepted.signed.text().trim());
+        assert_eq!(vectors["acceptance_file"].as_str().unwrap().trim(), accepted.text().trim());
+        assert_eq!(vectors["swaps"][0]["offer"], hex::encode(accepted.signed.offer.encode()));
+        assert_eq!(vectors["swaps"][0]["acceptance"], hex::encode(accepted.acceptance.encode()));
+    }
+
+    #[tokio::test]
+    async fn an_offer_in_the_name_of_another_party_is_refused() {
+        let context = LocalLedger::new("files").client().context().await.unwrap();
+        let [alice, bob] = [1, 2].map(|name| Key::from_seed([name; 32]));
+        let asset = AssetType { issuer: bob.party(), symbol: "X".parse().unwrap() };
+        let leg = |payer: &Key, receiver: &Key| Leg {
+            payer: payer.party(),
+            receiver: receiver.party(),
+            asset,
+            quantity: Quantity::new(1),
+        };
+        let terms = Terms { legs: vec![leg(&alice, &bob), leg(&bob, &alice)], nonce: 1 };
+        let offer = SwapOffer::new(&context, terms, SwapShare::new(alice.party(), [], Vec::new())).unwrap();
+        let read = |key: &Key| {
+            let signature = Authorization::FoundingKey(key.signing_key().sign(&SignedOffer::message(&offer, None)));
+            SignedOffer::parse(&SignedOffer { offer: offer.clone(), signature }.text()).map(|signed| signed.offer)
+        };
+        assert_eq!(read(&alice).unwrap(), offer);
+        assert_eq!(read(&bob).unwrap_err().code(), 441);
+    }
+}

@@ -1,0 +1,165 @@
+//! Runs the quickstart exactly as printed, one shell per terminal.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+/// Longer than any step on the page takes.
+const LINE_TIMEOUT: Duration = Duration::from_secs(90);
+/// The marker that a terminal prints after each line.
+const DONE: &str = "done-with-a-line";
+
+/// The shell code blocks of a page, in order.
+fn blocks(page: &str) -> Vec<Vec<&str>> {
+    let mut blocks = Vec::new();
+    let mut lines = page.lines();
+    while let Some(fence) = lines.by_ref().find(|line| line.starts_with("```")) {
+        let block: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
+        if fence == "```sh" {
+            blocks.push(block);
+        }
+    }
+    blocks
+}
+
+/// A shell that the test types into, with all processes that it starts.
+struct Terminal {
+    shell: Child,
+    keyboard: ChildStdin,
+    screen: Receiver<String>,
+}
+
+impl Terminal {
+    fn open(folder: &Path, environment: &[(&str, String)]) -> Self {
+        use std::os::unix::process::CommandExt as _;
+        let mut shell = Command::new("bash")
+            .current_dir(folder)
+            .envs(environment.iter().map(|(name, value)| (name, value)))
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (output_text, screen) = channel();
+        let output = BufReader::new(shell.stdout.take().unwrap());
+        thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| output_text.send(line)));
+        Self { keyboard: shell.stdin.take().unwrap(), shell, screen }
+    }
+
+    fn enter(&mut self, line: &str) {
+        writeln!(self.keyboard, "{line}").unwrap();
+    }
+
+    /// Reads the output up to a line that contains `words`.
+    fn until(&self, words: &str) -> Vec<String> {
+        let mut output_text = Vec::new();
+        while !output_text.last().is_some_and(|line: &String| line.contains(words)) {
+            let line = self.screen.recv_timeout(LINE_TIMEOUT);
+            output_text.push(line.unwrap_or_else(|_| panic!("nobody said {words} after {output_text:?}")));
+        }
+        output_text
+    }
+
+    /// Types a line that must succeed. Returns its output.
+    fn done(&mut self, line: &str) -> String {
+        self.enter(line);
+        self.enter(&format!("echo; echo {DONE} $?"));
+        let mut output_text = self.until(DONE);
+        assert_eq!(output_text.pop().unwrap(), format!("{DONE} 0"), "{line}: {output_text:?}");
+        output_text.join("\n")
+    }
+
+    /// Sends Ctrl-C to everything that runs in the terminal. The running command must end successfully.
+    fn interrupt(mut self) {
+        kill_process_group(Pid::from_child(&self.shell), Signal::INT).unwrap();
+        self.enter("echo ended with $?");
+        assert_eq!(self.until("ended with").pop().unwrap(), "ended with 0");
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        // a failed test leaves no processes behind
+        kill_process_group(Pid::from_child(&self.shell), Signal::TERM).unwrap_or_default();
+        drop(self.shell.wait());
+    }
+}
+
+#[test]
+fn the_quickstart_works_as_it_is_typed() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let page = fs::read_to_string(root.join("docs/getting-started/quickstart.md")).unwrap();
+    let blocks = blocks(&page);
+    let of = |words: &str| {
+        let found: Vec<_> = blocks.iter().filter(|block| block.iter().any(|line| line.contains(words))).collect();
+        assert_eq!(found.len(), 1, "one block has {words}");
+        found[0]
+    };
+    // a directory that looks like a checkout after `./demo`
+    let checkout = tempfile::tempdir().unwrap();
+    fs::create_dir_all(checkout.path().join("target/debug")).unwrap();
+    let program = PathBuf::from(env!("CARGO_BIN_EXE_seriatim"));
+    std::os::unix::fs::symlink(&program, checkout.path().join("target/debug/seriatim")).unwrap();
+
+    let mut first = Terminal::open(checkout.path(), &[]);
+    of("seriatim dev").iter().for_each(|line| first.enter(line));
+    let output_text = first.until("try: seriatim verify ledger");
+    let address =
+        output_text.iter().find_map(|line| line.strip_prefix("node 1       gRPC ")?.split(' ').next()).unwrap();
+    // if the default ports are in use, the commands must not use the cluster that runs there
+    let is_default = address == "127.0.0.1:7401" && TcpListener::bind("127.0.0.1:7400").is_ok();
+    let environment = if is_default { vec![] } else { vec![("SERIATIM_ENDPOINTS", address.to_owned())] };
+
+    assert!(output_text.iter().any(|line| line.starts_with("the data is temporary")), "{output_text:?}");
+
+    let mut second = Terminal::open(checkout.path(), &environment);
+    let mut printed = String::new();
+    for line in of("accept $TERMS") {
+        printed = second.done(line);
+        if line.contains("bob balance") {
+            assert!(printed.contains(" 1000.50  USD@") && printed.contains(" 999995  BOND@"), "{printed}");
+        }
+    }
+    assert!(printed.contains("206"), "{printed}");
+    // the desk of the manual acts for the same Alice and Bob
+    let ready = "coproc seriatim desk --http-listen 127.0.0.1:0 --ready-json --attached; read -r READY <&${COPROC[0]}";
+    second.done(ready);
+    second.done(r#"DESK=http://$(sed -E 's/.*"http":"([^"]*)".*/\1/' <<< "$READY")"#);
+    second.done("export no_proxy=127.0.0.1");
+    let manual = fs::read_to_string(root.join("docs/desk/overview.md")).unwrap();
+    let swap = self::blocks(&manual).into_iter().find(|block| block.contains(&"desk parties/bob/balances")).unwrap();
+    let balances = second.done(&swap.join("\n"));
+    assert!(balances.contains(r#""free":"2001.00 USD""#), "{balances}");
+    second.done("kill $COPROC_PID; wait");
+    // the printed command verifies the whole ledger
+    let verify = output_text.last().unwrap().strip_prefix("try: ").unwrap();
+    let verified = second.done(verify);
+    assert!(verified.contains("attested"), "{verified}");
+    drop(second);
+    first.interrupt();
+}
+
+/// CI runs each block, unless the block is an excerpt from a deployment guide, which has its own test.
+#[test]
+fn every_block_of_the_readme_is_tested() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let read = |file: &str| fs::read_to_string(root.join(file)).unwrap();
+    let (page, ci) = (read("README.md"), read("scripts/ci.sh"));
+    let guides = read("deploy/compose/README.md") + &read("deploy/kubernetes/README.md");
+    for block in blocks(&page) {
+        let is_excerpt = blocks(&guides).iter().any(|original| {
+            let mut commands = original.iter().map(|line| line.split(" #").next().unwrap().trim_end());
+            block.iter().all(|line| commands.any(|command| command == *line))
+        });
+        let typed = ci.lines().filter_map(|line| line.trim().strip_prefix("typed README.md '")?.split('\'').next());
+        let typed = typed.filter(|words| block.iter().any(|line| line.contains(words))).count();
+        assert!(is_excerpt || typed == 1, "{block:?}");
+    }
+}

@@ -1,0 +1,168 @@
+//! Compares the metrics that processes serve with the list in docs/reference/metrics.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// One metric family.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct MetricFamily {
+    /// The name of the family's samples; for a histogram, without the suffixes.
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    unit: String,
+    pub(crate) labels: BTreeSet<String>,
+    meaning: String,
+}
+
+/// One sample of an exposition.
+#[derive(Debug)]
+pub(crate) struct MetricSample {
+    pub(crate) name: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) value: f64,
+}
+
+/// The metrics of one process.
+#[derive(Debug, Default)]
+pub(crate) struct Scrape {
+    pub(crate) families: Vec<MetricFamily>,
+    pub(crate) samples: Vec<MetricSample>,
+}
+
+impl Scrape {
+    pub(crate) fn read(text: &str) -> Self {
+        let mut scrape = Self::default();
+        for line in text.lines() {
+            let reported = |what: &str| line.strip_prefix(what).and_then(|rest| rest.split_once(' '));
+            if let Some((name, meaning)) = reported("# HELP ") {
+                let meaning = meaning.trim_end_matches('.').to_owned();
+                scrape.families.push(MetricFamily { name: name.to_owned(), meaning, ..MetricFamily::default() });
+            } else if let Some((_, kind)) = reported("# TYPE ") {
+                let family = scrape.families.last_mut().unwrap();
+                family.kind = kind.to_owned();
+                if kind == "counter" {
+                    family.name.push_str("_total");
+                }
+            } else if let Some((_, unit)) = reported("# UNIT ") {
+                scrape.families.last_mut().unwrap().unit = unit.to_owned();
+            } else if !line.starts_with('#') {
+                scrape.take_sample(line);
+            }
+        }
+        scrape
+    }
+
+    fn take_sample(&mut self, line: &str) {
+        let (series, value) = line.rsplit_once(' ').unwrap();
+        let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
+        // no label value contains a comma or a quotation mark
+        let labels = labels.trim_end_matches('}').split(',').filter(|label| !label.is_empty());
+        let pair = |label: &str| {
+            let (key, value) = label.split_once('=').unwrap();
+            (key.to_owned(), value.trim_matches('"').to_owned())
+        };
+        let labels: BTreeMap<_, _> = labels.map(pair).collect();
+        let family = self.families.last_mut().unwrap();
+        assert!(name.starts_with(&family.name), "{name} stands with {}", family.name);
+        family.labels.extend(labels.keys().filter(|label| *label != "le").cloned());
+        self.samples.push(MetricSample { name: name.to_owned(), labels, value: value.parse().unwrap() });
+    }
+
+    /// The sum of all samples with this name and these labels.
+    pub(crate) fn sum(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
+        let has = |sample: &&MetricSample| {
+            labels.iter().all(|(key, value)| sample.labels.get(*key).is_some_and(|found| found == value))
+        };
+        self.samples.iter().filter(|sample| sample.name == name).filter(has).map(|sample| sample.value).sum()
+    }
+}
+
+/// The metric families of all processes of one role, in the order in which they are served.
+pub(crate) fn families(scrapes: &[Scrape]) -> Vec<MetricFamily> {
+    let mut families: Vec<MetricFamily> = Vec::new();
+    for family in scrapes.iter().flat_map(|scrape| &scrape.families) {
+        match families.iter_mut().find(|known| known.name == family.name) {
+            Some(known) => {
+                assert_eq!((&known.kind, &known.unit, &known.meaning), (&family.kind, &family.unit, &family.meaning));
+                known.labels.extend(family.labels.iter().cloned());
+            }
+            None => families.push(family.clone()),
+        }
+    }
+    families
+}
+
+pub(crate) fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+fn page_path() -> PathBuf {
+    root().join("docs/reference/metrics.md")
+}
+
+const INTRODUCTION: &str = "\
+# Metrics
+
+Use this page to find the metrics for a dashboard or an alert. Every process serves `/metrics` on its HTTP address in
+the OpenMetrics format, which Prometheus can scrape. Counters reset when the process restarts. Histograms have the
+usual `_bucket`, `_sum` and `_count` series.
+
+All labels have low cardinality, and no label contains data sent by clients:
+
+* `reason` and `code` identify a cause, such as an entry in [Errors](errors.md).
+* `stage` is one of the stages described in [Observability](../operating/observability.md).
+* `table` is one of the ledger's tables.
+* `key`, `address` and `to` identify the cluster's own validators, provers and nodes.
+* `client` is `certificate` or `address`, depending on how the client was identified.
+* `condition` and `effect` describe a [health condition](../operating/health.md#conditions).
+
+This page is generated from a running cluster by `SERIATIM_WRITE_DOCS=1 ./test list_of_metrics`.
+";
+
+/// The page docs/reference/metrics.md, generated from these families.
+pub(crate) fn page(roles: &[(&str, Vec<MetricFamily>)]) -> String {
+    let mut page = INTRODUCTION.to_owned();
+    for (role, families) in roles {
+        write!(page, "\n## {role}\n\n| Metric | Type | Unit | Labels | Meaning |\n|---|---|---|---|---|\n").unwrap();
+        for MetricFamily { name, kind, unit, labels, meaning } in families {
+            let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
+            writeln!(page, "| `{name}` | {kind} | {unit} | {} | {meaning} |", labels.join(", ")).unwrap();
+        }
+    }
+    page
+}
+
+/// The page as it is in the repository.
+pub(crate) fn committed_page() -> String {
+    fs::read_to_string(page_path()).unwrap_or_default()
+}
+
+/// Replaces a page in the repository if `SERIATIM_WRITE_DOCS` is set.
+pub(crate) fn write_page(path: &str, page: &str) {
+    if std::env::var_os("SERIATIM_WRITE_DOCS").is_some() {
+        fs::write(root().join(path), page).unwrap();
+    }
+}
+
+/// The labels of every sample that the page documents, by the sample's name.
+pub(crate) fn documented() -> BTreeMap<String, BTreeSet<String>> {
+    let mut documented: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let page = committed_page();
+    for row in page.lines().filter(|line| line.starts_with("| `")) {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let labels = cells[4].split(", ").map(|label| label.trim_matches('`').to_owned());
+        let labels: BTreeSet<String> = labels.filter(|label| !label.is_empty()).collect();
+        let name = cells[1].trim_matches('`');
+        let endings: &[&str] = if cells[2] == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
+        for ending in endings {
+            let known = documented.entry(format!("{name}{ending}")).or_default();
+            known.extend(labels.iter().cloned());
+            if *ending == "_bucket" {
+                known.insert("le".to_owned());
+            }
+        }
+    }
+    documented
+}

@@ -1,0 +1,305 @@
+//! Tests the runbook of backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use client::{Account, Client, Consistency, Outcome, SignedTransaction};
+use ledger::merkle::verify_consistency;
+use ledger::{AssetType, Head, Leg, Quantity, Terms};
+use serde_json::Value;
+
+use super::clients::{asset, eventually, in_time, issue, key};
+use super::load::{Acknowledged, BackgroundLoad, assert_outcomes_unchanged, commit_with_retries, total_held};
+use super::stage::{Host, LEDGER, PROGRAM, Running, Stage, errors, http_get, run, seriatim};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
+const SECTIONS: &[&str] = &["Take a backup", "Restore"];
+/// Number of outputs of each transaction that fills the ledger.
+const OUTPUTS_PER_ISSUE: usize = 400;
+
+/// The name of the fault that `--json` prints.
+async fn fault(arguments: &[&str]) -> String {
+    let refused = run(arguments).await;
+    assert_eq!(refused.status.code(), Some(1), "{arguments:?}");
+    let printed: Value = serde_json::from_slice(&refused.stdout).unwrap();
+    printed["fault"].as_str().unwrap().to_owned()
+}
+
+async fn large_issue(client: &Client, outputs: usize) -> SignedTransaction {
+    let mut transaction = client.begin().await.unwrap();
+    for _ in 0..outputs {
+        transaction.issue(asset(&key(1)), key(2).party(), Quantity::new(1));
+    }
+    transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap()
+}
+
+/// Two parties settle a swap of 100 CASH for 5 BOND.
+async fn settle(client: &Client, nonce: u64) {
+    let (alice, bob) = (Account::open(client, key(11)).await.unwrap(), Account::open(client, key(12)).await.unwrap());
+    let (cash, bond) = (alice.asset("CASH".parse().unwrap()), bob.asset("BOND".parse().unwrap()));
+    for (party, asset, quantity) in [(&alice, cash, 100), (&bob, bond, 5)] {
+        let issued = party.issue(asset.symbol, party.party(), Quantity::new(quantity)).await.unwrap();
+        assert!(issued.is_committed(), "{issued:?}");
+    }
+    let leg = |payer, receiver, asset, units| Leg { payer, receiver, asset, quantity: Quantity::new(units) };
+    let (a, b) = (alice.party(), bob.party());
+    let terms = Terms { legs: vec![leg(a, b, cash, 100), leg(b, a, bond, 5)], nonce };
+    let now = client.head(Consistency::Linearizable).await.unwrap().head.log_time;
+    let expires = now.plus_millis(600_000);
+    let (proposed, proposal) = alice.propose(&terms, expires).await.unwrap();
+    assert!(proposed.is_committed(), "{proposed:?}");
+    let settled = bob.settle(&proposal.unwrap()).await.unwrap();
+    assert!(settled.is_committed(), "{settled:?}");
+}
+
+fn sequence(outcome: &Outcome) -> ledger::Sequence {
+    let Outcome::Committed { record, .. } = outcome else { panic!("{outcome:?}") };
+    record.sequence
+}
+
+fn outputs_of(transaction: &SignedTransaction, reported: &BTreeSet<ledger::TransactionId>) -> usize {
+    if reported.contains(&transaction.id()) { OUTPUTS_PER_ISSUE } else { 1 }
+}
+
+/// Kills the node during a backup. The command must fail with advice, and leave no complete backup.
+async fn interrupt_backup(stage: &mut Stage, serving: Running) {
+    let line = "seriatim admin backup /backups/tuesday --endpoint b:7400 --bytes-per-second 65536";
+    let arguments = stage.arguments('d', line);
+    let backup = Command::new(PROGRAM).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let files = stage.path("backups/tuesday/files");
+    let has_files = || async { fs::read_dir(&files).is_ok_and(|mut files| files.next().is_some()).then_some(()) };
+    eventually(has_files).await;
+    drop(serving);
+    let output = in_time(tokio::task::spawn_blocking(move || backup.wait_with_output().unwrap())).await.unwrap();
+    let printed = errors(&output);
+    assert_eq!(output.status.code(), Some(1), "{printed}");
+    assert!(
+        printed.contains("was interrupted after") && printed.contains("remove it and take the backup again"),
+        "{printed}"
+    );
+    let place = stage.path("backups/tuesday").display().to_string();
+    assert_eq!(fault(&["verify", "backup", &place, "--json"]).await, "Incomplete");
+    let again = ["admin", "backup", &place, "--endpoint", stage.grpc('c'), "--json"];
+    assert_eq!(fault(&again).await, "NotEmpty");
+    fs::remove_dir_all(&place).unwrap();
+}
+
+/// Follows the page from the backup to three nodes and a validator.
+async fn restore(stage: &mut Stage, head: &Head) -> Vec<Running> {
+    let place = stage.path("backups/monday").display().to_string();
+    let data = stage.hosts[&'d'].data.display().to_string();
+    let with_number = |number: &'static str, data: &str| {
+        ["restore", &place, "--cluster", LEDGER, "--id", number, "--advertise", "d:1", "--data-dir", data, "--json"]
+            .map(str::to_owned)
+    };
+    for number in ["1", "2", "3"] {
+        let refused = with_number(number, &data);
+        assert_eq!(fault(&refused.iter().map(String::as_str).collect::<Vec<_>>()).await, "NumberUsed");
+    }
+    let refused = with_number("4", stage.path("backups").to_str().unwrap());
+    assert_eq!(fault(&refused.iter().map(String::as_str).collect::<Vec<_>>()).await, "NotEmpty");
+    let other =
+        ["restore", &place, "--cluster", "another", "--id", "4", "--advertise", "d:1", "--data-dir", &data, "--json"];
+    assert_eq!(fault(&other).await, "OtherLedger");
+
+    let line =
+        "seriatim restore /backups/monday --cluster venue --id 4 --advertise d:7400 --data-dir /var/lib/seriatim";
+    let printed = stage.run_ok(line).await;
+    assert!(printed.contains(&head.hash().to_string()) && printed.contains("seriatim node --id 4"), "{printed}");
+
+    let of_d = "seriatim node --cluster venue --id 4 --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
+                0.0.0.0:7480 --advertise d:7400";
+    let mut running = vec![stage.start('d', of_d).await];
+    let status = stage.ready('d').await;
+    assert_eq!((status["node"].as_u64(), status["role"].as_str()), (Some(4), Some("leader")), "{status}");
+    let shown = stage.run_ok("seriatim admin status --endpoint d:7400").await;
+    assert!(shown.contains("leader"), "{shown}");
+    for (letter, node) in [('e', 5), ('f', 6)] {
+        let line = format!(
+            "seriatim node --cluster venue --id {node} --members 4=d:7400 --data-dir /var/lib/seriatim --listen \
+             0.0.0.0:7400 --http-listen 0.0.0.0:7480 --advertise {letter}:7400"
+        );
+        running.push(stage.spawn_line(letter, &line));
+        let joined = stage.run_ok(&format!("seriatim admin join {node} {letter}:7400 --endpoint d:7400")).await;
+        assert_eq!(joined, format!("node {node} votes\n"));
+        stage.ready(letter).await;
+    }
+    let line = "seriatim validator --cluster venue --key-file validator.key --nodes d:7400,e:7400,f:7400 --listen \
+                0.0.0.0:7500 --http-listen 0.0.0.0:7580 --advertise d:7500";
+    running.push(stage.start('v', line).await);
+    running
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_the_page_bring_a_ledger_back() {
+    let mut stage = Stage::new(PAGE);
+    let mut old: Vec<Running> = stage.start_cluster(&[]).await.into();
+    // the page never takes a backup from node a, so a must be the leader here
+    let leader = "abc".find(stage.wait_for_leader("abc").await).unwrap();
+    let mut letters = ['a', 'b', 'c'];
+    letters.swap(0, leader);
+    let places: Vec<Host> = letters.iter().map(|letter| stage.hosts[letter].clone()).collect();
+    stage.hosts.extend("abc".chars().zip(places));
+    old.swap(0, leader);
+
+    let validator_key = stage.path("validator.key").display().to_string();
+    assert!(run(&["key", &validator_key]).await.status.success());
+    let admit = ["admin", "add-validator", "--key-file", &validator_key, "--endpoint", stage.grpc('a')];
+    super::roles::run_ok(&admit).await;
+    let nodes = "abc".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
+    let place = stage.hosts[&'v'].clone();
+    let arguments =
+        ["validator", "--cluster", LEDGER, "--key-file", &validator_key, "--nodes", &nodes, "--listen", &place.grpc];
+    let arguments = [&arguments[..], &["--http-listen", &place.http]].concat();
+    let validator = stage.start_process("old-validator", arguments.into_iter().map(str::to_owned).collect()).await;
+
+    let client = stage.client("abc");
+    settle(&client, 1).await;
+    let mut reported = Acknowledged::new();
+    for _ in 0..30 {
+        reported.push(commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await);
+    }
+    let large: BTreeSet<_> = reported.iter().map(|(transaction, _)| transaction.id()).collect();
+    stage.download("curl -fsS http://a:7480/v1/heads/latest >head.json").await;
+
+    let load = BackgroundLoad::start(client.clone());
+    load.wait_for_progress().await;
+    let shown = stage.run_ok("seriatim admin status --endpoint b:7400").await;
+    assert!(shown.contains("follower"), "{shown}");
+    let killed = old.remove(1);
+    interrupt_backup(&mut stage, killed).await;
+    // as the page advises, the next backup is taken from the other follower
+    let (b, c) = (stage.hosts[&'b'].clone(), stage.hosts[&'c'].clone());
+    stage.hosts.extend([('b', c), ('c', b)]);
+    load.wait_for_progress().await;
+    let printed = stage.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
+    load.wait_for_progress().await;
+    reported.extend(load.stop().await);
+
+    let manifest = fs::read(stage.path("backups/monday/manifest.json")).unwrap();
+    let head = *node::backup::BackupManifest::read(&manifest).unwrap().head();
+    assert!(printed.contains(&head.hash().to_string()), "{printed}");
+    let (kept, lost): (Acknowledged, Acknowledged) =
+        reported.into_iter().partition(|(_, outcome)| sequence(outcome) < head.size);
+    assert!(kept.len() > large.len() && lost.len() > 5, "the backup was taken under load");
+
+    drop(old);
+    drop(validator);
+    drop(client);
+    let verified = stage.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
+    assert!(
+        verified.contains("match the head's digest") && verified.contains("used so far: 1, 2, 3"),
+        "{verified}"
+    );
+    stage.run_ok("seriatim verify backup /backups/monday --cluster venue --head head.json").await;
+    let mut new = restore(&mut stage, &head).await;
+
+    let client = stage.client("def");
+    // checked before anything new is committed
+    let expected: usize = kept.iter().map(|(transaction, _)| outputs_of(transaction, &large)).sum();
+    let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
+    assert_eq!(balance, (i128::try_from(expected).unwrap(), expected));
+    assert_outcomes_unchanged(&client, &kept).await;
+    for (transaction, _) in &lost {
+        let status = client.transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap();
+        assert_eq!(status.sequenced, None, "it came after the backup");
+    }
+    assert_eq!(total_held(&client, &key(2).party(), asset(&key(1))).await, balance);
+    let cash = AssetType { issuer: key(11).party(), symbol: "CASH".parse().unwrap() };
+    assert_eq!(
+        total_held(&client, &key(12).party(), cash).await,
+        (100, 1),
+        "the settlement from before the backup stands"
+    );
+
+    settle(&client, 2).await;
+    assert_eq!(total_held(&client, &key(12).party(), cash).await.0, 200);
+    for letter in "def".chars() {
+        let own = stage.client(&letter.to_string());
+        let _committed = commit_with_retries(&own, issue(&own, &key(1), key(3).party(), 1).await).await;
+    }
+    let newest = client.head(Consistency::Linearizable).await.unwrap().head;
+    for letter in "def".chars() {
+        let own = stage.client(&letter.to_string());
+        let at = in_time(own.head(Consistency::AtLeast(newest.size))).await.unwrap().head;
+        assert_eq!((at.batch, at.hash()), (newest.batch, newest.hash()), "{letter}");
+        let proof = own.consistency(head.size, newest.size).await.unwrap();
+        let (old, new) = (&head.log_root, &newest.log_root);
+        verify_consistency(head.size.get(), old, newest.size.get(), new, &proof.hashes).unwrap();
+    }
+
+    assert!(run(&["key", stage.path("new.key").to_str().unwrap()]).await.status.success());
+    assert_eq!(stage.run_ok("seriatim admin add-validator --key-file new.key --endpoint d:7400").await, "1 added\n");
+    let members = stage.run_ok("seriatim admin members --endpoint d:7400").await;
+    assert_eq!(members.lines().count(), 1 + 3, "{members}");
+    stage.run_ok("seriatim admin backup /backups/new --endpoint e:7400").await;
+    let place = stage.path("backups/new");
+    let verified = run(&["verify", "backup", place.to_str().unwrap(), "--cluster", LEDGER]).await;
+    assert!(verified.status.success(), "{}", errors(&verified));
+
+    // the ledger survives the loss of the node to which it was restored
+    drop(new.remove(0));
+    let rest = stage.client("ef");
+    let _committed = commit_with_retries(&rest, issue(&rest, &key(1), key(3).party(), 1).await).await;
+    stage.all_ran_in(SECTIONS);
+}
+
+fn start_backup(stage: &Stage, letter: char, bytes_per_second: &str) -> (Child, PathBuf) {
+    let place = stage.path(&format!("backups/{letter}"));
+    let mut command = Command::new(PROGRAM);
+    command.args(["admin", "backup", place.to_str().unwrap(), "--endpoint", stage.grpc(letter)]);
+    command.args(["--bytes-per-second", bytes_per_second]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    (command.spawn().unwrap(), place)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killing_the_leader_interrupts_only_the_backup_that_it_sends() {
+    let stage = Stage::new(PAGE);
+    let mut nodes: BTreeMap<char, Running> = "abc".chars().zip(stage.start_cluster(&[]).await).collect();
+    let leader = stage.wait_for_leader("abc").await;
+    let follower = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
+    let client = stage.client("abc");
+    for _ in 0..20 {
+        let _committed = commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await;
+    }
+    let head_file = stage.path("head.json");
+    let head = eventually(|| async { http_get(&stage.hosts[&follower].http, "/v1/heads/latest") }).await;
+    fs::write(&head_file, head).unwrap();
+
+    let load = BackgroundLoad::start(client.clone());
+    load.wait_for_progress().await;
+    let taking = [start_backup(&stage, leader, "65536"), start_backup(&stage, follower, "1048576")];
+    for (_, place) in &taking {
+        let files = place.join("files");
+        eventually(|| async { fs::read_dir(&files).is_ok_and(|mut files| files.next().is_some()).then_some(()) }).await;
+    }
+    drop(nodes.remove(&leader).unwrap());
+    load.wait_for_progress().await;
+    let mut ended = Vec::new();
+    for (process, place) in taking {
+        let waited = tokio::task::spawn_blocking(move || process.wait_with_output().unwrap());
+        ended.push((in_time(waited).await.unwrap(), place));
+    }
+    let (broken, place) = &ended[0];
+    assert!(errors(broken).contains("was interrupted after"), "{}", errors(broken));
+    assert_eq!(fault(&["verify", "backup", place.to_str().unwrap(), "--json"]).await, "Incomplete");
+    let (whole, place) = &ended[1];
+    assert!(whole.status.success(), "{}", errors(whole));
+    let head_file = head_file.display().to_string();
+    let verify =
+        |place: &PathBuf| ["verify", "backup", place.to_str().unwrap(), "--head", &head_file].map(str::to_owned);
+    let verified = seriatim(verify(place).to_vec()).await;
+    assert!(verified.status.success(), "{}", errors(&verified));
+    // One of the remaining nodes is now the leader. Each must send a backup at full speed under the same load.
+    for letter in nodes.keys() {
+        let place = stage.path(&format!("backups/{letter}-again"));
+        let taken = run(&["admin", "backup", place.to_str().unwrap(), "--endpoint", stage.grpc(*letter)]).await;
+        assert!(taken.status.success(), "{}", errors(&taken));
+        load.wait_for_progress().await;
+        let verified = seriatim(verify(&place).to_vec()).await;
+        assert!(verified.status.success(), "{}", errors(&verified));
+    }
+    drop(load.stop().await);
+}

@@ -1,0 +1,288 @@
+//! Tests the runbook of continuous backups, with a folder and with an S3 server.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+
+use client::{Client, Consistency};
+use ledger::Head;
+use seams::process::ChildProcess;
+use serde_json::Value;
+
+use super::clients::{eventually, in_time, issue, key};
+use super::load::{Acknowledged, assert_outcomes_unchanged, commit_with_retries};
+use super::stage::{Running, Stage, errors, http_get};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
+const SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];
+const RUN: &str = "seriatim backups run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
+
+async fn three_nodes(stage: &Stage) -> Vec<Running> {
+    let nodes = stage.start_cluster(&[]).await.into();
+    stage.wait_for_leader("abc").await;
+    nodes
+}
+
+/// Commits some transactions, all at a later log time than the last. Returns the head after them.
+async fn commit_some(client: &Client, outcomes: &mut Acknowledged) -> Head {
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    for quantity in 1..=5 {
+        outcomes.push(commit_with_retries(client, issue(client, &key(1), key(2).party(), quantity).await).await);
+    }
+    client.position(Consistency::Linearizable).await.unwrap()
+}
+
+/// What a command prints with `--json`. It has to fail exactly if that names a fault.
+async fn json(stage: &Stage, line: &str) -> Value {
+    let command = stage.command(line.split(' ').chain(["--json"]).map(str::to_owned).collect());
+    let output = in_time(tokio::process::Command::from(command).kill_on_drop(true).output()).await.unwrap();
+    let printed: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {}", errors(&output)));
+    assert_eq!(output.status.success(), printed["fault"].is_null(), "{line}: {}", errors(&output));
+    printed
+}
+
+/// Waits until the metrics say that this head can be restored.
+async fn wait_until_backed_up(stage: &Stage, head: &Head) {
+    let batch = || {
+        let metrics = String::from_utf8(http_get(&stage.hosts[&'v'].http, "/metrics")?).unwrap();
+        metrics.lines().find_map(|line| line.strip_prefix("seriatim_backup_batch ")?.parse::<u64>().ok())
+    };
+    eventually(|| async { batch().filter(|batch| *batch >= head.batch) }).await;
+}
+
+fn objects(folder: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths
+}
+
+/// Starts node 4, which has been restored on host `d`.
+async fn start_restored(stage: &Stage) -> Running {
+    let host = &stage.hosts[&'d'];
+    let node = format!(
+        "node --cluster venue --id 4 --data-dir {} --listen {} --http-listen {}",
+        host.data.display(),
+        host.grpc,
+        host.http
+    );
+    let node = stage.spawn("restored", node.split(' ').map(str::to_owned).collect());
+    stage.ready('d').await;
+    node
+}
+
+/// Follows the page with a repository at this location, whose objects end up in `backups/venue`.
+async fn follow_the_page(mut stage: Stage, location: &str) {
+    let key_file = stage.path("backup.key").display().to_string();
+    stage.replacements.extend([("backup.key", key_file.clone()), ("--log-every 10s", "--log-every 1s".to_owned())]);
+    stage.environment.push(("SERIATIM_HTTP_LISTEN", stage.hosts[&'v'].http.clone()));
+    let mut nodes = three_nodes(&stage).await;
+    let (client, mut kept, mut lost) = (stage.client("abc"), Acknowledged::new(), Acknowledged::new());
+    stage.run_ok("seriatim key backup.key").await;
+    let first = commit_some(&client, &mut kept).await;
+    let running = stage.start('v', RUN).await;
+    wait_until_backed_up(&stage, &first).await;
+    let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", stage.grpc('a'));
+    assert_eq!(json(&stage, &second).await["fault"], "SecondWriter");
+
+    // the process is killed, and so is the node that it asks first
+    drop((running, nodes.remove(1)));
+    let moment = commit_some(&client, &mut kept).await;
+    let running = stage.start('v', RUN).await;
+    let last = commit_some(&client, &mut lost).await;
+    wait_until_backed_up(&stage, &last).await;
+    running.stop().await;
+    drop(nodes);
+    assert_eq!(objects(&stage.path("backups/venue/writers")).len(), 1);
+
+    let listed = stage.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
+    assert!(listed.lines().count() == 3 && listed.contains(&format!("to batch {} ", last.batch)), "{listed}");
+    let verified = stage.run_ok("seriatim verify backup /backups/venue --key-file backup.key --cluster venue").await;
+    assert!(verified.contains(&last.hash().to_string()), "{verified}");
+    assert_eq!(json(&stage, &format!("backups list {location}")).await["fault"], "WrongKey");
+    for object in objects(&stage.path("backups/venue/log")) {
+        assert!(!fs::read(object).unwrap().windows(32).any(|bytes| bytes == last.log_root.as_bytes()));
+    }
+
+    let time = UNIX_EPOCH + Duration::from_millis(moment.log_time.unix_millis());
+    stage.replacements.push(("2026-12-24T17:30:00Z", humantime::format_rfc3339_millis(time).to_string()));
+    let line = "seriatim restore /backups/venue --key-file backup.key --until 2026-12-24T17:30:00Z --cluster venue --id 4 \
+                --advertise d:7400 --data-dir /var/lib/seriatim";
+    let restored = stage.run_ok(line).await;
+    assert!(restored.contains(&moment.hash().to_string()), "{restored}");
+    let _node = start_restored(&stage).await;
+    let client = stage.client("d");
+    assert_outcomes_unchanged(&client, &kept).await;
+    for (transaction, _) in &lost {
+        assert_eq!(
+            client.transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap().sequenced,
+            None
+        );
+    }
+    // the old repository refuses the new history, while it is shorter and when it is longer
+    for _ in 0..2 {
+        let again = format!("backups run {location} --key-file {key_file} --endpoint {}", stage.grpc('d'));
+        assert_eq!(json(&stage, &again).await["fault"], "Forked");
+        commit_some(&client, &mut kept).await;
+    }
+    stage.all_ran_in(SECTIONS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moment_between_snapshots_is_restored_from_a_folder() {
+    let stage = Stage::new(PAGE);
+    let location = stage.path("backups/venue").display().to_string();
+    follow_the_page(stage, &location).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moment_between_snapshots_is_restored_from_an_s3_server() {
+    let serve = |arguments: &[&str]| {
+        let mut command = Command::new("rclone");
+        command.args(["serve", "s3", "--auth-key", "tester,secret"]).args(arguments);
+        command
+    };
+    let mut stage = Stage::new(PAGE);
+    let address = stage.hosts[&'f'].http.clone();
+    fs::create_dir(stage.path("backups")).unwrap();
+    let _server =
+        ChildProcess::logged(serve(&["--addr", &address]).arg(stage.path("")), &stage.path("s3.log")).unwrap();
+    eventually(|| async { std::net::TcpStream::connect(&address).ok() }).await;
+    let url = format!("http://{address}");
+    let settings = [
+        ("AWS_ENDPOINT_URL", &*url),
+        ("AWS_ALLOW_HTTP", "true"),
+        ("AWS_ACCESS_KEY_ID", "tester"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ];
+    stage.environment.extend(settings.map(|(name, value)| (name, value.to_owned())));
+    stage.replacements.push(("/backups/venue", "s3://backups/venue".to_owned()));
+    follow_the_page(stage, "s3://backups/venue").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshots_share_files_expire_and_show_their_damage() {
+    let stage = Stage::new(PAGE);
+    let _nodes = three_nodes(&stage).await;
+    let (client, folder) = (stage.client("a"), stage.path("repository"));
+    let back_up = async |keep: &str| {
+        let head = commit_some(&client, &mut Acknowledged::new()).await;
+        (
+            head.batch,
+            json(
+                &stage,
+                &format!("backups run {} --once --keep {keep} --endpoint {}", folder.display(), stage.grpc('a')),
+            )
+            .await,
+        )
+    };
+    let verify = async |batch: u64| {
+        json(
+            &stage,
+            &format!(
+                "verify backup {} --until {batch} --scratch {}",
+                folder.display(),
+                stage.path("scratch").display()
+            ),
+        )
+        .await
+    };
+    let ((first, full), (second, incremental)) = (back_up("1day").await, back_up("1day").await);
+    assert_eq!(full["new_bytes"], full["bytes"]);
+    assert!(incremental["new_bytes"].as_u64() < incremental["bytes"].as_u64(), "{incremental}");
+    for batch in first..=second {
+        assert_eq!(verify(batch).await["head"]["batch"], batch);
+    }
+
+    let chunks = objects(&folder.join("chunks"));
+    // The first two snapshots grow older than --keep. The third must not, however slowly it is taken.
+    tokio::time::sleep(Duration::from_millis(6_100)).await;
+    let (third, summary) = back_up("6s").await;
+    assert_eq!(summary["expired_snapshots"], 1);
+    assert!(chunks.iter().any(|chunk| !chunk.exists()));
+    assert_eq!(verify(third - 1).await["valid"], true);
+    for outside in [second - 1, third + 1] {
+        assert_eq!(verify(outside).await["fault"], "NotCovered");
+    }
+
+    // files that were cut off are copied again
+    objects(&folder.join("chunks")).iter().for_each(|chunk| fs::write(chunk, []).unwrap());
+    assert_eq!(verify(third).await["fault"], "ObjectDamaged");
+    let ((fourth, _), _) = (back_up("1day").await, back_up("1day").await);
+    fs::write(objects(&folder.join("log")).last().unwrap(), [0; 100]).unwrap();
+    assert_eq!(verify(fourth + 1).await["fault"], "ObjectDamaged");
+    assert_eq!(verify(fourth).await["valid"], true);
+
+    // damage stops no backup, and an older snapshot leads to the same ledger as a newer one
+    fs::write(&objects(&folder.join("snapshots"))[0], []).unwrap();
+    let ((sixth, _), (seventh, _)) = (back_up("1day").await, back_up("1day").await);
+    let verified = json(&stage, &format!("verify backup {} --snapshot {sixth}", folder.display())).await;
+    assert_eq!(verified["head"], verify(seventh).await["head"]);
+
+    // a hole after the newest snapshot is filled
+    let (eighth, _) = back_up("1day").await;
+    let (snapshots, log) = (objects(&folder.join("snapshots")), objects(&folder.join("log")));
+    snapshots.iter().rev().take(2).chain(log.iter().nth_back(1)).for_each(|object| fs::remove_file(object).unwrap());
+    assert_eq!(verify(eighth).await["fault"], "NotCovered");
+    back_up("1day").await;
+    assert_eq!(verify(eighth).await["valid"], true);
+
+    fs::remove_file(folder.join("repository.json")).unwrap();
+    assert_eq!(json(&stage, &format!("verify backup {}", folder.display())).await["fault"], "NoRepository");
+    assert_eq!(json(&stage, "backups run s3:bucket/venue --once").await["fault"], "Location");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_continue_after_a_gap_that_pruning_made_and_say_what_is_missing() {
+    let mut stage = Stage::new(PAGE);
+    stage.environment.push(("SERIATIM_HTTP_LISTEN", stage.hosts[&'v'].http.clone()));
+    let _nodes = three_nodes(&stage).await;
+    let (folder, node) = (stage.path("repository").display().to_string(), stage.grpc('a'));
+    json(&stage, &format!("admin keep-history 10s --endpoint {node}")).await;
+    let run = format!("backups run {folder} --log-every 1s --endpoint {node}");
+    let before = json(&stage, &format!("{run} --once")).await["batch"].as_u64().unwrap();
+    let client = stage.client_of("a", Duration::from_secs(9));
+    let head = eventually(|| async {
+        let head = commit_some(&client, &mut Acknowledged::new()).await;
+        (stage.status('a').await["earliest_batch"].as_u64() > Some(before + 2)).then_some(head)
+    })
+    .await;
+    let _running = stage.start_process("backups", run.split(' ').map(str::to_owned).collect()).await;
+    wait_until_backed_up(&stage, &head).await;
+    assert_eq!(json(&stage, &format!("backups list {folder}")).await["restorable"].as_array().unwrap().len(), 2);
+    assert_eq!(json(&stage, &format!("verify backup {folder} --until {}", before + 1)).await["fault"], "NotCovered");
+    assert_eq!(json(&stage, &format!("verify backup {folder}")).await["head"]["batch"], head.batch);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_among_the_endpoints_is_skipped_and_unfinished_uploads_are_removed() {
+    let stage = Stage::new(PAGE);
+    let _nodes = three_nodes(&stage).await;
+    let (client, folder) = (stage.client("a"), stage.path("repository"));
+    let (place, old, new) = (folder.display(), stage.grpc('a'), stage.grpc('d'));
+    commit_some(&client, &mut Acknowledged::new()).await;
+    json(&stage, &format!("backups run {place} --once --endpoint {old}")).await;
+    let data = stage.hosts[&'d'].data.display();
+    json(&stage, &format!("restore {place} --cluster venue --id 4 --advertise {new} --data-dir {data}")).await;
+    assert!(objects(&folder.join("readers")).is_empty(), "a reader removes its pin");
+    commit_some(&client, &mut Acknowledged::new()).await;
+    json(&stage, &format!("backups run {place} --once --endpoint {old}")).await;
+    let _successor = start_restored(&stage).await;
+    for _ in 0..3 {
+        commit_some(&stage.client("d"), &mut Acknowledged::new()).await;
+    }
+
+    let unfinished = ["chunks/00-0#1", "log/1-2#2", "repository.json#1"].map(|name| folder.join(name));
+    let notes = folder.join("notes#1");
+    unfinished.iter().chain([&notes]).for_each(|file| fs::write(file, "half").unwrap());
+    let head = commit_some(&client, &mut Acknowledged::new()).await;
+    json(&stage, &format!("backups run {place} --once --endpoint {new},{old}")).await;
+    assert!(notes.exists() && !unfinished.iter().any(|file| file.exists()));
+    assert_eq!(json(&stage, &format!("backups run {place} --once --endpoint {new}")).await["fault"], "Forked");
+
+    // a reader that cannot pin still reads
+    fs::remove_dir(folder.join("readers")).unwrap();
+    fs::write(folder.join("readers"), []).unwrap();
+    assert_eq!(json(&stage, &format!("verify backup {place}")).await["head"]["hash"], head.hash().to_string());
+}

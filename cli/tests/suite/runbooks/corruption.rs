@@ -1,0 +1,144 @@
+//! docs/runbooks/corruption.md, with flipped bits in the files of real nodes.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use super::clients::{commit_something, eventually};
+use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
+use super::stage::{Stage, errors, http_get, run};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/corruption.md");
+const SCRUB: &str = "seriatim admin scrub --endpoint a:7400";
+const STATUS: &str = "seriatim admin status --endpoint a:7400";
+
+/// Takes a backup from one node, which also makes it write its tables to files.
+async fn back_up(stage: &Stage, letter: char, name: &str) -> Result<(), String> {
+    let output = run(&["admin", "backup", stage.path(name).to_str().unwrap(), "--endpoint", stage.grpc(letter)]).await;
+    if output.status.success() { Ok(()) } else { Err(errors(&output)) }
+}
+
+fn tables(stage: &Stage, letter: char) -> PathBuf {
+    let ledger = stage.hosts[&letter].data.join("ledger");
+    ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER")).unwrap().trim())
+}
+
+/// Flips a bit in each file of the owners' index, which applying entries never reads.
+fn corrupt_owners(stage: &Stage, letter: char) {
+    let files = fs::read_dir(tables(stage, letter)).unwrap().map(|entry| entry.unwrap().path());
+    let files = files
+        .filter(|path| path.extension().is_some_and(|it| it == "sst"))
+        .map(|path| (fs::read(&path).unwrap(), path));
+    let owners: Vec<_> = files.filter(|(content, _)| content.windows(10).any(|it| it == b"nameowners")).collect();
+    assert!(!owners.is_empty());
+    for (content, path) in owners {
+        File::options().write(true).open(path).unwrap().write_all_at(&[content[20] ^ 1], 20).unwrap();
+    }
+}
+
+/// Waits for a status, and requires the startup and liveness probes to pass all the while.
+async fn wait_for_status(stage: &Stage, letter: char, is_expected: impl Fn(&Value) -> bool) {
+    eventually(|| async {
+        for probe in ["/health/live", "/health/startup"] {
+            assert!(http_get(&stage.hosts[&letter].http, probe).is_some(), "{probe} fails");
+        }
+        is_expected(&stage.own_status(letter).await).then_some(())
+    })
+    .await;
+}
+
+fn is_repaired(status: &Value) -> bool {
+    status["integrity"]["repairs"] == 1 && status["health"] == "ready"
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_leader_hands_over_waits_for_a_quorum_and_repairs_itself() {
+    let mut stage = Stage::new(PAGE);
+    let [_one, _two, three] = stage.start_cluster(&["--scrub-interval", "off"]).await;
+    let load = BackgroundLoad::start(stage.client("ab"));
+    load.wait_for_progress().await;
+    let transfer = ["admin", "transfer-leader", "2", "--endpoint", stage.grpc('b')];
+    eventually(|| async { run(&transfer).await.status.success().then_some(()) }).await;
+    back_up(&stage, 'b', "intact").await.unwrap();
+    assert_eq!(stage.run_ok(SCRUB).await.matches("clean").count(), 3);
+
+    three.stop().await;
+    corrupt_owners(&stage, 'b');
+    let scrubbed = stage.run_on('d', SCRUB).await;
+    let shown = String::from_utf8(scrubbed.stdout).unwrap();
+    assert_eq!(scrubbed.status.code(), Some(1));
+    assert!(
+        shown.contains("WARNING: node 2: a file is corrupt") && shown.contains("node 3 was not checked"),
+        "{shown}"
+    );
+    let keeps_voting = |it: &Value| it["role"] == "follower" && it["warnings"].to_string().contains("It keeps voting");
+    wait_for_status(&stage, 'b', |status| keeps_voting(status) && status["health"] == "ready").await;
+    assert!(back_up(&stage, 'b', "corrupt").await.unwrap_err().contains("Use another node"));
+    load.wait_for_progress().await;
+
+    let _three = stage.spawn_first(3, &[]);
+    wait_for_status(&stage, 'b', is_repaired).await;
+    assert_outcomes_unchanged(&stage.client("b"), &load.stop().await).await;
+    assert_same_ledger(&stage, "abc").await;
+    assert!(stage.hosts[&'b'].data.join("ledger/quarantine/ledger-1").is_dir());
+    stage.run_ok(SCRUB).await;
+    assert!(stage.run_ok(STATUS).await.contains("WARNING: node 2: the node has recovered from corruption"));
+    stage.run_ok("seriatim admin scrub --node 2 --clear-warning --endpoint a:7400").await;
+    assert!(!stage.run_ok(STATUS).await.contains("corrupt"));
+    stage.all_ran();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_lost_its_tables_stays_live_until_a_source_returns() {
+    let stage = Stage::new("");
+    let [one, two, three] = stage.start_cluster(&["--log-bytes-max", "8192"]).await;
+    let client = stage.client("abc");
+    while stage.own_status('b').await["purged_index"] == 0 {
+        commit_something(&client).await;
+    }
+    drop((one, two, three));
+    fs::remove_dir_all(stage.hosts[&'b'].data.join("ledger")).unwrap();
+    let _two = stage.spawn_first(2, &[]);
+    assert_eq!(stage.own_status('b').await["health"], "repairing");
+    wait_for_status(&stage, 'b', |status| status["warnings"].to_string().contains("restore a backup")).await;
+    assert_eq!(http_get(&stage.hosts[&'b'].http, "/health/ready"), None);
+    assert_eq!(stage.status('b').await["integrity"]["repairing"], true);
+    let _others = [1, 3].map(|number| stage.spawn_first(number, &[]));
+    wait_for_status(&stage, 'b', is_repaired).await;
+    stage.wait_for_leader("abc").await;
+    commit_something(&stage.client("b")).await;
+    assert_same_ledger(&stage, "abc").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scrub_reports_faulty_startup_files_and_starts_no_repair() {
+    let stage = Stage::new("");
+    let _nodes = stage.start_cluster(&["--scrub-interval", "off"]).await;
+    let scrub = ["admin", "scrub", "--node", "2", "--endpoint", stage.grpc('b')];
+    let names = ["log/FORMAT", "log/IDENTITY", "ledger/FORMAT", "ledger/IDENTITY", "ledger/CURRENT_LEDGER", "node.key"];
+    let files = names.map(|name| stage.hosts[&'b'].data.join(name));
+    let assert_all_reported = async || {
+        let output = run(&scrub).await;
+        let shown = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.code() == Some(1) && names.iter().all(|name| shown.contains(name)), "{shown}");
+        commit_something(&stage.client("b")).await;
+    };
+    for file in &files {
+        fs::copy(file, file.with_extension("copy")).unwrap();
+        let mut content = fs::read(file).unwrap();
+        // the key file still contains a valid key
+        content[0] = if content[0] == b'0' { b'1' } else { b'0' };
+        fs::write(file, content).unwrap();
+    }
+    assert_all_reported().await;
+    files.iter().for_each(|file| fs::remove_file(file).unwrap());
+    assert_all_reported().await;
+    wait_for_status(&stage, 'b', |status| status["warnings"].to_string().contains("do not restart")).await;
+
+    files.iter().for_each(|file| fs::rename(file.with_extension("copy"), file).unwrap());
+    wait_for_status(&stage, 'b', |status| !status["warnings"].to_string().contains("do not restart")).await;
+    assert!(run(&scrub).await.status.success());
+    assert_eq!(stage.own_status('b').await["integrity"]["repairs"], 0);
+}

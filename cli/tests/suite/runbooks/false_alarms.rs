@@ -1,0 +1,295 @@
+//! Tests the proof alarms runbook for a prover that is wrong.
+
+use std::fs;
+use std::time::Duration;
+
+use bytes::Bytes;
+use checker::Verdict;
+use client::{Client, Consistency};
+use http_body_util::{BodyExt, Full};
+use hyper_util::rt::TokioExecutor;
+use ledger::Quantity;
+use serde_json::{Value, json};
+
+use super::alarms::{
+    PROVER, attest, attest_from, diagnose, fails, fingerprint, new_stage, passes, refuted, spawn_prover,
+    wait_for_conditions, wait_for_prover, words,
+};
+use super::clients::{asset, commit_something, eventually, in_time, key};
+use super::roles::{key_file, wait_for_node_keys};
+use super::stage::{Running, Stage, http_get};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/proof-alarms.md");
+const SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prover is wrong"];
+const DESK: char = 'v';
+
+async fn start_desk(stage: &Stage) -> Running {
+    let (host, node) = (&stage.hosts[&DESK], stage.grpc('a'));
+    let line = format!("desk --endpoints {node} --http-listen {} --data-dir {}", host.http, host.data.display());
+    stage.start_process("desk", words(&line)).await
+}
+
+async fn post(stage: &Stage, path: &str, body: Value) -> Value {
+    let host = &stage.hosts[&DESK];
+    let token = fs::read_to_string(host.data.join("admin.token")).unwrap();
+    let request = hyper::Request::post(format!("http://{}/v1/{path}", host.http))
+        .header("authorization", format!("Bearer {}", token.trim()))
+        .body(Full::new(Bytes::from(body.to_string())));
+    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
+    let response = in_time(client.request(request.unwrap())).await.unwrap();
+    serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
+}
+
+/// Settles through the desk, and returns the batch.
+async fn settle(stage: &Stage, reference: &str) -> u64 {
+    let issue = json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": "9 X@alice" });
+    post(stage, "settlements", issue).await["batch"].as_u64().unwrap()
+}
+
+/// Waits until the desk has stored proofs with these verdicts (true for PROVED), in the order of their transactions.
+async fn wait_for_stored_proofs(stage: &Stage, expected: &[&[bool]]) {
+    eventually(|| async {
+        let journal = rusqlite::Connection::open(stage.hosts[&DESK].data.join("journal.sqlite")).unwrap();
+        let mut query = journal.prepare("SELECT proof FROM proofs ORDER BY sequence").unwrap();
+        let verdicts = query.query_map([], |row| {
+            let proof: client::TransactionProof = borsh::from_slice(&row.get::<_, Vec<u8>>(0)?).unwrap();
+            let mut proved: Vec<_> = proof.attestations.iter().map(|(it, _)| it.findings.verdict.is_proved()).collect();
+            proved.sort_unstable();
+            proved.dedup();
+            Ok(proved)
+        });
+        (verdicts.unwrap().map(Result::unwrap).collect::<Vec<_>>() == expected).then_some(())
+    })
+    .await;
+}
+
+async fn first_batch_of(client: &Client, key: &str) -> u64 {
+    let mut all = client.attestations(1).await.unwrap().into_iter().map(|found| found.attestation);
+    all.find(|it| it.prover.to_string() == key).unwrap().findings.statement.first_batch
+}
+
+async fn add_prover(stage: &Stage, name: &str) -> (String, String) {
+    let (file, key) = key_file(stage, name).await;
+    passes(stage, &format!("admin add-prover {key}")).await;
+    (file, key)
+}
+
+/// Runs a prover until it has caught up, which leaves a checkpoint at the newest batch.
+async fn catch_up(stage: &Stage, machine: char, (file, key): &(String, String), flags: &str) {
+    let prover = spawn_prover(stage, machine, 'a', file, flags).ready().await;
+    wait_for_prover(&stage.client("a"), key).await;
+    prover.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_the_old_key_is_removed() {
+    let mut stage = new_stage(PAGE);
+    let _nodes = stage.start_cluster(&[]).await;
+    let (client, node_keys) = (stage.client("abc"), wait_for_node_keys(&stage).await.join(","));
+    let old = add_prover(&stage, "prover-1.key").await;
+    catch_up(&stage, PROVER, &old, "").await;
+    passes(&stage, "trust init").await;
+    passes(&stage, "verify ledger --save-replay early.copy").await;
+    let (desk, (old_file, old)) = (start_desk(&stage).await, old);
+    post(&stage, "parties", json!({ "name": "alice" })).await;
+    let batch = settle(&stage, "disputed").await;
+    attest(&client, &old_file, batch, refuted()).await;
+    let prover = spawn_prover(&stage, PROVER, 'a', &old_file, "").ready().await;
+    for machine in [DESK, PROVER] {
+        wait_for_conditions(&stage, machine, &["proof_refuted"]).await;
+        assert!(http_get(&stage.hosts[&machine].http, "/health/ready").is_some());
+    }
+    settle(&stage, "later").await;
+    wait_for_prover(&client, &old).await;
+    let error = diagnose(&mut stage, batch).await;
+    assert!(
+        error.contains(&format!("The replay found batch {batch} valid")) && error.contains("--succeeds"),
+        "{error}"
+    );
+
+    prover.stop().await;
+    let new = stage.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
+    stage.replacements.extend([("OLD-PROVER-KEY", old.clone()), ("NEW-PROVER-KEY", new.clone())]);
+    stage.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await;
+    let line = "seriatim prover --cluster venue --key-file /etc/seriatim/prover-2.key --succeeds OLD-PROVER-KEY \
+                --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover --http-listen 0.0.0.0:7680";
+    let _prover = stage.start(PROVER, line).await;
+    wait_for_prover(&client, &new).await;
+    assert_eq!(first_batch_of(&client, &new).await, batch);
+
+    // the refutation stands until its key is removed
+    let keys = format!("--cluster venue --node-key {node_keys} --prover-key {new}");
+    for range in [String::new(), format!("--to {batch}")] {
+        fails(&stage, &format!("verify ledger {keys},{old} {range}"), &format!("admin remove-prover {old}")).await;
+    }
+    let fetch_proof = "wallet --key v/keys/alice.key proof disputed --output it.proof --json";
+    assert_eq!(passes(&stage, fetch_proof).await["attested"], false);
+    fails(&stage, &format!("verify proof it.proof {keys},{old} --require 1"), "REFUTED").await;
+    wait_for_stored_proofs(&stage, &[&[false, true], &[true]]).await;
+    drop(desk);
+    passes(&stage, &format!("trust update --accept {}", fingerprint(&stage, 'a').await)).await;
+    let _desk = start_desk(&stage).await;
+    wait_for_conditions(&stage, DESK, &["proof_refuted"]).await;
+
+    stage.run_ok("seriatim admin remove-prover OLD-PROVER-KEY --endpoint a:7400").await;
+    stage.replacements.push(("FINGERPRINT", fingerprint(&stage, 'a').await));
+    stage.run_ok("seriatim trust update --accept FINGERPRINT --endpoint a:7400").await;
+    let audit = stage.run_ok("seriatim verify ledger --endpoint a:7400,b:7400,c:7400").await;
+    assert!(audit.lines().any(|line| line.starts_with("superseded: ") && line.contains(&old)), "{audit}");
+    stage.all_ran_in(SECTIONS);
+    wait_for_conditions(&stage, DESK, &[]).await;
+    wait_for_conditions(&stage, PROVER, &[]).await;
+    wait_for_stored_proofs(&stage, &[&[true], &[true]]).await;
+    assert_eq!(passes(&stage, fetch_proof).await["attested"], true);
+    passes(&stage, "verify proof it.proof").await;
+    check_recovered_ledger(&stage, &keys, &old, batch).await;
+}
+
+/// `keys` are flags that trust only the new prover.
+async fn check_recovered_ledger(stage: &Stage, keys: &str, old: &str, batch: u64) {
+    for flags in [
+        format!("--to {batch} --save-replay late.copy"),
+        format!("--from {}", batch + 1),
+        "--replay-copy replay.copy".to_owned(),
+        "--replay-copy early.copy --resume".to_owned(),
+        format!("{keys},{old} --to {batch}"),
+        format!("{keys} --from {batch}"),
+    ] {
+        let audit = passes(stage, &format!("verify ledger --json {flags}")).await;
+        let verdict = &audit["superseded"][0];
+        assert!(verdict["first_batch"] == batch && verdict["verdict"] == "REFUTED", "{flags}: {audit}");
+    }
+    let late = passes(stage, "verify ledger --json --replay-copy late.copy").await;
+    assert!(late["superseded"] == json!([]) && late["unresolved"][0]["replayed"] == false, "{late}");
+    passes(stage, "admin backup backup").await;
+    passes(stage, "verify backup backup").await;
+    passes(stage, &format!("admin add-prover {old}")).await;
+    let newest = stage.client("a").position(Consistency::Linearizable).await.unwrap().batch;
+    fails(stage, &format!("verify ledger {keys},{old} --to {newest}"), "admin remove-prover").await;
+}
+
+async fn govern(stage: &Stage, change: &str) {
+    passes(stage, &format!("admin {change} --prepare change.txt")).await;
+    passes(stage, "admin sign change.txt --key-file governor.key").await;
+    passes(stage, "admin submit change.txt").await;
+    fs::remove_file(stage.path("change.txt")).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn governors_supersede_the_verdicts_of_two_required_provers() {
+    let stage = new_stage(PAGE);
+    let _nodes = stage.start_cluster(&[]).await;
+    wait_for_node_keys(&stage).await;
+    let (client, old) = (stage.client("abc"), [add_prover(&stage, "1.key").await, add_prover(&stage, "2.key").await]);
+    passes(&stage, "admin require-provers 2").await;
+    passes(&stage, "key governor.key").await;
+    govern(&stage, "appoint-governors --key-file governor.key --required 1").await;
+    passes(&stage, "trust init").await;
+    let (_desk, batch) = (start_desk(&stage).await, commit_something(&client).await);
+    for ((file, _), verdict) in old.iter().zip([refuted(), Verdict::Inconclusive("timeout".to_owned())]) {
+        attest(&client, file, 1, Verdict::Proved).await;
+        attest(&client, file, batch, verdict).await;
+    }
+    wait_for_conditions(&stage, DESK, &["proof_refuted", "proof_inconclusive"]).await;
+
+    // the old keys are removed before their successors start
+    let new = [key_file(&stage, "3.key").await, key_file(&stage, "4.key").await];
+    govern(&stage, &format!("add-prover {},{}", new[0].1, new[1].1)).await;
+    govern(&stage, &format!("remove-prover {},{}", old[0].1, old[1].1)).await;
+    for ((new, (_, old)), machine) in new.iter().zip(&old).zip(['e', 'f']) {
+        fails(&stage, "verify ledger", "have the required number of trusted provers prove the batch").await;
+        catch_up(&stage, machine, new, &format!("--succeeds {old}")).await;
+    }
+    let audit = passes(&stage, "verify ledger --json").await;
+    assert_eq!([0, 1].map(|index| audit["superseded"][index]["verdict"].clone()), ["REFUTED", "INCONCLUSIVE"]);
+    assert_eq!(audit["superseded"][0]["removed_in_batch"], audit["last_batch"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_key_returns_to_a_batch_that_an_earlier_successor_skipped() {
+    let stage = new_stage(PAGE);
+    let _nodes = stage.start_cluster(&[]).await;
+    let (client, node_keys) = (stage.client("abc"), wait_for_node_keys(&stage).await.join(","));
+    let mut current = add_prover(&stage, "first.key").await;
+    catch_up(&stage, PROVER, &current, "").await;
+    let mut audit = format!("verify ledger --json --cluster venue --node-key {node_keys} --prover-key {}", current.1);
+    for (round, names_predecessor) in [true, false].into_iter().enumerate() {
+        let batch = commit_something(&client).await;
+        attest(&client, &current.0, batch, refuted()).await;
+        // as `--succeeds` did in 0.3.0
+        let skipping = add_prover(&stage, &format!("skipping-{round}.key")).await;
+        attest(&client, &skipping.0, batch + 1, Verdict::Proved).await;
+        passes(&stage, &format!("admin remove-prover {}", current.1)).await;
+        catch_up(&stage, PROVER, &skipping, "").await;
+        current = add_prover(&stage, &format!("new-{round}.key")).await;
+        audit = format!("{audit},{},{}", skipping.1, current.1);
+        fails(&stage, &audit, "To supersede the verdict").await;
+        let flags = if names_predecessor { format!("--succeeds {}", skipping.1) } else { String::new() };
+        catch_up(&stage, PROVER, &current, &flags).await;
+        assert_eq!(passes(&stage, &audit).await["superseded"][round]["first_batch"], batch);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prover_keeps_the_checkpoint_that_its_successor_needs_on_a_pruned_ledger() {
+    let mut stage = new_stage(PAGE);
+    let _nodes = stage.start_cluster(&[]).await;
+    wait_for_node_keys(&stage).await;
+    let (client, old) = (stage.client_of("abc", Duration::from_secs(9)), add_prover(&stage, "old.key").await);
+    passes(&stage, "admin keep-history 10s").await;
+    let prover = spawn_prover(&stage, PROVER, 'a', &old.0, "").ready().await;
+    let mut replay = checker::Replay::genesis(ledger::ClusterId::of_name("venue"), 0, 1);
+    while client.attestations_of(1).await.is_ok() {
+        let batch = commit_something(&client).await;
+        Box::pin(client.replay_up_to(batch, &mut replay, |_| {})).await.unwrap();
+        wait_for_prover(&client, &old.1).await;
+    }
+    passes(&stage, "admin keep-history 1day").await;
+    wait_for_prover(&client, &old.1).await;
+    prover.stop().await;
+    commit_something(&client).await;
+    let batch = commit_something(&client).await;
+    attest_from(&client, replay, &old.0, batch, Verdict::Inconclusive("timeout".to_owned())).await;
+    // each restart writes a checkpoint, and only the newest two are normally kept
+    for _ in 0..4 {
+        commit_something(&client).await;
+        catch_up(&stage, PROVER, &old, "").await;
+    }
+    let prover = spawn_prover(&stage, PROVER, 'a', &old.0, "").ready().await;
+    wait_for_conditions(&stage, PROVER, &["proof_inconclusive"]).await;
+    stage.replacements.push(("BATCH", batch.to_string()));
+    stage.download("curl -fsS http://prover:7680/v1/replay-copy?before=BATCH >replay.copy").await;
+    prover.stop().await;
+
+    let (new, succeeds) = (add_prover(&stage, "new.key").await, format!("--succeeds {}", old.1));
+    let without_checkpoint = spawn_prover(&stage, 'e', 'a', &new.0, &succeeds);
+    let refusal = format!("batch {batch} is unproved, but the ledger retains only");
+    eventually(|| async { fs::read_to_string(stage.path("prover-e.log")).ok()?.find(&refusal) }).await;
+    drop(without_checkpoint);
+    catch_up(&stage, 'e', &new, &format!("{succeeds} --replay-copy {}", stage.path("replay.copy").display())).await;
+    passes(&stage, &format!("admin remove-prover {}", old.1)).await;
+    passes(&stage, "trust init").await;
+    let audit = passes(&stage, "verify ledger --json --replay-copy replay.copy").await;
+    assert!(audit["begins_behind"] == batch - 1 && audit["superseded"][0]["first_batch"] == batch, "{audit}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_audit_counts_only_signed_heads_that_its_replay_confirms() {
+    let stage = new_stage(PAGE);
+    let _nodes = stage.start_cluster(&[]).await;
+    wait_for_node_keys(&stage).await;
+    let client = stage.client("abc");
+    commit_something(&client).await;
+    let genuine = client.position(Consistency::Linearizable).await.unwrap();
+    for head in [genuine, ledger::Head { log_root: ledger::Hash::from_bytes([7; 32]), ..genuine }] {
+        let mut transaction = client.begin().await.unwrap();
+        transaction.issue(asset(&key(1)), key(2).party(), Quantity::new(1));
+        transaction.after_head(&head);
+        let signed = transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
+        assert_eq!(client.submit(&signed).await.is_committed(), head == genuine);
+    }
+    commit_something(&client).await;
+    passes(&stage, "trust init").await;
+    let audit = passes(&stage, "verify ledger --json").await;
+    assert!(audit["client_ordered_transactions"] == 1 && audit["client_ordered_share"] == 0.25, "{audit}");
+}

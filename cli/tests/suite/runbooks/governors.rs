@@ -1,0 +1,260 @@
+//! Tests the runbook of governors, and what its commands refuse.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Output;
+
+use serde_json::{Value, json};
+
+use super::clients::{commit_something, eventually};
+use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
+use super::stage::{LEDGER, Running, Stage, errors, http_get, run, seriatim};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/governors.md");
+const FILES: [&str; 9] =
+    ["ann.key", "bob.key", "cat.key", "dan.key", "appoint.txt", "history.txt", "void.txt", "replace.txt", "rotate.txt"];
+
+/// Runs `seriatim admin` at node a. Words that end in `.txt` or `.key` are files of the stage.
+async fn admin(stage: &Stage, line: &str) -> Output {
+    let is_file = |word: &str| word.ends_with(".txt") || word.ends_with(".key");
+    let word = |word: &str| if is_file(word) { stage.path(word).display().to_string() } else { word.to_owned() };
+    seriatim(format!("admin {line} --endpoint {}", stage.grpc('a')).split(' ').map(word).collect()).await
+}
+
+pub(super) async fn done(stage: &Stage, line: &str) -> String {
+    let output = admin(stage, line).await;
+    assert!(output.status.success(), "{line}: {}", errors(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+async fn refused(stage: &Stage, line: &str, expected: &str) {
+    let output = admin(stage, line).await;
+    assert!(!output.status.success() && errors(&output).contains(expected), "{line}: {}", errors(&output));
+}
+
+async fn shown(stage: &Stage, line: &str) -> Value {
+    serde_json::from_str(&done(stage, &format!("{line} --json")).await).unwrap()
+}
+
+pub(super) async fn sign(stage: &Stage, file: &str, governors: &[&str]) {
+    for governor in governors {
+        done(stage, &format!("sign {file} --key-file {governor}.key")).await;
+    }
+}
+
+pub(super) async fn public_key(stage: &Stage, file: &str) -> String {
+    let printed = run(&["key", stage.path(file).to_str().unwrap()]).await;
+    String::from_utf8(printed.stdout).unwrap().trim().to_owned()
+}
+
+fn get(stage: &Stage, path: &str) -> Value {
+    serde_json::from_slice(&http_get(&stage.hosts[&'a'].http, path).unwrap()).unwrap()
+}
+
+/// Submits a file over HTTP, and returns the whole answer.
+async fn post(stage: &Stage, file: &str) -> String {
+    let body =
+        json!({ "change": shown(stage, &format!("show-change {file}")).await["change"]["canonical"] }).to_string();
+    let mut stream = TcpStream::connect(&stage.hosts[&'a'].http).unwrap();
+    write!(stream, "POST /v1/governance/changes HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+/// Starts a validator, and waits until every node uses it.
+async fn start_validator(stage: &Stage) -> (Running, String) {
+    let key = public_key(stage, "validator.key").await;
+    done(stage, &format!("add-validator {key}")).await;
+    let (host, nodes) = (&stage.hosts[&'v'], ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(","));
+    let file = stage.path("validator.key").display().to_string();
+    let line = format!(
+        "validator --cluster {LEDGER} --key-file {file} --nodes {nodes} --listen {} --http-listen {}",
+        host.grpc, host.http
+    );
+    let validator = stage.start_process("validator", line.split(' ').map(str::to_owned).collect()).await;
+    for node in 'a'..='c' {
+        let is_used = async || stage.own_status(node).await["validators"]["known"][0]["state"] == "healthy";
+        eventually(|| async { is_used().await.then_some(()) }).await;
+    }
+    (validator, key)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change() {
+    let mut stage = Stage::new(PAGE);
+    for file in FILES {
+        stage.replacements.push((file, stage.path(file).display().to_string()));
+    }
+    let [_a, b, _c] = stage.start_cluster(&[]).await;
+    assert!(done(&stage, "status").await.contains("to move others' funds: 1. To increase this, appoint governors"));
+    refused(&stage, "require-certificates 2", "the ledger would stop: node 1 can obtain only 1 of 2").await;
+    let (validator, validator_key) = start_validator(&stage).await;
+    let load = BackgroundLoad::start(stage.client("abc"));
+    load.wait_for_progress().await;
+
+    appoint(&mut stage, &validator_key).await;
+    load.wait_for_progress().await;
+    change_a_setting(&mut stage, &validator_key).await;
+    drop(b);
+    let _b = replace_a_node(&mut stage).await;
+    load.wait_for_progress().await;
+    replace_a_governor(&mut stage).await;
+
+    let outcomes = load.stop().await;
+    assert_outcomes_unchanged(&stage.client("abc"), &outcomes).await;
+    assert_same_ledger(&stage, "abc").await;
+    assert!(!done(&stage, "status").await.contains("certificates, so it cannot settle"));
+    drop(validator);
+    let warning = "WARNING: node 1 can obtain only 1 of 2 required validator certificates";
+    eventually(|| async { done(&stage, "status").await.contains(warning).then_some(()) }).await;
+    stage.all_ran();
+}
+
+async fn appoint(stage: &mut Stage, validator_key: &str) {
+    for (name, placeholder) in [("ann", "ANN-KEY"), ("bob", "BOB-KEY"), ("cat", "CAT-KEY")] {
+        let key = stage.run_ok(&format!("seriatim key {name}.key")).await;
+        stage.replacements.push((placeholder, key.trim().to_owned()));
+    }
+    refused(stage, "keep-history 1day --prepare early.txt", "this ledger has no governors").await;
+    let two = "appoint-governors --key-file ann.key --key-file bob.key";
+    refused(stage, &format!("{two} --required 3 --prepare early.txt"), "3 of 2 governors").await;
+    refused(
+        stage,
+        &format!("{two} {validator_key} --required 2 --prepare early.txt"),
+        "a governor cannot share the key",
+    )
+    .await;
+    refused(stage, &format!("{two} --required 2"), "--prepare <FILE>").await;
+    let key = fs::read(stage.path("ann.key")).unwrap();
+    refused(stage, &format!("{two} --required 2 --prepare ann.key"), "not a change file").await;
+    assert!(fs::read(stage.path("ann.key")).unwrap() == key && !stage.path("early.txt").exists());
+
+    // every step twice
+    for line in [
+        "seriatim admin appoint-governors ANN-KEY,BOB-KEY,CAT-KEY --required 2 --prepare appoint.txt --endpoint a:7400",
+        "seriatim admin require-certificates 2 --prepare appoint.txt --endpoint a:7400",
+        "seriatim admin sign appoint.txt --key-file ann.key",
+    ] {
+        assert_eq!(stage.run_ok(line).await, stage.run_ok(line).await);
+    }
+    let words = stage.run_ok("seriatim admin show-change appoint.txt").await;
+    for part in ["sets the required certificates from 1 to 2", "funds: 2 (before: 1)", "Still to sign: 1 of"] {
+        assert!(words.contains(part), "{words}");
+    }
+    refused(stage, "submit appoint.txt", "Still to sign: 1 of").await;
+    refused(stage, "keep-history 1day --prepare appoint.txt", "is already signed").await;
+    refused(stage, "sign appoint.txt --key-file validator.key", "is not a governor").await;
+    let text = fs::read_to_string(stage.path("appoint.txt")).unwrap();
+    fs::write(stage.path("edited.txt"), text.replace("from 1 to 2", "from 1 to 3")).unwrap();
+    refused(stage, "sign edited.txt --key-file bob.key", "the file was altered").await;
+    fs::write(stage.path("appoint.txt"), text.replace('\n', "\r\n")).unwrap();
+    stage.run_ok("seriatim admin sign appoint.txt --key-file bob.key").await;
+    assert!(post(stage, "appoint.txt").await.contains("only an operator can appoint"));
+    for _ in 0..2 {
+        let printed = stage.run_ok("seriatim admin submit appoint.txt --endpoint a:7400").await;
+        assert_eq!(printed, "governance change 1 is in effect\n");
+    }
+    let status = stage.run_ok("seriatim admin status --endpoint a:7400").await;
+    assert!(
+        status.contains("to move others' funds: 2\n") && status.contains("governors: 3 keys, 2 must sign"),
+        "{status}"
+    );
+    let metrics = String::from_utf8(http_get(&stage.hosts[&'a'].http, "/metrics").unwrap()).unwrap();
+    let has = |name: &str, value: &str| metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value));
+    assert!(has("seriatim_stolen_keys_needed", " 2") && has("seriatim_restore_awaits_governors", " 0"));
+}
+
+async fn change_a_setting(stage: &mut Stage, validator_key: &str) {
+    // as deployments do at every start
+    assert_eq!(done(stage, &format!("add-validator {validator_key}")).await, "nothing to change\n");
+    done(stage, &format!("join 3 {}", stage.grpc('c'))).await;
+    for (line, why) in [
+        ("keep-history 30days", "--prepare FILE"),
+        ("remove 3", "--prepare FILE"),
+        ("require-certificates 2 --prepare no.txt", "would have no effect"),
+        ("require-certificates 3 --prepare no.txt", "the ledger would stop"),
+        (&format!("remove-validator {validator_key} --prepare no.txt"), "the ledger would stop"),
+        ("approve-restore --prepare no.txt", "no restore is awaiting"),
+        ("keep-history 30days --prepare appoint.txt", "contains an earlier change"),
+    ] {
+        refused(stage, line, why).await;
+    }
+    done(stage, "require-certificates 3 --prepare stop.txt --allow-stop").await;
+    sign(stage, "stop.txt", &["ann", "bob"]).await;
+    refused(stage, "submit stop.txt", "the ledger would stop").await;
+    stage.run_ok("seriatim admin void-changes --prepare void.txt --endpoint a:7400").await;
+    sign(stage, "void.txt", &["bob", "cat"]).await;
+    done(stage, "submit void.txt").await;
+    refused(stage, "submit stop.txt --allow-stop", "was prepared in epoch").await;
+
+    stage.run_ok("seriatim admin keep-history 30days --prepare history.txt --endpoint a:7400").await;
+    refused(stage, "keep-references 400days --prepare history.txt", "--allow-repeats").await;
+    done(stage, "keep-references 400days --allow-repeats --prepare history.txt").await;
+    assert!(done(stage, "sign history.txt --key-file cat.key").await.contains("more than 400 days is PAID AGAIN"));
+    assert!(post(stage, "history.txt").await.contains("1 of the governors have signed"));
+    sign(stage, "history.txt", &["ann"]).await;
+    assert!(post(stage, "history.txt").await.contains("governance change 3 is in effect"));
+    assert_eq!(get(stage, "/v1/governance")["settings"]["keep_history_ms"], 30 * 86_400_000_u64);
+    let page = get(stage, "/v1/governance/changes?from=3");
+    assert_eq!(page["changes"][0]["effects"][0], "keeps history for 30 days instead of for ever");
+    assert!(page["next"].is_null(), "{page}");
+}
+
+async fn replace_a_node(stage: &mut Stage) -> Running {
+    let lost_key = public_key(stage, "b/node.key").await;
+    fs::remove_dir_all(&stage.hosts[&'b'].data).unwrap();
+    let node = stage.spawn_line(
+        'b',
+        "seriatim node --governed --cluster venue --id 4 --members 1=a:7400,2=b:7400,3=c:7400 --advertise b:7400 --data-dir \
+         /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480",
+    );
+    let words =
+        stage.retry("seriatim admin replace-node 2 4 b:7400 --prepare replace.txt --endpoint a:7400,c:7400").await;
+    let new_key = public_key(stage, "b/node.key").await;
+    assert!(words.contains(&format!("admits node 4 with key {new_key}")), "{words}");
+    assert!(words.contains(&format!("removes validator {lost_key}")), "{words}");
+    let (b, other) = (stage.grpc('b'), public_key(stage, "other.key").await);
+    refused(stage, &format!("join 4 {b} --node-key {other} --prepare no.txt"), &format!("has the key {new_key}")).await;
+    refused(stage, &format!("join 5 {b} --prepare no.txt"), "found node 4 of the ledger \"venue\"").await;
+    refused(stage, &format!("join 4 {b}"), "--prepare FILE").await;
+
+    stage.run_ok("seriatim admin sign replace.txt --key-file ann.key").await;
+    stage.run_ok("seriatim admin sign replace.txt --key-file cat.key").await;
+    let printed = stage.run_ok("seriatim admin submit replace.txt --endpoint a:7400,c:7400").await;
+    assert!(printed.ends_with("  seriatim admin remove 2\n  seriatim admin join 4 HOST:PORT\n"), "{printed}");
+    eventually(|| async { done(stage, "status").await.contains("the cluster membership differs").then_some(()) }).await;
+    stage.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
+    stage.run_ok("seriatim admin join 4 b:7400 --endpoint a:7400,c:7400").await;
+    stage.wait_for_voters('a', &[1, 3, 4]).await;
+    stage.ready('b').await;
+    assert_eq!(shown(stage, "status").await["member_steps"], json!([]));
+    let again = format!("join 2 {} --node-key {other} --prepare no.txt", stage.grpc('b'));
+    refused(stage, &again, "node id 2 has been used").await;
+    node
+}
+
+async fn replace_a_governor(stage: &mut Stage) {
+    let key = stage.run_ok("seriatim key dan.key").await;
+    stage.replacements.push(("DAN-KEY", key.trim().to_owned()));
+    stage.run_ok("seriatim admin replace-governor CAT-KEY DAN-KEY --prepare rotate.txt --endpoint a:7400").await;
+    sign(stage, "rotate.txt", &["ann", "cat"]).await;
+    refused(stage, "submit rotate.txt", "to prove that they hold their keys").await;
+    sign(stage, "rotate.txt", &["dan"]).await;
+    done(stage, "submit rotate.txt").await;
+    done(stage, "void-changes --prepare later.txt").await;
+    refused(stage, "sign later.txt --key-file cat.key", "is not a governor").await;
+    assert_eq!(shown(stage, "status").await["governance"]["changes"], 5);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_name_each_other_as_validators_give_two_certificates() {
+    let stage = Stage::new(PAGE);
+    let all = ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(",");
+    let _nodes = stage.start_cluster(&["--validators", &all]).await;
+    done(&stage, "require-certificates 2").await;
+    for node in ["a", "b", "c"] {
+        commit_something(&stage.client(node)).await;
+    }
+}

@@ -1,0 +1,384 @@
+//! Tests the runbook of members: nodes are killed while the cluster forms, grows, shrinks and recovers.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Output, Stdio};
+use std::time::Duration;
+
+use client::Client;
+use ledger::identifier::tagged_hash;
+use proto::wire;
+use proto::wire::admin_client::AdminClient;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::clients::{asset, commit_something, eventually, in_time, issue, key};
+use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
+use super::stage::{Running, Stage, errors, run};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/members.md");
+/// A small log is purged early, so that new nodes need a snapshot.
+const SHORT_LOG: [&str; 2] = ["--log-bytes-max", "500000"];
+
+/// The health that a node reports; empty if it does not answer.
+async fn health(stage: &Stage, letter: char) -> String {
+    let printed = run(&["health", "ready", "--http", &stage.hosts[&letter].http]).await;
+    String::from_utf8(printed.stdout).unwrap()
+}
+
+fn first_node_command(number: usize) -> String {
+    format!(
+        "seriatim node --initialize --cluster venue --id {number} --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \
+         /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480"
+    )
+}
+
+fn later_node_command(number: usize, host: char) -> String {
+    format!(
+        "seriatim node --cluster venue --id {number} --members 1=a:7400,2=b:7400,3=c:7400 --advertise {host}:7400 \
+         --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480"
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
+    let mut stage = Stage::new(PAGE);
+    let mut nodes: BTreeMap<char, Running> = ('a'..='c')
+        .zip(1..)
+        .map(|(host, number)| (host, stage.spawn_line(host, &first_node_command(number))))
+        .collect();
+    for host in 'a'..='c' {
+        stage.run_ok_on(host, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
+    }
+    let status = stage.status('a').await;
+    assert!(status["members"].as_array().unwrap().iter().all(|member| member["key"].is_string()), "{status}");
+    let members = stage.run_ok("seriatim admin members --endpoint a:7400").await;
+    assert_eq!(members.lines().count(), 1 + 3, "{members}");
+    let load = BackgroundLoad::start(stage.client("abc"));
+    load.wait_for_progress().await;
+
+    // the cluster grows from three nodes to five
+    nodes.insert('d', stage.spawn_line('d', &later_node_command(4, 'd')));
+    let printed = stage.run_ok("seriatim admin join 4 d:7400 --endpoint a:7400,b:7400,c:7400").await;
+    assert_eq!(printed, "node 4 votes\n");
+    nodes.insert('e', stage.spawn_line('e', &later_node_command(5, 'e')));
+    stage.run_ok("seriatim admin add-learner 5 e:7400 --endpoint a:7400,b:7400,c:7400").await;
+    eventually(|| async { (health(&stage, 'e').await == "learner\n").then_some(()) }).await;
+    stage.retry_until("seriatim admin status --endpoint a:7400", |shown| shown.contains("learner")).await;
+    stage.retry("seriatim admin promote 5 --endpoint a:7400,b:7400,c:7400").await;
+    stage.ready('e').await;
+    load.wait_for_progress().await;
+
+    let lost = lose_a_disk(&mut stage, &mut nodes, &load).await;
+    start_on_old_disk(&stage, &lost, &load).await;
+
+    let printed = stage.run_ok("seriatim admin remove 5 --endpoint a:7400,b:7400,c:7400").await;
+    assert!(
+        printed.contains("no longer a member") && printed.contains("no longer certifies transactions"),
+        "{printed}"
+    );
+    assert_eq!(nodes.remove(&'e').unwrap().ended().await, Some(0));
+    // used numbers are refused: that of a removed node, and that of a node whose disk was lost
+    for number in ["5", "2"] {
+        let refused = run(&["admin", "add-learner", number, "f:7400", "--endpoint", stage.grpc('a')]).await;
+        assert!(errors(&refused).contains("choose an id that was never used"), "{}", errors(&refused));
+    }
+    stage.wait_for_voters('a', &[1, 3, 4, 6]).await;
+    load.wait_for_progress().await;
+    let outcomes = load.stop().await;
+    assert_outcomes_unchanged(&stage.client("abcd"), &outcomes).await;
+    assert_same_ledger(&stage, "abcd").await;
+    stage.all_ran();
+}
+
+/// Removes node 2's disk and replaces the node as the page says. Returns the path of the old disk.
+async fn lose_a_disk(stage: &mut Stage, nodes: &mut BTreeMap<char, Running>, load: &BackgroundLoad) -> String {
+    // killed under load
+    drop(nodes.remove(&'b'));
+    let lost = stage.path("lost");
+    fs::rename(&stage.hosts[&'b'].data, &lost).unwrap();
+    let refused = stage.run_on('b', &first_node_command(2)).await;
+    assert_eq!(refused.status.code(), Some(1), "{}", errors(&refused));
+    assert!(errors(&refused).contains("its disk was lost"), "{}", errors(&refused));
+    load.wait_for_progress().await;
+    stage.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
+    nodes.insert('b', stage.spawn_line('b', &later_node_command(6, 'b')));
+    let printed = stage.run_ok("seriatim admin join 6 b:7400 --endpoint a:7400,c:7400").await;
+    assert_eq!(printed, "node 6 votes\n");
+    stage.ready('b').await;
+    load.wait_for_progress().await;
+    lost.display().to_string()
+}
+
+/// The replaced node returns with its old data at another address.
+async fn start_on_old_disk(stage: &Stage, lost: &str, load: &BackgroundLoad) {
+    let term = async || stage.status('a').await["term"].as_u64().unwrap();
+    let before = term().await;
+    let place = &stage.hosts[&'f'];
+    let arguments = [
+        ["node", "--cluster", super::stage::LEDGER].as_slice(),
+        &["--id", "2", "--data-dir", lost, "--listen", &place.grpc, "--http-listen", &place.http],
+    ];
+    let old = stage.spawn("old", arguments.concat().into_iter().map(str::to_owned).collect());
+    assert_eq!(old.ended().await, Some(0));
+    assert!(fs::read_to_string(stage.path("old.log")).unwrap().contains("node 2 was removed from the cluster"));
+    load.wait_for_progress().await;
+    assert_eq!(term().await, before, "it deposed somebody");
+    assert!(!stage.voters('a').await.contains(&2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
+    let stage = Stage::new(PAGE);
+    // all nodes are killed twice: once when the first has begun to write, and once when it takes part
+    let start = || (1..=3).map(|number| stage.spawn_first(number, &[])).collect::<Vec<Running>>();
+    let nodes = start();
+    let log = stage.hosts[&'a'].data.join("log");
+    eventually(|| async { log.exists().then_some(()) }).await;
+    drop(nodes);
+    let nodes = start();
+    let place = &stage.hosts[&'a'].http;
+    let started = || async { run(&["health", "startup", "--http", place]).await.status.success().then_some(()) };
+    eventually(started).await;
+    drop(nodes);
+    let nodes = stage.start_cluster(&[]).await;
+    // as the page says for an interrupted first start
+    super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
+    for letter in "abc".chars() {
+        eventually(|| async { stage.own_status(letter).await["incarnation"].as_str().map(drop) }).await;
+        stage.ready(letter).await;
+        stage.wait_for_voters(letter, &[1, 2, 3]).await;
+    }
+    let mut outcomes = Vec::new();
+    for letter in "abc".chars() {
+        let own = stage.client(&letter.to_string());
+        outcomes.push(commit_with_retries(&own, issue(&own, &key(1), key(2).party(), 1).await).await);
+    }
+    assert_same_ledger(&stage, "abc").await;
+    drop(nodes);
+    // all nodes start again with the same commands
+    let _nodes = stage.start_cluster(&[]).await;
+    assert_outcomes_unchanged(&stage.client("abc"), &outcomes).await;
+    assert_same_ledger(&stage, "abc").await;
+}
+
+/// Fills the ledger and the log with some megabytes. All owners differ, because repeated content would be compressed.
+async fn fill(client: &Client) {
+    for round in 0_u64..60 {
+        let mut transaction = client.begin().await.unwrap();
+        for number in 0_u64..500 {
+            let holder = tagged_hash(b"seriatim filling", &[&round.to_le_bytes(), &number.to_le_bytes()]);
+            transaction.issue(asset(&key(1)), ledger::Party::from_bytes(holder), ledger::Quantity::new(1));
+        }
+        let filling = transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
+        let _committed = commit_with_retries(client, filling).await;
+    }
+}
+
+/// A running `admin join`, with its output line by line.
+struct Joining {
+    process: Child,
+    stderr: BufReader<std::process::ChildStderr>,
+}
+
+impl Joining {
+    fn start(stage: &Stage, number: &str, host: char, endpoints: &str) -> Self {
+        let endpoints: Vec<&str> = endpoints.chars().map(|letter| stage.grpc(letter)).collect();
+        let arguments = ["admin", "join", number, stage.grpc(host), "--endpoint", &endpoints.join(",")];
+        let mut command = stage.command(arguments.map(str::to_owned).to_vec());
+        let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let stderr = BufReader::new(process.stderr.take().unwrap());
+        Self { process, stderr }
+    }
+
+    /// Waits until the command reports that the node was added.
+    async fn added(mut self) -> Self {
+        let read = spawn_blocking(move || {
+            let mut line = String::new();
+            self.stderr.read_line(&mut line).unwrap();
+            assert!(line.contains("it votes once it is promoted"), "{line}");
+            self
+        });
+        in_time(read).await.unwrap()
+    }
+
+    /// Waits until the command ends, and reads the rest of its output.
+    async fn ended(self) -> Output {
+        let Self { mut process, stderr } = self;
+        let ended = spawn_blocking(move || {
+            process.stderr = Some(stderr.into_inner());
+            process.wait_with_output().unwrap()
+        });
+        in_time(ended).await.unwrap()
+    }
+}
+
+/// Whether a node is receiving a snapshot, or was when it was killed.
+fn receives_a_snapshot(data: &Path) -> bool {
+    let is_partial =
+        |entry: fs::DirEntry| entry.path().is_dir() && entry.file_name().to_string_lossy().ends_with(".partial");
+    fs::read_dir(data.join("ledger")).is_ok_and(|mut entries| entries.any(|entry| entry.is_ok_and(is_partial)))
+}
+
+/// Kills a node as soon as it receives a snapshot.
+fn kill_during_snapshot(data: PathBuf, node: Running) -> JoinHandle<()> {
+    spawn_blocking(move || {
+        while !receives_a_snapshot(&data) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        drop(node);
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
+    let stage = Stage::new(PAGE);
+    let _first = stage.start_cluster(&SHORT_LOG).await;
+    stage.wait_for_leader("abc").await;
+    let client = stage.client("abc");
+    fill(&client).await;
+    for letter in "abc".chars() {
+        eventually(|| async { stage.status(letter).await["purged_index"].as_u64().filter(|index| *index > 0) }).await;
+    }
+    let load = BackgroundLoad::start(client.clone());
+    load.wait_for_progress().await;
+
+    let data = stage.hosts[&'d'].data.clone();
+    let killed = kill_during_snapshot(data.clone(), stage.spawn_node('d', 4, &["node"]));
+    let joining = Joining::start(&stage, "4", 'd', "abc").added().await;
+    in_time(killed).await.unwrap();
+    assert!(receives_a_snapshot(&data), "it was killed in the middle");
+    assert!(!stage.voters('a').await.contains(&4), "it had not caught up");
+    load.wait_for_progress().await;
+    let _learner = stage.spawn_node('d', 4, &["node"]);
+    let joined = joining.ended().await;
+    assert!(joined.status.success(), "{}", errors(&joined));
+    stage.ready('d').await;
+    stage.wait_for_voters('a', &[1, 2, 3, 4]).await;
+    let outcomes = load.stop().await;
+    assert_outcomes_unchanged(&stage.client("d"), &outcomes).await;
+    assert_same_ledger(&stage, "abcd").await;
+}
+
+/// Polls without pause until a node lists another one as a voter, whether that is committed or not.
+async fn wait_until_listed_as_voter(stage: &Stage, letter: char, node: u64) {
+    let admin = AdminClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
+    let looking = async {
+        loop {
+            let status = admin.clone().get_status(wire::GetStatusRequest {}).await.unwrap().into_inner();
+            if status.members.iter().any(|member| member.node == node && member.voter) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    in_time(looking).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_killed_during_a_promotion_leaves_it_to_the_next_one() {
+    let stage = Stage::with_quick_elections(PAGE);
+    let mut nodes: Vec<(char, usize, Running)> =
+        "abc".chars().zip(1..).map(|(letter, number)| (letter, number, stage.spawn_first(number, &[]))).collect();
+    stage.wait_for_leader("abc").await;
+    let load = BackgroundLoad::start(stage.client("abc"));
+    load.wait_for_progress().await;
+    for (number, host, letters) in [(4, 'd', "abc"), (5, 'e', "abcd")] {
+        let leader = stage.wait_for_leader(letters).await;
+        nodes.push((host, number, stage.spawn_node(host, number, &["node"])));
+        let joining = Joining::start(&stage, &number.to_string(), host, letters).added().await;
+        if number == 5 {
+            // the first leader is killed immediately, the second one during the change or right after it
+            wait_until_listed_as_voter(&stage, leader, 5).await;
+        }
+        let position = nodes.iter().position(|(letter, _, _)| *letter == leader).unwrap();
+        let (_, killed, process) = nodes.remove(position);
+        drop(process);
+        let joined = joining.ended().await;
+        assert!(joined.status.success(), "{}", errors(&joined));
+        load.wait_for_progress().await;
+        let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
+        nodes.push((leader, killed, stage.spawn_node(leader, killed, arguments)));
+        for letter in letters.chars().chain([host]) {
+            stage.ready(letter).await;
+        }
+        let expected: Vec<u64> = (1..=u64::try_from(number).unwrap()).collect();
+        for letter in letters.chars().chain([host]) {
+            stage.wait_for_voters(letter, &expected).await;
+        }
+    }
+    let outcomes = load.stop().await;
+    assert_outcomes_unchanged(&stage.client("abcde"), &outcomes).await;
+    commit_something(&stage.client("e")).await;
+    assert_same_ledger(&stage, "abcde").await;
+}
+
+/// The index of the last entry in a node's log.
+async fn last_log_index(stage: &Stage, letter: char) -> u64 {
+    let mut admin = AdminClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
+    in_time(admin.get_status(wire::GetStatusRequest {})).await.unwrap().into_inner().last_log_index
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
+    let stage = Stage::new(PAGE);
+    let mut nodes: BTreeMap<char, (usize, Running)> =
+        "abc".chars().zip(1..).map(|(letter, number)| (letter, (number, stage.spawn_first(number, &[])))).collect();
+    stage.wait_for_leader("abc").await;
+    nodes.insert('d', (4, stage.spawn_node('d', 4, &["node"])));
+    let joined = Joining::start(&stage, "4", 'd', "abc").ended().await;
+    assert!(joined.status.success(), "{}", errors(&joined));
+    let leader = stage.wait_for_leader("abcd").await;
+    let load = BackgroundLoad::start(stage.client("abcd"));
+    load.wait_for_progress().await;
+    // no transactions are submitted now, so the next entry in the leader's log is the change
+    let mut outcomes = load.stop().await;
+    let others: Vec<char> = nodes.keys().copied().filter(|letter| *letter != leader).collect();
+    let [leaves, stay @ ..] = others.as_slice() else { panic!("{others:?}") };
+    let number = nodes[leaves].0.to_string();
+    let before = last_log_index(&stage, leader).await;
+
+    // with two of four voters nothing can be committed, so the command cannot end
+    stay.iter().for_each(|letter| nodes[letter].1.pause());
+    let everywhere = "abcd".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
+    let (at_the_leader, removed) = (stage.grpc(leader).to_owned(), number.clone());
+    let removing = tokio::spawn(async move { run(&["admin", "remove", &removed, "--endpoint", &at_the_leader]).await });
+    eventually(|| async { (last_log_index(&stage, leader).await > before).then_some(()) }).await;
+    assert!(!removing.is_finished(), "the leader is killed in the middle");
+    let (killed, process) = nodes.remove(&leader).unwrap();
+    drop(process);
+    stay.iter().for_each(|letter| nodes[letter].1.resume());
+    let ended = removing.await.unwrap();
+    assert!(!ended.status.success(), "whoever was asked is dead");
+    let again = ["admin", "remove", &number, "--endpoint", &everywhere];
+    eventually(|| async { run(&again).await.status.success().then_some(()) }).await;
+    let load = BackgroundLoad::start(stage.client(&stay.iter().collect::<String>()));
+    load.wait_for_progress().await;
+    drop(nodes.remove(leaves));
+
+    let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
+    nodes.insert(leader, (killed, stage.spawn_node(leader, killed, arguments)));
+    let expected: Vec<u64> = nodes.values().map(|(number, _)| u64::try_from(*number).unwrap()).collect();
+    let left: String = nodes.keys().collect();
+    for letter in left.chars() {
+        stage.ready(letter).await;
+        stage.wait_for_voters(letter, &expected).await;
+    }
+    load.wait_for_progress().await;
+    outcomes.extend(load.stop().await);
+    assert_outcomes_unchanged(&stage.client(&left), &outcomes).await;
+    assert_same_ledger(&stage, &left).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_admission_of_a_validator_waits_for_a_cluster_that_starts_late() {
+    let stage = Stage::new(PAGE);
+    let key = client::Key::from_seed([7; 32]).party().to_string();
+    let arguments = ["admin", "add-validator", &key, "--patience", "2min", "--endpoint", stage.grpc('a')];
+    let _admission = stage.spawn("admission", super::roles::owned(&arguments));
+    let prints = |text| std::future::ready(fs::read_to_string(stage.path("admission.log")).unwrap().find::<&str>(text));
+    eventually(|| prints("waiting: ")).await;
+    let _nodes = stage.start_cluster(&[]).await;
+    eventually(|| prints("1 added")).await;
+}

@@ -1,0 +1,74 @@
+//! Checks that every command of a runbook is run by a test.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::stage::{commands_of, sections_of};
+
+const HERE: &str = "tests/suite/runbooks";
+const PAGES: &str = "../docs/runbooks";
+
+/// The files in a folder with this extension, and their content.
+fn files(folder: &str, ending: &str) -> Vec<(PathBuf, String)> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let paths = paths.filter(|path| path.extension().is_some_and(|extension| extension == ending));
+    paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
+}
+
+fn name(path: &Path) -> &str {
+    path.file_name().unwrap().to_str().unwrap()
+}
+
+/// Whether a test includes a page, and requires that every command of this section ran.
+fn runs_section(source: &str, page: &str, title: &str) -> bool {
+    let has_line = |wanted: &str| source.lines().any(|line| line == wanted);
+    let mut lists = source.split("\nconst ").filter_map(|constant| constant.split(';').next()?.split_once(':'));
+    let is_listed = lists.any(|(name, titles)| {
+        has_line(&format!("    stage.all_ran_in({name});")) && titles.contains(&format!("\"{title}\""))
+    });
+    source.contains(&format!("const PAGE: &str = include_str!(\"../../../../docs/runbooks/{page}\");"))
+        && (has_line("    stage.all_ran();") || is_listed)
+}
+
+#[test]
+fn every_section_has_a_test_that_runs_all_of_its_commands() {
+    let (pages, mut sources) = (files(PAGES, "md"), files(HERE, "rs"));
+    let parts = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(HERE).with_extension("rs")).unwrap();
+    // a file that is no module is never run
+    sources.retain(|(path, _)| parts.lines().any(|line| line == format!("mod {};", name(path).replace(".rs", ""))));
+    for (path, page) in &pages {
+        assert!(!commands_of(page).is_empty(), "{} has no commands", name(path));
+        for (title, _) in sections_of(page).filter(|(_, text)| !commands_of(text).is_empty()) {
+            let is_run = sources.iter().any(|(_, source)| runs_section(source, name(path), title));
+            assert!(is_run, "no test runs \"{title}\" of {}", name(path));
+        }
+    }
+    assert!(!pages.is_empty(), "the pages are elsewhere");
+}
+
+#[test]
+fn no_test_of_a_page_is_ignored() {
+    for (path, source) in files(HERE, "rs") {
+        let ignored = source.lines().find(|line| line.trim().starts_with("#[ignore"));
+        assert_eq!(ignored, None, "{}", name(&path));
+    }
+}
+
+/// Commands must be in code blocks of a kind that the tests read.
+#[test]
+fn every_command_of_a_page_is_in_a_shell_block() {
+    for (path, page) in files(PAGES, "md") {
+        let page_name = name(&path);
+        for fence in page.lines().filter(|line| line.trim_start().starts_with("```")) {
+            assert!(["```sh", "```"].contains(&fence), "{page_name}: {fence}");
+        }
+        assert_eq!(page.lines().filter(|line| line.starts_with("```")).count() % 2, 0, "{page_name}: an open fence");
+        let commands = commands_of(&page);
+        for command in &commands {
+            assert!(command.starts_with("seriatim ") || command.starts_with("curl -fsS "), "{page_name}: {command}");
+        }
+        let outside = page.lines().filter(|line| line.starts_with("seriatim ") && !commands.contains(line));
+        assert_eq!(outside.collect::<Vec<_>>(), Vec::<&str>::new(), "{page_name}");
+    }
+}

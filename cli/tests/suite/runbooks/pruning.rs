@@ -1,0 +1,326 @@
+//! Tests the runbook of pruning: history is pruned under load, while one node after another is killed.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::{Client, Consistency, ProblemKind, SignedTransaction};
+use futures::StreamExt;
+use proto::convert::{Decision, SubmissionResult};
+use proto::wire;
+use proto::wire::ledger_client::LedgerClient;
+use tokio::task::JoinHandle;
+
+use super::clients::{asset, eventually, in_time, issue, key};
+use super::load::{Acknowledged, assert_outcomes_unchanged, assert_same_ledger, total_held};
+use super::pace::Pace;
+use super::roles::{FIRST, attested, key_file, prover, run_ok, wait_for_node_keys};
+use super::stage::{LEDGER, Running, Stage, errors, run};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/pruning.md");
+const SECTIONS: &[&str] =
+    &["Set the retention period", "References", "Effects on clients", "Audits and provers", "Backups"];
+const WAITING_SECTIONS: &[&str] = &["Pruning waits for provers"];
+/// Used in place of the page's 30 days.
+const KEPT: &str = "20s";
+/// The validity of transactions: shorter than history is kept, and longer than an election takes.
+const VALIDITY: Duration = Duration::from_secs(15);
+
+/// Submits one transaction after another. One that expires while a node is down has no effect, and is not sent again.
+struct IssueLoad {
+    reported: Arc<Mutex<IssueResults>>,
+    pace: Pace,
+    task: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct IssueResults {
+    committed: Acknowledged,
+    unknown: usize,
+}
+
+impl IssueLoad {
+    fn start(client: Client) -> Self {
+        let reported = Arc::<Mutex<IssueResults>>::default();
+        let kept = Arc::clone(&reported);
+        let pace = Pace::default();
+        let paced = pace.clone();
+        let task = tokio::spawn(async move {
+            loop {
+                paced.tick().await;
+                let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+                let outcome = client.submit(&transaction).await;
+                let mut reported = kept.lock().unwrap();
+                if outcome.is_committed() {
+                    reported.committed.push((transaction, outcome));
+                } else if matches!(outcome, client::Outcome::Unknown { .. }) {
+                    reported.unknown += 1;
+                }
+            }
+        });
+        Self { reported, pace, task }
+    }
+
+    async fn wait_for_progress(&self) {
+        let count = || self.reported.lock().unwrap().committed.len();
+        self.pace.wait_for_progress(5, count).await;
+    }
+
+    /// Stops the submissions. The transaction that is pending then may or may not be committed.
+    async fn stop(self) -> IssueResults {
+        self.task.abort();
+        drop(self.task.await);
+        let mut reported = std::mem::take(&mut *self.reported.lock().unwrap());
+        reported.unknown += 1;
+        reported
+    }
+}
+
+/// The first batch of a node's history.
+async fn earliest(stage: &Stage, letter: char) -> u64 {
+    stage.status(letter).await["earliest_batch"].as_u64().unwrap()
+}
+
+/// The first batch that a node retains for provers.
+async fn earliest_evidence(stage: &Stage, letter: char) -> u64 {
+    stage.status(letter).await["earliest_evidence_batch"].as_u64().unwrap()
+}
+
+async fn wait_until_pruned(stage: &Stage, letter: char, batch: u64) -> u64 {
+    eventually(|| async { Some(earliest(stage, letter).await).filter(|earliest| *earliest > batch) }).await
+}
+
+/// Asks a node for the first batch, which must be refused. Returns the earliest batch that it offers.
+async fn refusal(stage: &Stage, letter: char) -> u64 {
+    let reported = match in_time(stage.client(&letter.to_string()).evidence(1)).await {
+        Ok(mut evidence) => in_time(evidence.next()).await.unwrap().unwrap_err(),
+        Err(problem) => problem,
+    };
+    assert_eq!(reported.kind, ProblemKind::PositionUnavailable, "{reported}");
+    assert_eq!(reported.kind.entry().code, 308);
+    reported.earliest_batch.unwrap()
+}
+
+/// The decision that a node returns for a transaction that is sent again.
+async fn decision(stage: &Stage, letter: char, transaction: &SignedTransaction) -> Decision {
+    let mut ledger = LedgerClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
+    let submission = wire::Submission { tag: 1, transactions: vec![transaction.bytes().clone()] };
+    let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
+    let answered = in_time(ledger.submit(request)).await.unwrap().into_inner();
+    SubmissionResult::try_from(&answered.results[0]).unwrap().answers.unwrap().remove(0).decision
+}
+
+/// Kills each node while its history is being pruned, the leader first. When it returns, the ledger has pruned more.
+async fn kill_each_during_pruning(stage: &Stage, issuing: &IssueLoad, nodes: &mut BTreeMap<char, Running>) {
+    let leader = stage.wait_for_leader(FIRST).await;
+    let others = FIRST.chars().filter(|letter| *letter != leader);
+    for letter in [leader].into_iter().chain(others) {
+        let before = earliest(stage, letter).await;
+        let moved = wait_until_pruned(stage, letter, before).await;
+        drop(nodes.remove(&letter).unwrap());
+        let mut pruned = moved;
+        for other in nodes.keys() {
+            pruned = wait_until_pruned(stage, *other, moved).await;
+        }
+        issuing.wait_for_progress().await;
+        nodes.insert(letter, stage.start_first(FIRST.find(letter).unwrap() + 1).await);
+        wait_until_pruned(stage, letter, pruned).await;
+    }
+}
+
+/// Every node refuses readers of the first batch, and names the earliest one that is available.
+async fn check_pruned_reads_are_refused(stage: &mut Stage) {
+    for letter in FIRST.chars() {
+        eventually(|| async { (earliest_evidence(stage, letter).await > 1).then_some(()) }).await;
+    }
+    let refused = stage.run_on('d', "seriatim proof show 1 --cluster venue --endpoint a:7400").await;
+    assert_eq!(refused.status.code(), Some(1));
+    let why = errors(&refused);
+    assert!(why.contains("308 PositionUnavailable: the earliest retained batch is "), "{why}");
+    for letter in FIRST.chars() {
+        let before = earliest_evidence(stage, letter).await;
+        let reported = refusal(stage, letter).await;
+        let after = earliest(stage, letter).await;
+        assert!(before > 1 && (before..=after).contains(&reported), "{letter}: {before}, {reported}, {after}");
+    }
+    let explained = stage.run_ok("seriatim explain 308").await;
+    assert!(explained.starts_with("308 PositionUnavailable"), "{explained}");
+}
+
+/// A verification needs a copy of a prover's replay, because the first batches are missing.
+async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key: &str) {
+    let without = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", stage.grpc('a'), "--node-key", node_keys];
+    let refused = run(&[&without[..], &["--prover-key", prover_key]].concat()).await;
+    let why = errors(&refused);
+    assert!(why.contains("has pruned its first batches") && why.contains("--replay-copy FILE"), "{why}");
+    let trust = stage.path("trust.toml").display().to_string();
+    stage.replacements.push(("trust.toml", trust.clone()));
+    // a copy is usable only until the ledger prunes the batches after it
+    in_time(async {
+        loop {
+            stage.download("curl -fsS http://prover:7680/v1/replay-copy >replay.copy").await;
+            drop(fs::remove_file(&trust));
+            run_ok(&["trust", "init", "--trust", &trust, "--endpoint", stage.grpc('a')]).await;
+            let line = "seriatim verify ledger --trust trust.toml --endpoint a:7400 --replay-copy replay.copy";
+            let verified = stage.run_on('d', line).await;
+            if verified.status.success() {
+                let printed = String::from_utf8(verified.stdout).unwrap();
+                assert!(printed.contains("started: after batch") && printed.contains("attested: "), "{printed}");
+                return;
+            }
+            println!("once more, with a newer copy: {}", errors(&verified));
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_is_pruned_under_load_while_nodes_are_killed() {
+    let mut stage = Stage::new(PAGE);
+    fs::create_dir(stage.path("keys")).unwrap();
+    let mut nodes: BTreeMap<char, Running> = FIRST.chars().zip(stage.start_cluster(&[]).await).collect();
+    let node_keys = wait_for_node_keys(&stage).await.join(",");
+    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
+    let proving_at = stage.hosts[&'f'].http.clone();
+    stage.replacements.extend([("30days", KEPT.to_owned()), ("prover:7680", proving_at.clone())]);
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
+    let _prover = prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &proving_at).await;
+    let issuing = IssueLoad::start(stage.client_of(FIRST, VALIDITY));
+    issuing.wait_for_progress().await;
+
+    let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
+    assert!(shown.contains("history: from batch 1, kept for ever"), "{shown}");
+    let printed = stage.run_ok("seriatim admin keep-history 30days --endpoint a:7400,b:7400,c:7400").await;
+    assert_eq!(printed, format!("history is kept for {KEPT}; transactions may be valid for {KEPT}\n"));
+    kill_each_during_pruning(&stage, &issuing, &mut nodes).await;
+    let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
+    assert!(shown.contains(&format!(", kept for {KEPT}")) && !shown.contains("from batch 1,"), "{shown}");
+    issuing.wait_for_progress().await;
+    assert_same_ledger(&stage, FIRST).await;
+
+    check_pruned_reads_are_refused(&mut stage).await;
+    let passed = refusal(&stage, 'a').await;
+    eventually(|| async { attested(&stage.status('a').await, &prover_key).filter(|batch| *batch > passed) }).await;
+    verify_from_replay_copy(&mut stage, &node_keys, &prover_key).await;
+    stage.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
+    let verified = stage.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
+    assert!(
+        verified.contains("history from batch ") && !verified.contains("history from batch 1\n"),
+        "{verified}"
+    );
+    wait_until_pruned(&stage, 'a', passed).await;
+
+    let refused = run(&["admin", "keep-references", "10years", "--endpoint", stage.grpc('a')]).await;
+    assert!(errors(&refused).contains("is PAID AGAIN") && !refused.status.success(), "{}", errors(&refused));
+    let printed = stage.run_ok("seriatim admin keep-references 10years --allow-repeats --endpoint a:7400").await;
+    assert!(printed.starts_with("references are retained for 10years: "), "{printed}");
+    let printed = stage.run_ok("seriatim admin keep-references everything --endpoint a:7400").await;
+    assert_eq!(printed, "references are retained for ever\n");
+
+    // keeping everything stops the pruning, but does not restore what was pruned
+    let printed = stage.run_ok("seriatim admin keep-history everything --endpoint a:7400,b:7400,c:7400").await;
+    assert_eq!(printed, "history is kept for ever; transactions may be valid for 1day\n");
+    let client = stage.client(FIRST);
+    let begins = async || {
+        let head = in_time(client.head(Consistency::Linearizable)).await.unwrap().head;
+        (earliest(&stage, 'a').await, head.log_time)
+    };
+    let (first, time) = begins().await;
+    assert!(first > passed, "{first}: until then it moved on, from {passed}");
+    // waits for longer, in log time, than pruning takes for a step
+    eventually(|| async { (begins().await.1 > time.plus_millis(2_000)).then_some(()) }).await;
+    let reported = issuing.stop().await;
+    assert_same_ledger(&stage, FIRST).await;
+    for letter in FIRST.chars() {
+        eventually(|| async { (earliest_evidence(&stage, letter).await == first).then_some(()) }).await;
+        assert_eq!((refusal(&stage, letter).await, earliest(&stage, letter).await), (first, first), "{letter}");
+    }
+
+    // all unspent outputs exist exactly once, whatever their age
+    let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
+    let committed = reported.committed.len();
+    assert!((committed..=committed + reported.unknown).contains(&balance.1), "{balance:?} of {committed}");
+    assert_eq!(balance.0, i128::try_from(balance.1).unwrap());
+    // a pruned transaction is never committed again, whichever node receives it
+    for letter in FIRST.chars() {
+        let again = decision(&stage, letter, &reported.committed[0].0).await;
+        assert!(matches!(again, Decision::Unknown(_)), "{letter}: {again:?}");
+    }
+    assert_eq!(total_held(&client, &key(2).party(), asset(&key(1))).await, balance);
+    let newest = reported.committed.into_iter().rev().take(10).collect();
+    assert_outcomes_unchanged(&client, &newest).await;
+    println!("{committed} transactions, {} unknown; history from batch {first}", reported.unknown - 1);
+    stage.all_ran_in(SECTIONS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
+    let mut stage = Stage::new(PAGE);
+    fs::create_dir(stage.path("keys")).unwrap();
+    let _nodes = stage.start_cluster(&[]).await;
+    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
+    run_ok(&["admin", "keep-history", "10s", "--endpoint", stage.grpc('a')]).await;
+    let directory = stage.path("proving").display().to_string();
+    let start_prover = || prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&'f'].http);
+    let warns = |status: &serde_json::Value, condition: &str| status["warnings"].to_string().contains(condition);
+    let held_back =
+        || eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "pruning_held_back")) });
+    let running = start_prover().await;
+    let issuing = IssueLoad::start(stage.client_of(FIRST, Duration::from_secs(6)));
+    eventually(|| async { (earliest_evidence(&stage, 'a').await > 1).then_some(()) }).await;
+
+    // dropping a process sends SIGKILL, so the prover writes no final checkpoint
+    drop(running);
+    held_back().await;
+    stage.ready('a').await;
+    let (retained, history) = (refusal(&stage, 'a').await, earliest(&stage, 'a').await);
+    assert!(retained < history, "{retained}, {history}");
+    run_ok(&["admin", "backup", stage.path("held").to_str().unwrap(), "--endpoint", stage.grpc('a')]).await;
+    run_ok(&["verify", "backup", stage.path("held").to_str().unwrap(), "--cluster", LEDGER]).await;
+    let running = start_prover().await;
+    eventually(|| async { (earliest_evidence(&stage, 'a').await >= history).then_some(()) }).await;
+
+    drop(running);
+    let last_attested = attested(&held_back().await, &prover_key).unwrap();
+    stage.run_ok("seriatim admin prune-unattested allow --endpoint a:7400").await;
+    let status = eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "proof_overdue")) }).await;
+    assert!(!warns(&status, "pruning_held_back"), "{status}");
+    assert!(refusal(&stage, 'a').await > last_attested + 1);
+    stage.run_ok("seriatim admin prune-unattested deny --endpoint a:7400").await;
+    eventually(|| async { warns(&stage.status('a').await, "pruning_held_back").then_some(()) }).await;
+    assert!(warns(&stage.status('a').await, "proof_overdue"), "the prover is still stranded");
+    issuing.stop().await;
+    stage.all_ran_in(WAITING_SECTIONS);
+}
+
+/// The first pruning step removes every batch before the new period. A prover that crashes then needs a later checkpoint.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prover_writes_a_checkpoint_as_soon_as_a_shorter_period_endangers_its_last_one() {
+    let stage = Stage::new(PAGE);
+    fs::create_dir(stage.path("keys")).unwrap();
+    let _nodes = stage.start_cluster(&[]).await;
+    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
+    let directory = stage.path("proving");
+    let _prover = prover(&stage, "prover", &prover_file, directory.to_str().unwrap(), &stage.hosts[&'f'].http).await;
+    let client = stage.client(FIRST);
+    let attest_all = async || {
+        let newest = in_time(client.position(Consistency::Linearizable)).await.unwrap().batch;
+        eventually(|| async { attested(&stage.status('a').await, &prover_key).filter(|batch| *batch >= newest) }).await
+    };
+    let has_checkpoint = |batch: u64| directory.join(format!("replay-{batch:020}.copy")).exists();
+    for _ in 0..30 {
+        assert!(client.submit(&issue(&client, &key(1), key(2).party(), 1).await).await.is_committed());
+    }
+    attest_all().await;
+    run_ok(&["admin", "keep-history", "1day", "--endpoint", stage.grpc('a')]).await;
+    let before = attest_all().await;
+
+    // The checkpoint ages by more than a third of the next period, but by no batch.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    run_ok(&["admin", "keep-history", "10s", "--endpoint", stage.grpc('a')]).await;
+    let after = attest_all().await;
+    assert!((before + 1..=after).any(has_checkpoint), "no checkpoint after batch {before}, up to {after}");
+}

@@ -1,0 +1,162 @@
+//! Tests the runbook of restarts: clients settle all the time, and no settlement may fail.
+
+use std::collections::BTreeMap;
+
+use super::clients::{commit_something, eventually};
+use super::rolling::Rolling;
+use super::settling::{Settling, TimedSettlement, assert_settled_once, longest_gap};
+use super::stage::{Running, Stage, errors, run, seriatim};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
+const SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];
+/// Votes can split, but rarely this often in a row.
+const ELECTIONS_AFTER_CRASH_MAX: u64 = 5;
+
+async fn highest_term(stage: &Stage) -> u64 {
+    let mut highest = 0;
+    for letter in "abc".chars() {
+        highest = highest.max(stage.status(letter).await["term"].as_u64().unwrap());
+    }
+    highest
+}
+
+/// Prints the longest time without a settlement.
+fn print_gap(settled: &[TimedSettlement], what: &str) {
+    let slowest = settled.iter().map(|settled| settled.ended - settled.began).max().unwrap();
+    let gap = longest_gap(settled);
+    println!("{} settlements {what}; longest gap between two of them {gap:?}, slowest {slowest:?}", settled.len());
+}
+
+/// Stops a node gracefully and starts it again. Settlements must continue while it is down, and afterwards.
+async fn restart(nodes: &mut Rolling, stage: &mut Stage, letter: char, settling: &Settling) {
+    nodes.stop(stage, letter).await;
+    // A leader that stops transfers leadership, so no client waits for an election timeout.
+    assert!(!Rolling::stopped_as_leader(stage, letter), "{letter} stopped without handing over");
+    settling.wait_for_progress().await;
+    nodes.start(stage, letter).await;
+    settling.wait_for_progress().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_restart_one_after_another_fail_no_settlement() {
+    let mut stage = Stage::new(PAGE);
+    let mut nodes = Rolling::start_all(&mut stage).await;
+    let client = stage.client("abc");
+    let settling = Settling::start(&client).await;
+    settling.wait_for_progress().await;
+
+    let printed = stage.retry("seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400").await;
+    assert_eq!(printed, "leadership was transferred to node 2\n");
+    let second_leads = |shown: &str| shown.lines().any(|line| line.starts_with('2') && line.contains("leader"));
+    stage.retry_until("seriatim admin status --endpoint a:7400", second_leads).await;
+    settling.wait_for_progress().await;
+
+    let before = highest_term(&stage).await;
+    let mut leader_restarts = 0;
+    for letter in "abc".chars() {
+        leader_restarts += u64::from(stage.status(letter).await["role"] == "leader");
+        restart(&mut nodes, &mut stage, letter, &settling).await;
+    }
+    let elections = highest_term(&stage).await - before;
+    assert!(leader_restarts >= 1, "node 2 led when its turn came");
+    assert!(elections <= leader_restarts, "{elections} elections for {leader_restarts} restarts of a leader");
+
+    let (settled, failed) = settling.stop().await;
+    assert!(failed.is_empty(), "{failed:?}");
+    // no settlement is missing, and none happened twice
+    assert_settled_once(&client, &settled).await;
+    print_gap(&settled.concat(), &format!("while three nodes restarted, {leader_restarts} of them as leader"));
+    stage.all_ran_in(SECTIONS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_killed_during_a_rolling_restart_fails_no_settlement() {
+    let mut stage = Stage::new(PAGE);
+    let mut nodes = Rolling::start_all(&mut stage).await;
+    let client = stage.client("abc");
+    let settling = Settling::start(&client).await;
+    settling.wait_for_progress().await;
+    restart(&mut nodes, &mut stage, 'a', &settling).await;
+    stage.retry("seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400").await;
+    settling.wait_for_progress().await;
+
+    let before = highest_term(&stage).await;
+    nodes.kill('b');
+    settling.wait_for_progress().await;
+    nodes.start(&mut stage, 'b').await;
+    let elections = highest_term(&stage).await - before;
+    assert!(elections >= 1, "node 2 led when it was killed");
+    assert!(elections <= ELECTIONS_AFTER_CRASH_MAX, "{elections} elections for one crash");
+    settling.wait_for_progress().await;
+    restart(&mut nodes, &mut stage, 'c', &settling).await;
+
+    let (settled, failed) = settling.stop().await;
+    assert!(failed.is_empty(), "{failed:?}");
+    assert_settled_once(&client, &settled).await;
+    print_gap(&settled.concat(), &format!("while the leader was killed, {elections} elections"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
+    const LINE: &str = "seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400";
+    let mut stage = Stage::new(PAGE);
+    let mut nodes = Rolling::start_all(&mut stage).await;
+    if stage.wait_for_leader("abc").await == 'b' {
+        eventually(|| async {
+            let away = ["admin", "transfer-leader", "1", "--endpoint", stage.grpc('a')];
+            run(&away).await.status.success().then_some(())
+        })
+        .await;
+    }
+    let leader = stage.wait_for_leader("abc").await;
+    assert_ne!(leader, 'b');
+    let client = stage.client("abc");
+    let settling = Settling::start(&client).await;
+    settling.wait_for_progress().await;
+
+    // The successor is paused, so the command cannot end. A leader that is transferring leadership orders nothing more.
+    nodes.pause('b');
+    let arguments = stage.arguments('d', LINE);
+    let transfer_task = tokio::spawn(seriatim(arguments));
+    settling.wait_for_stall().await;
+    assert!(!transfer_task.is_finished(), "the leader is killed in the middle");
+    nodes.kill(leader);
+    nodes.resume('b');
+    let ended = transfer_task.await.unwrap();
+    println!("killed in the middle of handing over: {} {}", ended.status, errors(&ended));
+    settling.wait_for_progress().await;
+    nodes.start(&mut stage, leader).await;
+    assert_eq!(stage.retry(LINE).await, "leadership was transferred to node 2\n");
+    eventually(|| async { (stage.status('b').await["role"] == "leader").then_some(()) }).await;
+    settling.wait_for_progress().await;
+
+    let (settled, failed) = settling.stop().await;
+    assert!(failed.is_empty(), "{failed:?}");
+    assert_settled_once(&client, &settled).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
+    let stage = Stage::new(PAGE);
+    let mut nodes: BTreeMap<char, (u64, Running)> = "abc"
+        .chars()
+        .zip([1, 2, 3])
+        .map(|(letter, number)| (letter, (u64::try_from(number).unwrap(), stage.spawn_first(number, &[]))))
+        .collect();
+    let leader = stage.wait_for_leader("abc").await;
+    let client = stage.client("abc");
+    commit_something(&client).await;
+    let successor = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
+    let (number, process) = nodes.remove(&successor).unwrap();
+    drop(process);
+    let transfer = ["admin", "transfer-leader", &number.to_string(), "--endpoint", stage.grpc(leader)];
+    let refused = run(&transfer).await;
+    assert!(!refused.status.success());
+    assert!(errors(&refused).contains("did not take over"), "{}", errors(&refused));
+    commit_something(&client).await;
+    let _back = stage.start_first(usize::try_from(number).unwrap()).await;
+    // repeating the command completes the transfer
+    eventually(|| async { run(&transfer).await.status.success().then_some(()) }).await;
+    eventually(|| async { (stage.status(successor).await["role"] == "leader").then_some(()) }).await;
+    commit_something(&client).await;
+}

@@ -1,0 +1,154 @@
+//! Tests the restore hold with real processes: a key that was revoked after the restore point never works.
+
+use std::fs;
+use std::process::Output;
+
+use client::Key;
+use serde_json::Value;
+
+use super::clients::{in_time, issue};
+use super::stage::{Running, Stage, errors};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
+const SECTIONS: &[&str] = &["Restore hold"];
+const BACK_UP: &str = "backups run backups/venue --once --key-file backup.key";
+
+/// Runs a command in the stage's directory, against the node on this host.
+async fn attempt(stage: &Stage, host: char, line: &str) -> Output {
+    let mut command = tokio::process::Command::from(stage.command(line.split(' ').map(str::to_owned).collect()));
+    command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc(host)).kill_on_drop(true);
+    in_time(command.output()).await.unwrap()
+}
+
+async fn json(stage: &Stage, host: char, line: &str) -> Value {
+    let output = attempt(stage, host, &format!("{line} --json")).await;
+    assert!(output.status.success(), "{line}: {}{}", String::from_utf8_lossy(&output.stdout), errors(&output));
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+fn spawn(stage: &Stage, host: char, options: &str) -> Running {
+    let at = &stage.hosts[&host];
+    let line = format!(
+        "node --cluster venue {options} --data-dir {} --listen {} --http-listen {}",
+        at.data.display(),
+        at.grpc,
+        at.http
+    );
+    stage.spawn(&host.to_string(), line.split(' ').map(str::to_owned).collect())
+}
+
+async fn restore(stage: &Stage, source: &str, data_dir: &str) -> Value {
+    let line = format!("restore {source} --cluster venue --id 4 --advertise {} --data-dir {data_dir}", stage.grpc('d'));
+    json(stage, 'd', &line).await
+}
+
+/// Submits a transaction under a founding key once, and checks the node's response.
+async fn assert_response(stage: &Stage, host: char, name: &str, expected: &str) {
+    let (client, key) = (stage.client(&host.to_string()), Key::load(&stage.path(name)).unwrap());
+    let transactions = vec![issue(&client, &key, key.party(), 1).await.bytes().clone()];
+    let request = proto::wire::SubmitRequest {
+        submissions: vec![proto::wire::Submission { tag: 0, transactions }],
+        timeout_ms: 0,
+    };
+    let mut node =
+        proto::wire::ledger_client::LedgerClient::connect(format!("http://{}", stage.grpc(host))).await.unwrap();
+    let response = node.submit(request).await.unwrap().into_inner();
+    let result = format!("{:?}", proto::convert::SubmissionResult::try_from(&response.results[0]).unwrap());
+    assert!(result.contains(expected), "{name} on {host}: {result}");
+}
+
+/// Backs up a ledger that has no policies yet, into a directory and a repository. Returns the batch of both.
+async fn back_up(stage: &Stage) -> Value {
+    for name in ["alice", "bob", "carol", "backup"] {
+        assert!(attempt(stage, 'a', &format!("key {name}.key")).await.status.success());
+    }
+    assert_response(stage, 'a', "alice.key", "Committed").await;
+    json(stage, 'a', "admin backup plain").await;
+    json(stage, 'a', BACK_UP).await["batch"].clone()
+}
+
+/// The repository has Alice's rotation, only Bob's party file has his, and Carol has to rotate again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
+    let mut stage = Stage::new(PAGE);
+    for file in ["backup.key", "bob.party", "carol.key", "carol.request"] {
+        stage.replacements.push((file, stage.path(file).display().to_string()));
+    }
+    let old = spawn(&stage, 'a', "--id 1 --initialize").ready().await;
+    let batch = back_up(&stage).await;
+    for line in
+        ["wallet --key alice.key rotate", "wallet --key alice.key rotate", BACK_UP, "wallet --key bob.key rotate"]
+    {
+        json(&stage, 'a', line).await;
+    }
+    drop(old);
+    assert_eq!(json(&stage, 'a', "verify backup backups/venue --key-file backup.key").await["policies"], 1);
+    assert_eq!(restore(&stage, "backups/venue --key-file backup.key", "newest").await["held"], true);
+    let unheld = restore(&stage, "plain", "unheld").await;
+    assert!(unheld["held"] == false && unheld["warnings"][0].as_str().unwrap().contains("--hold"), "{unheld}");
+    let restored = restore(&stage, &format!("backups/venue --key-file backup.key --until {batch}"), "d").await;
+    assert!(restored["held"] == true && restored["lost_policy_changes"] == 2, "{restored}");
+
+    drop(spawn(&stage, 'd', "--id 4").ready().await);
+    let _d = spawn(&stage, 'd', "--id 4").ready().await;
+    let _e = spawn(&stage, 'e', &format!("--id 5 --members 4={} --advertise {}", stage.grpc('d'), stage.grpc('e')));
+    stage.own_status('e').await;
+    json(&stage, 'd', &format!("admin join 5 {}", stage.grpc('e'))).await;
+    for host in ['d', 'e'] {
+        let status = stage.ready(host).await;
+        assert!(
+            status["restore_held"] == true && status["warnings"].to_string().contains("admin resume"),
+            "{status}"
+        );
+        assert_response(&stage, host, "bob.key", "admin resume").await;
+    }
+    for expected in ["Changes reapplied: 2", "Changes reapplied: 0"] {
+        let line = "seriatim admin reapply --repository /backups/venue --key-file backup.key --endpoint d:7400";
+        let printed = stage.run_ok(line).await;
+        assert!(printed.contains(expected), "{printed}");
+    }
+    stage.run_ok("seriatim admin reapply bob.party --endpoint d:7400").await;
+    stage.run_ok("seriatim wallet --key carol.key --endpoint d:7400 rotate --prepare carol.request").await;
+    stage.run_ok("seriatim admin reapply carol.request --endpoint d:7400").await;
+    assert_eq!(json(&stage, 'e', "admin reapply .").await["applied"], 0);
+    assert_eq!(stage.run_ok("seriatim admin resume --endpoint d:7400").await, "the cluster is open\n");
+    assert!(json(&stage, 'e', "admin resume").await["done"].to_string().contains("not held"));
+    for name in ["alice.key", "bob.key", "carol.key"] {
+        assert_response(&stage, 'e', name, "Rejected").await;
+        json(&stage, 'e', &format!("wallet --key {name} issue NEW 1")).await;
+    }
+    stage.all_ran_in(SECTIONS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_from_before_policies_is_held_if_only_a_later_snapshot_has_a_rotation() {
+    let mut stage = Stage::new(PAGE);
+    stage.limit_protocol(Some("10"));
+    let old = spawn(&stage, 'a', "--id 1 --initialize").ready().await;
+    stage.limit_protocol(None);
+    let batch = back_up(&stage).await;
+    old.stop().await;
+    let old = spawn(&stage, 'a', "--id 1").ready().await;
+    for line in ["admin raise-protocol", "wallet --key alice.key rotate", BACK_UP] {
+        json(&stage, 'a', line).await;
+    }
+    drop(old);
+    fs::remove_dir_all(stage.path("backups/venue/log")).unwrap();
+    assert_eq!(
+        restore(&stage, &format!("backups/venue --key-file backup.key --until {batch}"), "d").await["held"],
+        true
+    );
+
+    let _d = spawn(&stage, 'd', "--id 4").ready().await;
+    assert_response(&stage, 'd', "alice.key", "admin resume").await;
+    // an operator who resumes too early does not expose a party whose rotation the restore has seen
+    assert!(json(&stage, 'd', "admin resume").await["done"].to_string().contains("1 party is blocked"));
+    assert_response(&stage, 'd', "alice.key", "is blocked").await;
+    assert_response(&stage, 'd', "bob.key", "Committed").await;
+    let reapply = "admin reapply --repository backups/venue --key-file backup.key";
+    assert!(errors(&attempt(&stage, 'd', reapply).await).contains("raise-protocol"));
+    json(&stage, 'd', "admin raise-protocol").await;
+    assert_eq!(json(&stage, 'd', reapply).await["applied"], 1);
+    assert_response(&stage, 'd', "alice.key", "Rejected").await;
+    assert_eq!(stage.status('d').await["blocked_parties"], serde_json::json!([]));
+}

@@ -1,0 +1,290 @@
+//! Tests the runbook of key rotation.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use checker::Attestation;
+use checker::attestation::Findings;
+use client::{Client, Consistency, Key, Outcome, ProblemKind, SignedTransaction};
+use ledger::Party;
+use serde_json::Value;
+use tokio::task::JoinHandle;
+
+use super::clients::{asset, eventually, in_time, issue, key};
+use super::load::{Acknowledged, assert_outcomes_unchanged, total_held};
+use super::pace::Pace;
+use super::roles::{
+    FIRST, attested, key_file, owned, prover, require_validator, run_ok, spawn_prover, spawn_validator, validator,
+    validator_state,
+};
+use super::stage::{LEDGER, Running, Stage, errors, http_get};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/key-rotation.md");
+/// The machines of the page's second validator and of its prover.
+const SECOND: char = 'e';
+const PROVER: char = 'f';
+
+/// Clients of all nodes that submit one transaction after another. They record every outcome and send nothing again.
+struct Submitting {
+    outcomes: Arc<Mutex<Acknowledged>>,
+    stopping: Arc<AtomicBool>,
+    pace: Pace,
+    task: Vec<JoinHandle<()>>,
+}
+
+impl Submitting {
+    fn start(stage: &Stage) -> Self {
+        let (outcomes, stopping) = (Arc::<Mutex<Acknowledged>>::default(), Arc::<AtomicBool>::default());
+        let pace = Pace::default();
+        let submit = |client: Client| {
+            let pace = pace.clone();
+            let (outcomes, stopping) = (Arc::clone(&outcomes), Arc::clone(&stopping));
+            async move {
+                while !stopping.load(Ordering::SeqCst) {
+                    pace.tick().await;
+                    let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+                    let outcome = client.submit(&transaction).await;
+                    outcomes.lock().unwrap().push((transaction, outcome));
+                }
+            }
+        };
+        let task = (0..3).map(|_| tokio::spawn(submit(stage.client(FIRST)))).collect();
+        Self { outcomes, stopping, pace, task }
+    }
+
+    /// Waits until more transactions are committed.
+    async fn wait_for_progress(&self) {
+        let count = || self.outcomes.lock().unwrap().iter().filter(|(_, outcome)| outcome.is_committed()).count();
+        self.pace.wait_for_progress(10, count).await;
+    }
+
+    /// Waits until everything is answered. Returns the committed transactions and the other outcomes.
+    async fn stop(self) -> (Acknowledged, Vec<Outcome>) {
+        self.stopping.store(true, Ordering::SeqCst);
+        for client in self.task {
+            in_time(client).await.unwrap();
+        }
+        let outcomes = std::mem::take(&mut *self.outcomes.lock().unwrap());
+        let (committed, failed): (Acknowledged, Acknowledged) =
+            outcomes.into_iter().partition(|(_, outcome): &(SignedTransaction, Outcome)| outcome.is_committed());
+        (committed, failed.into_iter().map(|(_, outcome)| outcome).collect())
+    }
+}
+
+/// Submits a transaction to one node, which must have it certified.
+async fn submit_at(stage: &Stage, letter: char) {
+    let client = stage.client(&letter.to_string());
+    let transaction = issue(&client, &key(1), key(3).party(), 1).await;
+    let outcome = in_time(client.submit(&transaction)).await;
+    assert!(outcome.is_committed(), "{outcome:?}");
+}
+
+fn configured(status: &Value) -> BTreeSet<String> {
+    let keys = status["validators"]["keys"].as_array().unwrap().iter();
+    keys.map(|key| key.as_str().unwrap().to_owned()).collect()
+}
+
+/// The value of a metric; `None` if the process does not serve it yet.
+fn metric(http: &str, name: &str) -> Option<f64> {
+    let answer = String::from_utf8(http_get(http, "/metrics")?).ok()?;
+    let values = answer.lines().filter_map(|line| line.strip_prefix(name)?.rsplit_once(' ')?.1.parse::<f64>().ok());
+    values.reduce(|sum, value| sum + value)
+}
+
+/// Rotates the validator's key by replacing its process. While both keys are valid, a node is restarted and the old validator
+/// killed.
+async fn rotate_validator_key(stage: &mut Stage, submitting: &Submitting, old: Running, node: Running) -> [Running; 2] {
+    let (_, old_key) = key_file(stage, "validator-1.key").await;
+    let printed = stage.run_ok("seriatim key /etc/seriatim/validator-2.key").await;
+    let new_key = printed.trim().to_owned();
+    assert_eq!(stage.run_ok("seriatim key /etc/seriatim/validator-1.key").await.trim(), old_key);
+    stage.replacements.extend([("OLD-VALIDATOR-KEY", old_key.clone()), ("NEW-VALIDATOR-KEY", new_key.clone())]);
+
+    assert_eq!(stage.run_ok("seriatim admin add-validator NEW-VALIDATOR-KEY --endpoint a:7400").await, "1 added\n");
+    submitting.wait_for_progress().await;
+    drop(node);
+    submitting.wait_for_progress().await;
+    let line = "seriatim validator --cluster venue --key-file /etc/seriatim/validator-2.key --nodes \
+                a:7400,b:7400,c:7400 --listen 0.0.0.0:7501 --http-listen 0.0.0.0:7581 --advertise v:7501";
+    let new = stage.start(SECOND, line).await;
+    let node = stage.start_first(3).await;
+    for letter in FIRST.chars() {
+        let used = || async {
+            submit_at(stage, letter).await;
+            let (state, bundles) = validator_state(&stage.status(letter).await, &new_key)?;
+            (state == "healthy" && bundles > 0).then_some(())
+        };
+        eventually(used).await;
+    }
+    for letter in FIRST.chars() {
+        let is_healthy = |shown: &str| shown.lines().any(|row| row.contains(&new_key) && row.contains("healthy"));
+        stage.retry_until(&format!("seriatim admin status --endpoint {letter}:7400"), is_healthy).await;
+    }
+    // killed while it validates bundles
+    drop(old);
+    submitting.wait_for_progress().await;
+    let printed = stage.run_ok("seriatim admin remove-validator OLD-VALIDATOR-KEY --endpoint a:7400").await;
+    assert_eq!(printed, "1 removed\n");
+    submitting.wait_for_progress().await;
+    let is_retired = |status: &Value| validator_state(status, &old_key).is_none_or(|(state, _)| state == "unknown key");
+    let status = eventually(|| async { Some(stage.status('a').await).filter(is_retired) }).await;
+    assert_eq!(configured(&status), BTreeSet::from([new_key]));
+    [new, node]
+}
+
+/// A validator with the retired key returns, and must get no bundles.
+async fn check_old_validator_gets_no_bundles(stage: &Stage, submitting: &Submitting) -> Running {
+    let (file, old_key) = key_file(stage, "validator-1.key").await;
+    let returned = spawn_validator(stage, &file);
+    let place = stage.hosts[&'v'].clone();
+    for letter in FIRST.chars() {
+        let is_unknown = || async {
+            let (state, _) = validator_state(&stage.status(letter).await, &old_key)?;
+            (state == "unknown key").then_some(())
+        };
+        eventually(is_unknown).await;
+        submit_at(stage, letter).await;
+    }
+    submitting.wait_for_progress().await;
+    let checked = || async { metric(&place.http, "seriatim_validation_transactions_total") };
+    assert_eq!(eventually(checked).await, 0.0);
+    returned
+}
+
+/// Rotates the prover's key. The old process is killed before the new one continues.
+async fn rotate_prover_key(stage: &mut Stage, submitting: &Submitting, old: Running) -> Running {
+    let (_, old_key) = key_file(stage, "prover-1.key").await;
+    let new_key = stage.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
+    assert_eq!(stage.run_ok("seriatim key /etc/seriatim/prover-1.key").await.trim(), old_key);
+    stage.replacements.extend([("OLD-PROVER-KEY", old_key.clone()), ("NEW-PROVER-KEY", new_key.clone())]);
+    let trust = stage.path("trust.toml").display().to_string();
+    super::roles::run_ok(&["trust", "init", "--trust", &trust, "--endpoint", stage.grpc('a')]).await;
+    stage.environment.push(("SERIATIM_TRUST", trust));
+    assert_eq!(stage.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await, "1 added\n");
+    eventually(|| async { attested(&stage.status('a').await, &old_key).filter(|batch| *batch > 0) }).await;
+    // killed with proofs that are not attested yet
+    drop(old);
+    submitting.wait_for_progress().await;
+    let line = "seriatim prover --cluster venue --key-file /etc/seriatim/prover-2.key --succeeds OLD-PROVER-KEY \
+                --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover --http-listen 0.0.0.0:7680";
+    let new = stage.start(PROVER, line).await;
+    let caught_up = || async {
+        let status = stage.status('a').await;
+        let (old, new) = (attested(&status, &old_key)?, attested(&status, &new_key)?);
+        (new > old).then_some(())
+    };
+    eventually(caught_up).await;
+    let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
+    assert!(shown.contains("provers: 2 keys") && shown.contains(&new_key), "{shown}");
+    let printed = stage.run_ok("seriatim admin remove-prover OLD-PROVER-KEY --endpoint a:7400").await;
+    assert_eq!(printed, "1 removed\n");
+    submitting.wait_for_progress().await;
+    new
+}
+
+/// The attestations of both keys form one chain, each key counts for its own part, and new attestations of the old key are
+/// refused.
+async fn check_old_attestations(stage: &mut Stage, client: &Client, node_keys: &[String]) {
+    let (file, old_key) = key_file(stage, "prover-1.key").await;
+    let old: Party = old_key.parse().unwrap();
+    let printed = client.attestations(1).await.unwrap();
+    let mut next = 1;
+    for numbered in &printed {
+        let statement = &numbered.attestation.findings.statement;
+        assert_eq!(statement.first_batch, next, "no gap and no repetition");
+        next = statement.last_batch + 1;
+    }
+    let printed: Vec<Attestation> = printed.into_iter().map(|numbered| numbered.attestation).collect();
+    let last_of_old_key = printed.iter().rposition(|attestation| attestation.prover == old).unwrap();
+    let (last, first) = (&printed[last_of_old_key], &printed[last_of_old_key + 1]);
+    assert!(printed[last_of_old_key + 1..].iter().all(|attestation| attestation.prover != old));
+
+    // a true attestation that continues the old key's chain
+    let key = Key::load(file.as_ref()).unwrap();
+    let late = Findings { predecessor: last.hash(), ..first.findings.clone() }.sign(key.signing_key());
+    let refused = in_time(client.submit_attestation(&late)).await.unwrap_err();
+    assert_eq!(refused.kind, ProblemKind::AttestationRefused, "{refused}");
+    assert!(refused.message.contains("is not a trusted prover"), "{refused}");
+
+    let (endpoint, node_keys) = (stage.grpc('a').to_owned(), node_keys.join(","));
+    let status = super::stage::run(&["admin", "status", "--json", "--endpoint", &endpoint]).await;
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+    stage.replacements.push(("FINGERPRINT", status["fingerprint"].as_str().unwrap().to_owned()));
+    let accepted = stage.run_ok("seriatim trust update --accept FINGERPRINT --endpoint a:7400").await;
+    assert!(accepted.contains(&format!("prover {old_key} is removed")), "{accepted}");
+    let trust = stage.path("trust.toml").display().to_string();
+    super::roles::run_ok(&["verify", "ledger", "--trust", &trust, "--endpoint", &endpoint]).await;
+    let verify = |key: String, to: Option<u64>| {
+        let own = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", &endpoint, "--node-key", &node_keys];
+        let to = to.map(|to| ["--to".to_owned(), to.to_string()]);
+        [owned(&own), owned(&["--prover-key", &key]), to.into_iter().flatten().collect()].concat()
+    };
+    let both = super::stage::seriatim(verify(format!("{old_key},{}", first.prover), None)).await;
+    let verified = String::from_utf8_lossy(&both.stdout);
+    assert!(both.status.success() && verified.contains("by 1 or more of the 2 provers"), "{verified}");
+    let last_batch = last.findings.statement.last_batch;
+    let within_range = super::stage::seriatim(verify(old_key.clone(), Some(last_batch))).await;
+    assert!(within_range.status.success(), "{}", errors(&within_range));
+    let beyond = super::stage::seriatim(verify(old_key, Some(last_batch + 1))).await;
+    assert!(errors(&beyond).contains("1 batches are not attested"), "{}", errors(&beyond));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_the_page_exchange_keys_under_load() {
+    let mut stage = Stage::new(PAGE);
+    let keys = stage.path("keys").display().to_string();
+    let (second, place) = (stage.hosts[&SECOND].clone(), stage.hosts[&PROVER].clone());
+    stage.replacements.extend([
+        ("/etc/seriatim", keys),
+        ("0.0.0.0:7501", second.grpc.clone()),
+        ("v:7501", second.grpc),
+        ("0.0.0.0:7581", second.http),
+        ("0.0.0.0:7680", place.http.clone()),
+    ]);
+    fs::create_dir(stage.path("keys")).unwrap();
+    let (validator_file, validator_key) = key_file(&stage, "validator-1.key").await;
+    let (prover_file, prover_key) = key_file(&stage, "prover-1.key").await;
+    let mut first: Vec<Running> = stage.start_cluster(&[]).await.into();
+    let node_keys = require_validator(&stage, &validator_key).await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
+    let validating = validator(&stage, &validator_file).await;
+    let data_dir = format!("{}-prover", place.data.display());
+    let proving = prover(&stage, "old-prover", &prover_file, &data_dir, &place.http).await;
+
+    // transactions are not answered before a validator is available
+    let client = stage.client(FIRST);
+    let transaction = issue(&client, &key(1), key(2).party(), 1).await;
+    let first_outcome = eventually(|| async {
+        let outcome = client.submit(&transaction).await;
+        outcome.is_committed().then_some(outcome)
+    })
+    .await;
+    let submitting = Submitting::start(&stage);
+    submitting.wait_for_progress().await;
+    let node = first.pop().unwrap();
+    let _validators = rotate_validator_key(&mut stage, &submitting, validating, node).await;
+    let _returned = check_old_validator_gets_no_bundles(&stage, &submitting).await;
+    let _prover = rotate_prover_key(&mut stage, &submitting, proving).await;
+    check_old_attestations(&mut stage, &client, &node_keys).await;
+
+    // the old prover returns and waits, because its key is no longer configured
+    let elsewhere = stage.path("elsewhere").display().to_string();
+    let _refused = spawn_prover(&stage, "refused-prover", &prover_file, &elsewhere, &stage.hosts[&'d'].http);
+    let log = stage.path("refused-prover.log");
+    let refused = || async { fs::read_to_string(&log).ok()?.contains("key is not configured").then_some(()) };
+    eventually(refused).await;
+    submitting.wait_for_progress().await;
+
+    let (mut committed, failed) = submitting.stop().await;
+    assert!(failed.is_empty(), "{failed:?}");
+    committed.push((transaction, first_outcome));
+    assert_outcomes_unchanged(&client, &committed).await;
+    let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
+    assert_eq!(balance, (i128::try_from(committed.len()).unwrap(), committed.len()));
+    let status = client.proof_status(Consistency::Linearizable).await.unwrap();
+    assert!(status.provers.iter().all(|prover| prover.alarm.is_none()), "{status:?}");
+    println!("{} transactions while two keys were exchanged", committed.len());
+    stage.all_ran();
+}

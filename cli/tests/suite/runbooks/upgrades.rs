@@ -1,0 +1,128 @@
+//! Tests the runbook of upgrades: programs of two versions run in one cluster while clients settle.
+
+use std::fs;
+
+use ledger::protocol::Protocol;
+
+use super::clients::{commit_something, eventually};
+use super::roles::{attested, key_file, prover, require_validator, run_ok, validator, validator_state};
+use super::rolling::Rolling;
+use super::settling::{Settling, assert_settled_once};
+use super::stage::{Stage, errors, run, seriatim};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
+const SECTIONS: &[&str] = &["Rolling restart", "Upgrade"];
+const RAISE: &str = "seriatim admin raise-protocol --endpoint a:7400,b:7400,c:7400";
+
+const NEWEST: u8 = Protocol::NEWEST.number();
+
+/// Waits until every node reports this active protocol version, and this newest version that it supports.
+async fn wait_for_versions(stage: &Stage, active: u8, newest: u8) {
+    for letter in "abc".chars() {
+        eventually(|| async {
+            let status = stage.status(letter).await;
+            (status["protocol"] == active && status["protocol_newest"] == newest).then_some(())
+        })
+        .await;
+    }
+}
+
+/// Waits until the validator has validated new bundles for every node, and the prover has attested the latest batch.
+async fn wait_until_workers_serve(stage: &Stage, validator: &str, prover: &str) {
+    for letter in "abc".chars() {
+        let bundles =
+            async || validator_state(&stage.status(letter).await, validator).map_or(0, |(_, bundles)| bundles);
+        let before = bundles().await;
+        let own = stage.client(&letter.to_string());
+        let ordered = eventually(|| async {
+            let ordered = commit_something(&own).await;
+            (bundles().await > before).then_some(ordered)
+        })
+        .await;
+        let caught_up = || async { attested(&stage.status(letter).await, prover).filter(|batch| *batch >= ordered) };
+        eventually(caught_up).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
+    let mut stage = Stage::new(PAGE);
+    stage.limit_protocol(Some("1"));
+    let mut nodes = Rolling::start_all(&mut stage).await;
+    // validators and provers are upgraded before the nodes, and nothing can be certified without them
+    stage.limit_protocol(None);
+    fs::create_dir(stage.path("keys")).unwrap();
+    let (validator_file, validator_key) = key_file(&stage, "validator.key").await;
+    let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
+    require_validator(&stage, &validator_key).await;
+    run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
+    let _validator = validator(&stage, &validator_file).await;
+    let _prover =
+        prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &stage.hosts[&'f'].http).await;
+    let client = stage.client("abc");
+    let settling = Settling::start(&client).await;
+    settling.wait_for_progress().await;
+    wait_for_versions(&stage, 1, 1).await;
+    wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
+
+    for letter in "abc".chars() {
+        nodes.stop(&mut stage, letter).await;
+        nodes.start(&mut stage, letter).await;
+        settling.wait_for_progress().await;
+        if letter == 'b' {
+            let early = run(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
+            assert!(!early.status.success());
+            let why = errors(&early);
+            assert!(why.contains("310") && why.contains("node 3 supports only up to version 1"), "{why}");
+        }
+    }
+    wait_for_versions(&stage, 1, NEWEST).await;
+    wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
+
+    // The leader is killed during the upgrade of the protocol. The third node is paused, so the command has to wait for its
+    // answer.
+    let leader = stage.wait_for_leader("abc").await;
+    let others: Vec<char> = "abc".chars().filter(|letter| *letter != leader).collect();
+    let address = stage.grpc(others[0]).to_owned();
+    nodes.pause(others[1]);
+    let raising = eventually(|| async {
+        let raise = ["admin".to_owned(), "raise-protocol".to_owned(), "--endpoint".to_owned(), address.clone()];
+        let raising = tokio::spawn(seriatim(raise.to_vec()));
+        settling.wait_for_progress().await;
+        // The command waits only five seconds for that answer. If a busy machine delayed the settlements for longer, it is
+        // started again.
+        (!raising.is_finished()).then_some(raising)
+    })
+    .await;
+    nodes.kill(leader);
+    nodes.resume(others[1]);
+    let ended = raising.await.unwrap();
+    println!("killed in the middle of the raise: {} {}", ended.status, errors(&ended));
+    nodes.start(&mut stage, leader).await;
+    let printed = stage.retry(RAISE).await;
+    assert!(printed.contains(&format!("version {} ", NEWEST)) && printed.contains("is active"), "{printed}");
+    wait_for_versions(&stage, NEWEST, NEWEST).await;
+    settling.wait_for_progress().await;
+    wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
+
+    // the old program can no longer take part
+    nodes.stop(&mut stage, 'c').await;
+    stage.limit_protocol(Some("1"));
+    let log = stage.path("node-3.log");
+    let logged_before = std::fs::read_to_string(&log).unwrap().len();
+    let old = stage.spawn_first(3, &[]);
+    eventually(|| async {
+        let printed = std::fs::read_to_string(&log).unwrap();
+        printed[logged_before..].contains("but this binary supports").then_some(())
+    })
+    .await;
+    drop(old);
+    stage.limit_protocol(None);
+    nodes.start(&mut stage, 'c').await;
+
+    let (settled, failed) = settling.stop().await;
+    assert!(failed.is_empty(), "{failed:?}");
+    assert_settled_once(&client, &settled).await;
+    commit_something(&client).await;
+    stage.all_ran_in(SECTIONS);
+}
