@@ -16,19 +16,91 @@ at_end() {
 
 command -v cargo >/dev/null 2>&1 || stop "no Rust toolchain: install one with rustup (rustup.rs), then run this again"
 
-# RocksDB is C++, and its bindings are made with libclang. The last two fetch libz3. Arguments are more packages.
-install_packages() {
-    local missing=() package
-    for package in build-essential clang libclang-dev libjemalloc-dev pkg-config git python3 python3-pip "$@"; do
-        dpkg-query -W -f '${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$package")
+has_program() { command -v "$1" >/dev/null 2>&1; }
+
+# Clang takes the C++ library of the newest GCC on the machine, whose headers may not be installed.
+clang_compiles() { echo '#include <cstdint>' | clang++ -std=c++20 -fsyntax-only -x c++ - 2>/dev/null; }
+
+has_libclang() {
+    [ -z "${LIBCLANG_PATH:-}" ] || return 0
+    local file
+    for file in /usr/lib{,64,/*-linux-gnu,/llvm*/lib,/llvm*/lib64}/libclang{,-[0-9]*}.so*; do
+        [ ! -e "$file" ] || return 0
     done
-    [ ${#missing[@]} -eq 0 ] && return
-    command -v apt-get >/dev/null 2>&1 || stop "install by hand: ${missing[*]} (this is neither Debian nor Ubuntu)"
-    say "Installing ${missing[*]}"
+    return 1
+}
+
+# has_package NAME: whether the machine has what this Debian package provides, however it was installed
+has_package() {
+    case "$1" in
+    build-essential) has_program cc && has_program c++ && has_program make && has_program ar ;;
+    clang) has_program clang++ ;;
+    libclang-dev) has_libclang ;;
+    # It only saves time: without it, Cargo compiles jemalloc.
+    libjemalloc-dev) [ -n "$(system_jemalloc)" ] || ! has_program apt-get ;;
+    python3-pip) python3 -c 'import pip' 2>/dev/null ;;
+    *) has_program "$1" || [[ "$(dpkg-query -W -f '${Status}' "$1" 2>/dev/null)" == *'ok installed' ]] ;;
+    esac
+}
+
+install_with_apt() {
+    has_program apt-get || stop "these Debian packages, or their equivalents, are missing: $*
+Install them with this system's package manager, then run this again."
+    say "Installing $*"
     local as_root=""
     [ "$(id -u)" -eq 0 ] || as_root="sudo"
-    $as_root apt-get update -qq && $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}" >/dev/null ||
-        stop "installing ${missing[*]} failed"
+    $as_root apt-get update -qq && $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@" >/dev/null ||
+        stop "installing $* failed: install them as root, then run this again"
+}
+
+# RocksDB is C++, and its bindings are made with libclang. Python and pip fetch libz3. Arguments are more packages.
+install_packages() {
+    [ "$(uname -s)" = Linux ] ||
+        stop "Seriatim builds only on Linux. On macOS and Windows, run it with Docker Compose: deploy/compose/README.md"
+    local missing=() package gcc
+    for package in build-essential clang libclang-dev libjemalloc-dev pkg-config git python3 python3-pip "$@"; do
+        has_package "$package" || missing+=("$package")
+    done
+    [ ${#missing[@]} -eq 0 ] || install_with_apt "${missing[@]}"
+
+    ! clang_compiles || return 0
+    gcc=$(clang++ -v 2>&1 | sed -n 's|^Selected GCC installation: .*/\([0-9][0-9]*\)[^/]*$|\1|p')
+    [ -z "$gcc" ] || install_with_apt "libstdc++-$gcc-dev"
+    clang_compiles || stop "clang++ cannot compile C++20 with <cstdint>: install the C++ headers of the GCC that 'clang++ -v' selects"
+}
+
+# available_gib [ROOT]: the available memory in whole GiB, within the limits of this process's control group and its ancestors
+available_gib() {
+    local root=${1:-} bytes controllers group mount file limit
+    bytes=$(($(sed -n 's/^MemAvailable: *\([0-9]*\) kB/\1/p' "$root/proc/meminfo") * 1024))
+    [ ! -r "$root/proc/self/cgroup" ] || while IFS=: read -r _ controllers group; do
+        case ",$controllers," in
+        ,,) mount=/sys/fs/cgroup file=memory.max ;;
+        *,memory,*) mount=/sys/fs/cgroup/memory file=memory.limit_in_bytes ;;
+        *) continue ;;
+        esac
+        while :; do
+            limit=$(cat "$root$mount$group/$file" 2>/dev/null) || limit=max
+            [[ ! "$limit" =~ ^[0-9]{1,18}$ ]] || [ "$limit" -ge "$bytes" ] || bytes=$limit
+            [[ "$group" == */* ]] || break
+            group=${group%/*}
+        done
+    done <"$root/proc/self/cgroup"
+    echo $((bytes >> 30))
+}
+
+# How many compilers may run at once: one for each core, but at most one for each GiB of available memory.
+compilers() {
+    local cores gib
+    cores=$(nproc) gib=$(available_gib)
+    echo $((gib < 1 ? 1 : gib < cores ? gib : cores))
+}
+
+# Into how many pieces RocksDB is split. Fewer pieces are less work in total, but only an eighth fits into one GiB.
+rocksdb_pieces() {
+    local cores
+    cores=$(nproc)
+    echo $((cores < 8 && $(available_gib) >= 3 + cores ? cores : 8))
 }
 
 # Programs that some tests start (scripts/needs.sh). Arguments are more packages.
@@ -49,8 +121,6 @@ install_what_tests_use() {
 # use_rocksdb [--quick]. The folder is named after all that the library depends on.
 use_rocksdb() {
     [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
-    # elsewhere cargo compiles it, one file at a time
-    [ "$(uname -s)" = Linux ] || return 0
     local version key folder level=2
     version=$(grep -A1 'name = "librocksdb-sys"' Cargo.lock | sed -n 's/version = "\(.*\)"/\1/p')
     key=$( (clang++ --version | head -1; uname -m; cat scripts/rocksdb.sh) | cksum | cut -d' ' -f1)
@@ -95,13 +165,17 @@ use_libz3() {
     export Z3_NO_PKG_CONFIG=1 Z3_LIBRARY_PATH_OVERRIDE="$folder" Z3_SYS_Z3_VERSION="$Z3_VERSION"
 }
 
-# The system's jemalloc, where there is one; else cargo compiles it.
-use_jemalloc() {
-    [ -z "${JEMALLOC_OVERRIDE:-}" ] || return 0
+system_jemalloc() {
     local library
     for library in "/usr/lib/$(uname -m)"-*/libjemalloc_pic.a; do
-        [ ! -f "$library" ] || export JEMALLOC_OVERRIDE="$library"
+        [ ! -f "$library" ] || { echo "$library" && return; }
     done
+}
+
+# The system's jemalloc, where there is one; else cargo compiles it.
+use_jemalloc() {
+    local library=${JEMALLOC_OVERRIDE:-$(system_jemalloc)}
+    [ -z "$library" ] || export JEMALLOC_OVERRIDE="$library"
 }
 
 # Sets $llvm_profdata, the tool that merges profiles. It has to be of the compiler's LLVM.
@@ -119,12 +193,46 @@ use_libraries() {
     use_rocksdb "$@"
     use_jemalloc
     use_libz3
+    [ -n "${CARGO_BUILD_JOBS:-}" ] || [ "$(compilers)" -eq "$(nproc)" ] || export CARGO_BUILD_JOBS=$(compilers)
 }
 
-# prepare --quick for the quick build, prepare for `cargo build --release`
+# replace_file FILE: with standard input. It leaves an equal file alone, because editors reload the workspace when it changes.
+replace_file() {
+    cat >"$1.$$"
+    if cmp -s "$1.$$" "$1"; then rm "$1.$$"; else mv "$1.$$" "$1"; fi
+}
+
+# Gives plain Cargo and editors the variables that use_libraries has exported, so that they share the scripts' build.
+configure_cargo() {
+    local notice="# Written by scripts/setup for this machine. Do not edit." name value minor
+    {
+        echo "$notice"
+        [ -z "${CARGO_BUILD_JOBS:-}" ] || echo "build.jobs = $(compilers)"
+        echo "[env]"
+        for name in ROCKSDB_LIB_DIR ROCKSDB_STATIC JEMALLOC_OVERRIDE Z3_NO_PKG_CONFIG Z3_LIBRARY_PATH_OVERRIDE Z3_SYS_Z3_VERSION; do
+            value=${!name:-} && value=${value//\\/\\\\}
+            [ -z "$value" ] || printf '%s = "%s"\n' $name "${value//\"/\\\"}"
+        done
+    } | replace_file .cargo/local.toml
+
+    # Cargo ignores `include` before 1.94, but prefers .cargo/config to .cargo/config.toml, with a warning.
+    minor=$(cargo --version 2>/dev/null | cut -d. -f2)
+    if [ "$minor" -ge 94 ]; then
+        [ "$(head -1 .cargo/config 2>/dev/null)" != "$notice" ] || rm .cargo/config
+    else
+        {
+            echo "$notice"
+            sed -e '/^include = /d' -e "s/^\[build\]\$/&\n$(sed -n 's/^build\.//p' .cargo/local.toml)/" .cargo/config.toml |
+                sed '/^\[env\]$/r '<(sed '1,/^\[env\]$/d' .cargo/local.toml)
+        } | replace_file .cargo/config
+    fi
+}
+
+# prepare --quick for the quick build, prepare for an optimised one
 prepare() {
     install_packages
     use_libraries "$@"
+    [ "${1:-}" != --quick ] || configure_cargo
 }
 
 # With this package selected, every library has the same features, and so compiles once (lab/architecture/Cargo.toml).

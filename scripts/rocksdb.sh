@@ -5,9 +5,8 @@
 # work that one file at a time takes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# more would need more memory than they are worth
-PIECES=$(nproc)
-[ "$PIECES" -le 8 ] || PIECES=8
+. scripts/prepare.sh
+PIECES=$(rocksdb_pieces)
 
 case "$(uname -m)" in
 # as in .cargo/config.toml
@@ -29,14 +28,14 @@ lz4=$(sources_of lz4-sys)
 
 grep -v '^util/build_version.cc$' "$rocksdb/rocksdb_lib_sources.txt" | sed 's/.*/#include "&"/' >"$work/sources"
 echo '#include "build_version.cc"' >>"$work/sources"
-split --number=r/$PIECES --numeric-suffixes=1 --additional-suffix=.cc "$work/sources" "$work/piece-"
+split --number="r/$PIECES" --numeric-suffixes=1 --additional-suffix=.cc "$work/sources" "$work/piece-"
 export flags="-O${2:-2} -fPIC -std=c++20 -w -include cstdint ${cpu[*]} -DNDEBUG=1 -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
     -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
     -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
     -I$rocksdb -I$rocksdb/rocksdb -I$rocksdb/rocksdb/include -I$lz4/liblz4/lib"
 # shellcheck disable=SC2016 # expanded there
-printf '%s\n' "$work"/piece-*.cc | xargs -P "$(nproc)" -I '{}' sh -c \
-    'clang++ $flags -c "$1" -o "$1.o" && echo "  RocksDB: $(ls "$(dirname "$1")" | grep -c "\.o$") of $2 pieces" >&2' - '{}' $PIECES
+printf '%s\n' "$work"/piece-*.cc | xargs -P "$(compilers)" -I '{}' sh -c \
+    'clang++ $flags -c "$1" -o "$1.o" && echo "  RocksDB: $(ls "$(dirname "$1")" | grep -c "\.o$") of $2 pieces" >&2' - '{}' "$PIECES"
 
 ar crs "$work/librocksdb.a" "$work"/*.o
 mkdir -p "$folder"
