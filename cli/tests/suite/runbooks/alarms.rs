@@ -82,7 +82,7 @@ pub(crate) async fn diagnose(stage: &mut Stage, batch: u64) -> String {
     stage.replacements.push(("BATCH", batch.to_string()));
     let status = stage.run_on('d', "seriatim admin status --endpoint a:7400").await;
     assert!(String::from_utf8_lossy(&status.stdout).contains(&format!("batch {batch}")), "{status:?}");
-    stage.download("curl -fsS http://prover:7680/v1/replay-copy?before=BATCH >replay.copy").await;
+    stage.download("curl -fsS 'http://prover:7680/v1/replay-copy?before=BATCH' >replay.copy").await;
     let audit = stage.run_on('d', "seriatim verify ledger --to BATCH --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(audit.status.code(), Some(1));
     errors(&audit)

@@ -258,7 +258,7 @@ async fn a_prover_keeps_the_checkpoint_that_its_successor_needs_on_a_pruned_ledg
     let prover = spawn_prover(&stage, PROVER, 'a', &old.0, "").ready().await;
     wait_for_conditions(&stage, PROVER, &["proof_inconclusive"]).await;
     stage.replacements.push(("BATCH", batch.to_string()));
-    stage.download("curl -fsS http://prover:7680/v1/replay-copy?before=BATCH >replay.copy").await;
+    stage.download("curl -fsS 'http://prover:7680/v1/replay-copy?before=BATCH' >replay.copy").await;
     prover.stop().await;
 
     let (new, succeeds) = (add_prover(&stage, "new.key").await, format!("--succeeds {}", old.1));

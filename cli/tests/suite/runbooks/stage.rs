@@ -150,7 +150,7 @@ impl Stage {
 
     /// Runs a `curl` line of the page: waits for the content, and writes it to the file that the line names.
     pub(crate) async fn download(&mut self, line: &str) {
-        let line = self.line('d', line);
+        let line = self.line('d', line).replace('\'', "");
         let (from, file) = line.strip_prefix("curl -fsS http://").unwrap().split_once(" >").unwrap();
         let (address, path) = from.split_once('/').unwrap();
         let body = eventually(|| async { http_get(address, &format!("/{path}")) }).await;
