@@ -1,44 +1,30 @@
-# Sourced by ./test: the tests that need a program, a file or a privilege. Where that is missing, they are not started, and count as skipped.
-# Started without it, they fail.
+# Sourced by ./test: probes what tests declare with `#[ignore = "needs ..."]`. A test whose requirement is missing counts as skipped.
 
-# a filter of nextest for the tests that cannot run here, and a line for each reason
-cannot_run='none()' missing=()
+export PATH="$PATH:$cache_dir-rclone/bin"
+if [ -n "${SERIATIM_TEST_DATA:-}" ]; then
+    # Tests run in their crates' directories, so the path has to be absolute.
+    SERIATIM_TEST_DATA=$(cd "$SERIATIM_TEST_DATA" && pwd) || stop "SERIATIM_TEST_DATA is not a directory: correct it or unset it"
+fi
 
-# needs WHAT TESTS PROBE...: TESTS is a regular expression for their names
-needs() {
-    "${@:3}" >/dev/null 2>&1 && return
-    cannot_run+=" or test(/$2/)"
-    missing+=("$1 is missing, for $2")
-}
-
-installed() {
-    local program
-    for program; do command -v "$program" || return; done
-}
 has_data() { [ -n "${SERIATIM_TEST_DATA:-}" ] && [ -e "$SERIATIM_TEST_DATA/$1" ]; }
-has_venv() { installed curl && python3 -c 'import ensurepip, venv'; }
-has_other_solver() { installed cvc5 || installed cvc4 || installed yices-smt2; }
-has_softhsm() { installed softhsm2-util && [ -e /usr/lib/softhsm/libsofthsm2.so ]; }
-may_isolate() { installed ip nsenter && unshare --net --pid --fork --mount mount -t tmpfs tmpfs /tmp; }
+may_isolate() { has_program ip && has_program nsenter && unshare --net --pid --fork --mount mount -t tmpfs tmpfs /tmp; }
 
-find_what_is_missing() {
-    export PATH="$PATH:$cache_dir-rclone/bin"
-    needs "root with iproute2" 'namespaces::tests::|hardship::.*a_full_disk|is_process_1|a_killed_runner|two_development_clusters' may_isolate
-    needs "curl, jq, openssl or xxd" 'the_page_of_the_desk_works|the_page_of_the_encoding' installed curl jq openssl xxd
-    needs "python3-venv or curl" 'python_client|the_python_verifier|the_page_of_the_encoding|answer_as_their_documents_say' has_venv
-    needs "Python 3.10 or newer" 'python_sdk_' python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))'
-    needs "Node.js or curl" 'typescript_client' installed node npm npx curl
-    needs "script of util-linux" 'asks_at_a_terminal' script --quiet --return --command true /dev/null
-    needs nginx 'pass_through_nginx' installed nginx
-    needs SoftHSM2 'softhsm' has_softhsm
-    needs Prometheus 'a_prometheus_evaluates' installed prometheus
-    needs "rclone 1.65 or newer" 'from_an_s3_server' rclone serve s3 --auth-key a,b --help
-    needs "cvc5, cvc4 or yices-smt2" 'other_solvers_answer' has_other_solver
-    if [ -n "${SERIATIM_TEST_DATA:-}" ]; then
-        # Tests run in their crates' directories, so the path has to be absolute.
-        SERIATIM_TEST_DATA=$(cd "$SERIATIM_TEST_DATA" && pwd) || stop "SERIATIM_TEST_DATA is not a directory: correct it or unset it"
-    fi
-    needs "iso20022 in SERIATIM_TEST_DATA (CONTRIBUTING.md)" 'the_published_schema' has_data iso20022
-    needs xmllint 'valid_against_the_published_schema' installed xmllint
-    needs "the Bitcoin block in SERIATIM_TEST_DATA (CONTRIBUTING.md)" 'a_real_block_commits' has_data bitcoin-block-574200.raw
+# require DESCRIPTION PROBE...: prints the description if the probe fails
+require() { "${@:2}" >/dev/null 2>&1 || echo "$1"; }
+
+# missing NEED: prints what to install, or nothing if this machine has it. lab/architecture reads the labels.
+missing() {
+    case "$1" in
+    curl | jq | nginx | node | npm | npx | openssl | prometheus | xmllint | xxd) require "$1" has_program "$1" ;;
+    bitcoin-block) require "the Bitcoin block in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data bitcoin-block-574200.raw ;;
+    iso20022-schemas) require "iso20022 in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data iso20022 ;;
+    python-sdk) require "Python 3.10 or newer" python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' ;;
+    python3-venv) require python3-venv python3 -c 'import ensurepip, venv' ;;
+    rclone) require "rclone 1.65 or newer" rclone serve s3 --auth-key a,b --help ;;
+    root) require "root with iproute2" may_isolate ;;
+    script) require "script of util-linux" script --quiet --return --command true /dev/null ;;
+    second-solver) require "cvc5, cvc4 or yices-smt2" eval 'has_program cvc5 || has_program cvc4 || has_program yices-smt2' ;;
+    softhsm2) require SoftHSM2 eval 'has_program softhsm2-util && [ -e /usr/lib/softhsm/libsofthsm2.so ]' ;;
+    *) stop "a test needs $1, which scripts/needs.sh does not know: add it there" ;;
+    esac
 }

@@ -13,6 +13,7 @@ fn tally(reports: &[SeedReport], what: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn kept_instructions_settle_once_as_written_and_in_their_time_through_crashes() {
     let reports = simulate_many(seeds().div_ceil(4), &day(1));
     for (what, floor) in [
@@ -46,12 +47,14 @@ fn kept_instructions_settle_once_as_written_and_in_their_time_through_crashes() 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_day_keeps_its_promises_on_a_private_ledger() {
     let reports = simulate_many(seeds().div_ceil(12), &SimulationOptions { private: true, ..day(101) });
     assert!(tally(&reports, "a trade settles between two desks") > 0);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_seed_of_a_day_has_one_trace() {
     assert_eq!(simulate(&day(1)).trace_hash, simulate(&day(1)).trace_hash);
 }

@@ -10,6 +10,7 @@ pub(crate) fn with_desks(seed: u64) -> SimulationOptions {
 }
 
 #[test]
+#[ignore = "long"]
 fn desks_without_faults_settle_most_orders() {
     let report = simulate(&SimulationOptions { faults: false, ..with_desks(1) });
     assert!(report.is_sound(), "{report}");
@@ -17,6 +18,7 @@ fn desks_without_faults_settle_most_orders() {
 }
 
 #[test]
+#[ignore = "long"]
 fn money_moves_once_and_as_written_through_crashes_pruning_and_restores() {
     let reports = simulate_many(seeds(), &with_desks(1));
     for property in Property::OF_DESKS {
@@ -27,6 +29,7 @@ fn money_moves_once_and_as_written_through_crashes_pruning_and_restores() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_seed_with_desks_has_one_trace() {
     for seed in 1..=3 {
         assert_eq!(simulate(&with_desks(seed)).trace_hash, simulate(&with_desks(seed)).trace_hash, "seed {seed}");

@@ -13,6 +13,7 @@ use crate::planted_bugs::search_for;
 const CONDITIONS: usize = 7;
 
 #[test]
+#[ignore = "long"]
 fn every_edge_case_is_attested_and_slow_provers_catch_up_in_full() {
     let mut attested = BTreeSet::new();
     for seed in 1..=100 {

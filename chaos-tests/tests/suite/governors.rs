@@ -56,6 +56,7 @@ fn assert_nothing_is_stolen(key: StolenKey, count: u64, wanted: &[&str]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn ledgers_with_governors_keep_every_invariant_through_faults() {
     let reports = simulate_many(seeds() / 6, &SimulationOptions { governors: true, ..SimulationOptions::new(1) });
     assert!(reports.iter().all(|report| report.findings.checked(Property::Governors) > 0));
@@ -63,6 +64,7 @@ fn ledgers_with_governors_keep_every_invariant_through_faults() {
 }
 
 #[test]
+#[ignore = "long"]
 fn governors_replace_nodes_and_approve_restores_while_leaders_change() {
     let kinds = vec![SimFault::ReplaceNode, SimFault::RestoreBeside, SimFault::ChangeHistory, SimFault::TransferLeader];
     let options = SimulationOptions { governors: true, kinds, steps: 16, ..SimulationOptions::new(1) };
@@ -70,6 +72,7 @@ fn governors_replace_nodes_and_approve_restores_while_leaders_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stolen_node_steals_nothing() {
     assert_nothing_is_stolen(
         Node,
@@ -84,6 +87,7 @@ fn a_stolen_node_steals_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stolen_operator_steals_nothing_and_stops_no_replica() {
     assert_nothing_is_stolen(
         Operator,
@@ -98,6 +102,7 @@ fn a_stolen_operator_steals_nothing_and_stops_no_replica() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stolen_validator_prover_or_governor_steals_nothing() {
     for key in [Validator, Prover, Governor] {
         assert_nothing_is_stolen(key, 1, &[]);
@@ -124,6 +129,7 @@ fn assert_theft_is_refuted(governors: bool, stolen: &[StolenKey]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_governors_one_key_steals_and_is_refuted() {
     for key in [Node, Operator, Validator] {
         assert_theft_is_refuted(false, &[key]);
@@ -131,6 +137,7 @@ fn without_governors_one_key_steals_and_is_refuted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
     assert_theft_is_refuted(true, &[Node, Validator]);
     assert_theft_is_refuted(true, &[Governor, Governor]);
@@ -138,6 +145,7 @@ fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
 
 /// The node that takes the appointment checks the members too, but they can change before the leader orders it.
 #[tokio::test(start_paused = true)]
+#[ignore = "long"]
 async fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
     let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(1, Duration::ZERO).await;
     let (_, leader) = cluster.replica(cluster.leaders()[0]).unwrap();
@@ -160,6 +168,7 @@ async fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
 
 /// A node whose disk fails or is corrupt while a state is handed over has to restart or repair itself, or the replacement never ends.
 #[test]
+#[ignore = "long"]
 fn nodes_are_replaced_under_governors_while_disks_fail() {
     let kinds = vec![SimFault::CorruptDisk, SimFault::FailDisk, SimFault::FailTableSync, SimFault::ReplaceNode];
     let options = SimulationOptions { governors: true, kinds, steps: 12, ..SimulationOptions::new(1) };

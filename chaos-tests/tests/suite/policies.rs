@@ -29,6 +29,7 @@ fn keys_rotate_under_faults_and_a_seed_has_one_trace() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_rotate_on_public_and_private_ledgers_in_full() {
     let reports = [false, true].map(|private| simulate_many(seeds().div_ceil(16), &with_policies(1, private))).concat();
     let of_accounts = ["an account with rotating keys pays", "accounts with rotating keys swap"];

@@ -10,6 +10,7 @@ pub(crate) fn private(seed: u64) -> SimulationOptions {
 }
 
 #[test]
+#[ignore = "long"]
 fn members_swap_on_a_private_ledger_and_an_outsider_learns_nothing() {
     let reports = simulate_many(seeds().div_ceil(8), &private(1));
     for property in [Property::Privacy, Property::Once, Property::TrueAnswers] {
@@ -19,6 +20,7 @@ fn members_swap_on_a_private_ledger_and_an_outsider_learns_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn desks_keep_their_promises_on_a_private_ledger() {
     for report in simulate_many(seeds().div_ceil(8), &SimulationOptions { desks: true, ..private(1) }) {
         assert!(report.findings.checked(Property::Privacy) > 0, "{report}");

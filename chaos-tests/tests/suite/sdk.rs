@@ -24,6 +24,7 @@ fn applications_settle_once_and_a_seed_has_one_trace() {
 }
 
 #[test]
+#[ignore = "long"]
 fn applications_settle_once_on_public_and_private_ledgers_in_full() {
     let run = |private| simulate_many(seeds().div_ceil(24), &SimulationOptions { private, ..with_sdk(1) });
     let reports = [false, true].map(run).concat();

@@ -77,6 +77,7 @@ pub(crate) fn simulate_many(count: u64, options: &SimulationOptions) -> Vec<Seed
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_without_faults_keeps_every_invariant() {
     let report = simulate(&SimulationOptions { faults: false, ..SimulationOptions::new(1) });
     assert!(report.is_sound(), "{report}");
@@ -84,6 +85,7 @@ fn a_cluster_without_faults_keeps_every_invariant() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clusters_keep_every_invariant_through_crashes_and_partitions() {
     let began = Instant::now();
     let reports = simulate_many(seeds(), &SimulationOptions::new(1));
@@ -116,6 +118,7 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
 /// Some errors need several faults of one kind and hardly show among others: those of a vote that is not durable, and the
 /// effect of a clock that is far off on log time.
 #[test]
+#[ignore = "long"]
 fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
     for (kind, in_ci) in ONE_KIND {
         simulate_many(
@@ -127,6 +130,7 @@ fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
 
 /// A fault that waits for its moment has to give up when faults end, because nothing repairs a link that it cuts later.
 #[test]
+#[ignore = "long"]
 fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
     for seed in 1..=40 {
         let options = SimulationOptions { kinds: vec![SimFault::SplitVote], steps: 6, ..SimulationOptions::new(seed) };
@@ -138,6 +142,7 @@ fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
 /// Seeds that have failed, as `seriatim chaos sim --keep` writes them: seed, steps, and the kinds of faults if some were
 /// given.
 #[test]
+#[ignore = "long"]
 fn seeds_that_failed_once_stay_sound() {
     let kept = include_str!("../kept_seeds.txt");
     for line in kept.lines().filter(|line| !line.starts_with('#')) {
@@ -168,6 +173,7 @@ fn seeds_that_failed_once_stay_sound() {
 
 /// The report has a number of checks for every property that a simulation can violate.
 #[test]
+#[ignore = "long"]
 fn every_property_has_a_count_of_checks() {
     // in seed 1, the network is too bad for any read to be answered
     let reports = (2..=6).map(|seed| simulate(&SimulationOptions::new(seed)));
@@ -183,6 +189,7 @@ fn every_property_has_a_count_of_checks() {
 
 /// In this seed, a second ledger of the same name is forming, and one of its nodes asks a member for its status.
 #[test]
+#[ignore = "long"]
 fn a_stranger_without_an_incarnation_is_not_taken_for_an_empty_node() {
     let report = simulate(&SimulationOptions::new(201_959));
     assert_eq!(report.findings.violations(), [], "{report}");
@@ -204,6 +211,7 @@ fn traces(seeds: &[u64]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_seed_has_one_trace_in_every_run_and_every_process() {
     if let Ok(seeds) = env::var(CHILD_VARIABLE) {
         let seeds: Vec<u64> = seeds.split(',').map(|seed| seed.parse().unwrap()).collect();
@@ -214,7 +222,7 @@ fn a_seed_has_one_trace_in_every_run_and_every_process() {
     let list: Vec<String> = seeds.iter().map(u64::to_string).collect();
     let name = "simulation::a_seed_has_one_trace_in_every_run_and_every_process";
     let child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", name, "--nocapture"])
+        .args(["--include-ignored", "--exact", name, "--nocapture"])
         .env(CHILD_VARIABLE, list.join(","))
         .stdout(Stdio::piped())
         .spawn()

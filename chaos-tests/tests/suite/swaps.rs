@@ -10,6 +10,7 @@ pub(crate) fn with_swaps(seed: u64) -> SimulationOptions {
 }
 
 #[test]
+#[ignore = "long"]
 fn swaps_without_faults_settle_and_have_one_trace() {
     let calm = || simulate(&SimulationOptions { faults: false, steps: 16, ..with_swaps(1) });
     let report = calm();
@@ -19,6 +20,7 @@ fn swaps_without_faults_settle_and_have_one_trace() {
 }
 
 #[test]
+#[ignore = "long"]
 fn swaps_move_what_was_agreed_once_through_crashes_and_partitions() {
     for report in simulate_many(seeds().div_ceil(4), &with_swaps(1)).iter().filter(|report| report.unjudged.is_none()) {
         for property in [Property::Once, Property::AsWritten, Property::TrueAnswers] {

@@ -338,6 +338,7 @@ fn every_moment_within_retention_can_be_restored() {
 }
 
 #[test]
+#[ignore = "long"]
 fn planted_bugs_are_found_here() {
     for (guard, violation) in [
         (Guard::Pins, "a running restore failed"),

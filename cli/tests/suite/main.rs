@@ -1,6 +1,8 @@
 //! Tests the program as people run it.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+#[path = "../../../lab/testing/own_process.rs"]
+mod own_process;
 mod shared_machine;
 mod probes;
 

@@ -33,6 +33,7 @@ fn the_demo_kills_the_leader_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_demo_of_a_day_kills_the_desk_and_the_leader_and_its_books_add_up() {
     let report = report(&seriatim(&["demo", "day", "--exit", "--json"]));
     let instructions = |state: usize| report["evening"]["states"][state]["instructions"].as_u64().unwrap();

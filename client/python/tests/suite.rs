@@ -17,51 +17,61 @@ fn run(module: &str) {
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_values() {
     run("test_values");
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_api() {
     run("test_api");
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_aio() {
     run("test_aio");
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_signers() {
     run("test_signers");
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_policies() {
     run("test_policies.Policies");
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_private_rotation() {
     run("test_private_rotation");
 }
 
 #[test]
+#[ignore = "needs python-sdk, softhsm2"]
 fn python_sdk_softhsm() {
     run("test_policies.Hsm");
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_process() {
     run("test_process");
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_cluster() {
     run("test_cluster");
 }
 
 #[test]
+#[ignore = "needs python-sdk"]
 fn python_sdk_docs() {
     run("test_docs");
 }

@@ -157,6 +157,7 @@ const ONE_GOVERNOR: Forgery = (Table::Meta, b"governance", |value| Some([&value[
 const NO_GOVERNORS: Forgery = (Table::Meta, b"governance", |_| None);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_lagging_member_gets_a_state_from_voters_that_were_signed_while_it_was_away() {
     let mut cluster = governed().await;
     join(&mut cluster, 4, &[1, 2], |_| {}).await;
@@ -182,6 +183,7 @@ async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running_in_full() {
     for (forgery, words) in [
         (FORGOTTEN_TRANSACTIONS, "signed different states"),
@@ -268,6 +270,7 @@ async fn a_member_that_the_majority_needs_gets_the_leaders_state_by_its_hash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_member_does_not_wait_for_the_voucher_of_one_that_needs_a_state_too() {
     let mut cluster = governed().await;
     join(&mut cluster, 4, &[1, 2], |_| {}).await;

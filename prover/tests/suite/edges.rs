@@ -50,6 +50,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "long"]
 fn edge_histories_reach_every_limit_and_every_rejection_in_full() {
     let (mut reached, mut codes) = (BTreeSet::new(), BTreeSet::new());
     for chunk in (0..120).flat_map(|seed| assert_proved(&edge_history(seed), 0).0) {

@@ -55,6 +55,7 @@ pub(crate) fn library(obligation: &Obligation) -> &'static str {
 }
 
 #[test]
+#[ignore = "long; needs second-solver"]
 fn other_solvers_answer_exported_obligations_as_the_library_does() {
     let scene = Scene::new();
     let mut sample = obligations(&scene.honest());

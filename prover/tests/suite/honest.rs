@@ -42,6 +42,7 @@ fn is_proved(history: &[Batch], transactions_max: usize) -> Result<(), TestCaseE
 const BATCHES: usize = 10_000;
 
 #[test]
+#[ignore = "long"]
 fn ten_thousand_honest_batches_are_proved() {
     let (mut runner, mut batches) = (TestRunner::deterministic(), 0);
     let claims = (prop_oneof![histories(), histories_with_commands()], 1_usize..30);

@@ -76,6 +76,7 @@ fn the_solver_alone_refutes_a_sample_of_lies_and_no_harmless_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_solver_alone_refutes_ten_thousand_lies_and_no_harmless_change() {
     assert_refuted(LIES);
 }

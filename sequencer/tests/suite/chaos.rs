@@ -131,6 +131,7 @@ async fn run(seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn acknowledged_entries_survive_random_faults() {
     let acknowledged: usize = (0..SEEDS)
         .map(|seed| {

@@ -311,6 +311,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_pulled_cable_holds_data_back_and_keeps_connections_open() {
         let network = nodes(2);
         let ((mut near, mut far), (mut other, mut other_far)) = (connection(&network, 0), connection(&network, 1));
@@ -334,6 +335,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_bridge_keeps_its_hardware_address_when_nodes_join() {
         let network = nodes(3);
         let shown =
@@ -343,6 +345,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_connection_outlives_its_address() {
         let network = nodes(1);
         let (mut near, mut far) = connection(&network, 0);
@@ -358,6 +361,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_cut_affects_only_one_direction_of_one_link() {
         let network = nodes(3);
         let [first, second, third] = [0, 1, 2].map(LinkEnd::Node);

@@ -148,6 +148,7 @@ const SCENES: u64 = 12;
 const CORRUPTIONS_PER_KIND: u64 = 4;
 
 #[tokio::test]
+#[ignore = "long"]
 async fn the_order_check_and_the_linearizability_search_agree_on_every_register() {
     let (mut right, mut explained_otherwise) = (0_u32, 0_u32);
     let mut wrong: BTreeMap<Corruption, u32> = BTreeMap::new();

@@ -175,6 +175,7 @@ async fn a_conflicting_log_tail_is_dropped(seed: u64) -> Verdict {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_repair_survives_a_crash_at_every_step_in_full() {
     assert_interrupted_repairs_finish(1);
 }

@@ -253,6 +253,7 @@ async fn alice_and_bob_swap_from_the_command_line() {
 
 /// In a container, a command is process 1.
 #[test]
+#[ignore = "needs root"]
 fn a_command_that_is_process_1_ends_when_it_is_told_to() {
     let mut unshare = Command::new("unshare");
     unshare.args(["--pid", "--fork", "--kill-child", env!("CARGO_BIN_EXE_seriatim")]);

@@ -37,6 +37,7 @@ fn the_key_command_creates_and_shows_both_kinds_of_key_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs softhsm2"]
 async fn the_hsm_guide_works_with_softhsm() {
     let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/applications/hsm.md")).unwrap();

@@ -11,26 +11,31 @@ fn run(part: &str) {
 }
 
 #[test]
+#[ignore = "needs curl, jq, openssl, xxd"]
 fn the_page_of_the_desk_works_as_it_is_typed() {
     run("curl");
 }
 
 #[test]
+#[ignore = "long; needs curl, python3-venv"]
 fn a_generated_python_client_swaps() {
     run("python");
 }
 
 #[test]
+#[ignore = "long; needs curl, node, npm, npx"]
 fn a_generated_typescript_client_swaps() {
     run("typescript");
 }
 
 #[test]
+#[ignore = "long; needs curl, jq, openssl, xxd, python3-venv"]
 fn the_program_on_the_page_of_the_encoding_pays_without_a_desk() {
     run("encoding");
 }
 
 #[test]
+#[ignore = "long; needs curl, python3-venv"]
 fn desk_and_node_answer_as_their_documents_say() {
     run("schemathesis");
 }

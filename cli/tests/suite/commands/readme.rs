@@ -93,6 +93,7 @@ impl Drop for Terminal {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_quickstart_works_as_it_is_typed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let page = fs::read_to_string(root.join("docs/getting-started/quickstart.md")).unwrap();

@@ -6,6 +6,7 @@ use super::basics::{errors, seriatim, text};
 use super::support::TestCluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl"]
 async fn a_script_of_the_first_release_works() {
     let cluster = TestCluster::start(1).await;
     let directory = tempfile::tempdir().unwrap();

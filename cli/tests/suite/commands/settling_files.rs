@@ -135,6 +135,7 @@ async fn a_file_is_settled_to_its_end_after_the_reader_has_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn an_interrupted_file_says_so_and_is_finished_by_the_next_run() {
     with_wallets(|wallets| {
         let rows: String = (0..20_000).map(|number| format!("P-{number},bob,0.01 USD\n")).collect();

@@ -41,6 +41,7 @@ async fn a_command_waits_for_a_cluster_that_is_still_forming() {
 
 /// The clusters share a new network namespace, in which the usual ports are free.
 #[test]
+#[ignore = "needs root"]
 fn two_development_clusters_start_at_the_same_moment() {
     let script = r#"ip link set lo up
         exec 3< <("$0" dev --json --example --nodes 1) 4< <("$0" dev --json --example --nodes 1)

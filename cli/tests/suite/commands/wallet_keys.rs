@@ -335,6 +335,7 @@ async fn a_rotation_on_a_private_ledger_ends_reads_there_and_nowhere_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs softhsm2"]
 async fn a_wallet_signs_with_both_algorithms_in_softhsm() {
     let (_cluster, mut shell) = WalletShell::funded().await;
     let configuration = shell.directory.path().join("softhsm2.conf");

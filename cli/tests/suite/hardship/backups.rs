@@ -201,6 +201,7 @@ async fn no_node_starts_from_a_killed_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn a_backup_or_restore_on_a_full_disk_leaves_nothing_usable() {
     let disk = SmallDisk::mount();
     let directory = tempfile::tempdir().unwrap();

@@ -65,6 +65,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long; needs root"]
 async fn a_full_disk_ends_the_node_with_advice_and_loses_nothing() {
     let disk = SmallDisk::mount();
     let data = disk.path().join("data");
@@ -214,6 +215,7 @@ async fn a_flipped_byte_anywhere_on_disk_is_never_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_flipped_byte_anywhere_on_disk_is_never_served_in_full() {
     assert_flips_are_never_served(|length| vec![1, length / 2, length.saturating_sub(20)]).await;
 }

@@ -26,6 +26,7 @@ fn assert_ends_with_problem((status, events): (u16, BufReader<TcpStream>)) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_full_disk_fails_the_readiness_of_every_role_that_writes() {
     let (site, disk) = (Site::new(), SmallDisk::mount());
     let ([_node], addresses) = site.cluster("");

@@ -188,6 +188,7 @@ async fn measure(node: &NodeProcess, client: &Client) -> ClientMeasurements {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn hostile_clients_neither_stop_an_honest_one_nor_fill_the_memory() {
     service::connections::raise_open_files();
     let directory = tempfile::tempdir().unwrap();

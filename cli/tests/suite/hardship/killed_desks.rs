@@ -76,6 +76,7 @@ async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed
 
 /// Several times as many payments as a desk has in flight, so that each kill finds some in every stage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn each_reference_is_settled_exactly_once_however_often_the_desk_is_killed_in_full() {
     assert_settled_once(30_000, &[3_000, 11_000, 19_000]).await;
 }

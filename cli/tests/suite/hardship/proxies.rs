@@ -85,6 +85,7 @@ async fn a_client_keeps_its_connection_while_no_node_is_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs nginx"]
 async fn event_streams_pass_through_nginx_with_default_settings() {
     let site = Site::new();
     let ([node], addresses) = site.cluster("");

@@ -33,6 +33,7 @@ fn pay(reference: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs softhsm2"]
 async fn a_hold_survives_a_rotation_into_softhsm_on_a_fresh_second_desk() {
     let directory = tempfile::tempdir().unwrap();
     let (root, node) = (directory.path(), NodeProcess::start(&directory.path().join("node"), 1).unwrap());

@@ -165,6 +165,7 @@ fn wait_until_empty<T: std::fmt::Debug>(mut left: impl FnMut() -> Vec<T>) {
 }
 
 #[test]
+#[ignore = "needs prometheus"]
 fn a_prometheus_evaluates_every_query_on_a_running_cluster() {
     let cluster = DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[])
         .with_backups_and_desk();

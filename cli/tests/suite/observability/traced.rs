@@ -144,6 +144,10 @@ async fn traced_settlement(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_settlement_is_one_trace_with_all_its_stages() {
+    // A process cannot turn traces off again.
+    if !crate::own_process::is_alone_or_rerun() {
+        return;
+    }
     let (collector, address) = SpanCollector::start().await;
     let endpoint = format!("http://{address}");
     let environment = [("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()), ("OTEL_BSP_SCHEDULE_DELAY", "100")];

@@ -137,6 +137,7 @@ async fn a_moment_between_snapshots_is_restored_from_a_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs rclone"]
 async fn a_moment_between_snapshots_is_restored_from_an_s3_server() {
     let serve = |arguments: &[&str]| {
         let mut command = Command::new("rclone");

@@ -47,14 +47,6 @@ fn every_section_has_a_test_that_runs_all_of_its_commands() {
     assert!(!pages.is_empty(), "the pages are elsewhere");
 }
 
-#[test]
-fn no_test_of_a_page_is_ignored() {
-    for (path, source) in files(HERE, "rs") {
-        let ignored = source.lines().find(|line| line.trim().starts_with("#[ignore"));
-        assert_eq!(ignored, None, "{}", name(&path));
-    }
-}
-
 /// Commands must be in code blocks of a kind that the tests read.
 #[test]
 fn every_command_of_a_page_is_in_a_shell_block() {

@@ -47,16 +47,19 @@ async fn rust_passes_the_scenarios() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs python-sdk"]
 async fn blocking_python_sdk_passes_the_scenarios() -> Result<()> {
     run_scenarios(&[[Python, Python]]).await
 }
 
 #[tokio::test]
+#[ignore = "needs python-sdk"]
 async fn asyncio_python_sdk_passes_the_scenarios() -> Result<()> {
     run_scenarios(&[[Asyncio, Asyncio]]).await
 }
 
 #[tokio::test]
+#[ignore = "needs python-sdk"]
 async fn python_sdk_passes_the_scenarios_in_every_mixed_pair() -> Result<()> {
     let pairs = [[Rust, Python], [Rust, Asyncio], [Python, Asyncio]];
     run_scenarios(pairs.map(|[a, b]| [[a, b], [b, a]]).as_flattened()).await

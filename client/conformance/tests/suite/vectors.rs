@@ -63,6 +63,7 @@ async fn rust_accepts_exactly_the_vectors_that_prove_a_settlement() -> Result<()
 }
 
 #[tokio::test]
+#[ignore = "needs python-sdk"]
 async fn python_sdk_accepts_exactly_the_vectors_that_prove_a_settlement() -> Result<()> {
     verify_vectors(Language::Python).await?;
     verify_vectors(Language::Asyncio).await

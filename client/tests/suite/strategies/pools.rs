@@ -360,6 +360,7 @@ fn remainder_share(before: &Metrics, after: &Metrics) -> f64 {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long"]
 async fn a_p99_pool_rarely_uses_its_remainder_after_sizes_shift() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
     let strategy = fixture.strategy("p99:60:1").await;
@@ -380,6 +381,7 @@ async fn a_p99_pool_rarely_uses_its_remainder_after_sizes_shift() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long"]
 async fn a_p99_pool_rarely_uses_its_remainder_with_a_noisy_estimate() {
     for seed in [1, 6, 9, 11] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;

@@ -54,6 +54,7 @@ const CHECKS: [&str; 28] = [
 ];
 
 #[tokio::test]
+#[ignore = "long; needs curl, python3-venv"]
 async fn the_python_verifier_agrees_on_true_and_spoiled_files() {
     let (fresh_trust, fresh) = fresh_proofs().await;
     verifying_once(|| {

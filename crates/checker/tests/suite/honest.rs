@@ -34,6 +34,7 @@ fn is_accepted(history: &[crate::history::Batch], transactions_max: usize) -> Re
 const BATCHES: usize = 10_000;
 
 #[test]
+#[ignore = "long"]
 fn ten_thousand_honest_batches_are_accepted() {
     let (mut runner, mut batches) = (TestRunner::deterministic(), 0);
     let claims = (prop_oneof![histories(), histories_with_commands()], 1_usize..30);

@@ -27,6 +27,7 @@ fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Re
 const LIES: usize = 10_000;
 
 #[test]
+#[ignore = "long"]
 fn the_checker_refutes_ten_thousand_lies_and_no_harmless_change() {
     let (mut lies, mut truths) = (0, 0);
     let mut runner = TestRunner::deterministic();

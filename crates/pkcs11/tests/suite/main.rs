@@ -49,7 +49,8 @@ impl Hsm {
         }
         Self(directory.path().to_owned()).store_pin(PIN);
         assert!(
-            run(&env::current_exe().unwrap(), &["--exact", thread::current().name().unwrap()]).contains("1 passed")
+            run(&env::current_exe().unwrap(), &["--include-ignored", "--exact", thread::current().name().unwrap()])
+                .contains("1 passed")
         );
         None
     }
@@ -92,6 +93,7 @@ async fn assert_signing(keys: &[TokenKey]) {
 }
 
 #[tokio::test]
+#[ignore = "needs softhsm2"]
 async fn softhsm_generates_keys_once_and_signs_with_both_algorithms() {
     let Some(hsm) = Hsm::in_child_process() else { return };
     let public = hsm.keys().map(|key| key.public_key());
@@ -106,6 +108,7 @@ async fn softhsm_generates_keys_once_and_signs_with_both_algorithms() {
 }
 
 #[tokio::test]
+#[ignore = "needs softhsm2"]
 async fn softhsm_keys_survive_the_loss_of_their_login_and_sessions() {
     let Some(hsm) = Hsm::in_child_process() else { return };
     let keys = hsm.keys();
@@ -120,6 +123,7 @@ async fn softhsm_keys_survive_the_loss_of_their_login_and_sessions() {
 }
 
 #[tokio::test]
+#[ignore = "needs softhsm2"]
 async fn softhsm_keys_work_again_when_their_token_returns() {
     let Some(hsm) = Hsm::in_child_process() else { return };
     let (keys, tokens, removed) = (hsm.keys(), hsm.0.join("tokens"), hsm.0.join("removed"));
@@ -136,6 +140,7 @@ async fn softhsm_keys_work_again_when_their_token_returns() {
 }
 
 #[tokio::test]
+#[ignore = "needs softhsm2"]
 async fn softhsm_receives_a_wrong_pin_only_once() {
     let Some(hsm) = Hsm::in_child_process() else { return };
     let keys = hsm.keys();
@@ -162,6 +167,7 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
 }
 
 #[test]
+#[ignore = "needs softhsm2"]
 fn softhsm_uris_must_select_one_suitable_key() {
     let Some(hsm) = Hsm::in_child_process() else { return };
     hsm.keys();
@@ -186,6 +192,7 @@ fn softhsm_uris_must_select_one_suitable_key() {
 
 /// SoftHSM2 generates DER-wrapped points, so this test stores raw ones. They belong to other private keys.
 #[tokio::test]
+#[ignore = "needs softhsm2"]
 async fn softhsm_raw_points_are_read_and_signatures_are_verified() {
     let Some(hsm) = Hsm::in_child_process() else { return };
     hsm.keys();

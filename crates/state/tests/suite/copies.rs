@@ -204,6 +204,7 @@ fn busy() -> TestReplica {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_row_can_be_added_changed_or_dropped_unnoticed() {
     let (source, replica) = (busy(), TestReplica::new());
     import(replica.state(), &copy_now(source.state()), &StatePart::ALL).unwrap();

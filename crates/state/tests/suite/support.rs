@@ -296,8 +296,8 @@ pub(crate) fn restored(snapshot: &dyn SnapshotSource) -> (tempfile::TempDir, Led
     (elsewhere, restored)
 }
 
-/// Each case opens several databases, so `./test` runs only a sample of the `full` number. The long tests run all of them.
+/// Each case opens several databases, so the standard suite runs only a sample of the `full` number. The long tests run all of them.
 pub(crate) fn cases(full: u32) -> proptest::prelude::ProptestConfig {
-    let is_sample = std::env::var_os("SERIATIM_TEST_SAMPLE").is_some();
+    let is_sample = std::env::var_os("SERIATIM_TEST_ALL_CASES").is_none();
     proptest::prelude::ProptestConfig::with_cases(if is_sample { full.div_ceil(8) } else { full })
 }

@@ -1,4 +1,4 @@
-//! Flushes during a long compaction. Needs a process of its own, as nextest gives it: all stores share RocksDB's threads.
+//! Flushes during a long compaction. The test needs its own process, because all stores share RocksDB's threads.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -7,6 +7,9 @@ use storage::{KvOptions, KvStore, RocksKv, Table, WriteOptions};
 
 #[test]
 fn fifty_flushes_do_not_wait_for_compaction() {
+    if !crate::own_process::is_alone_or_rerun() {
+        return;
+    }
     let root = tempfile::tempdir().unwrap();
     let kv = RocksKv::open(root.path(), b"cluster a, node 1", KvOptions::default()).unwrap();
     rocksdb::Env::new().unwrap().set_background_threads(0);

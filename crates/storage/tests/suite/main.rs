@@ -1,6 +1,9 @@
 //! Tests the log and the tables on a real disk.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+#[path = "../../../../lab/testing/own_process.rs"]
+mod own_process;
+
 mod conformance;
 mod compaction;
 mod corruption;

@@ -130,6 +130,7 @@ fn no_other_message_is_passed_over() {
 }
 
 #[test]
+#[ignore = "needs iso20022-schemas"]
 fn the_derived_shape_is_that_of_the_published_schema() {
     for (version, root, group) in [
         ("023.001.11", "SecuritiesSettlementTransactionInstructionV11", "instruction"),
@@ -178,6 +179,7 @@ fn published_groups(version: &str) -> Groups {
 }
 
 #[test]
+#[ignore = "needs iso20022-schemas, xmllint"]
 fn answers_are_valid_against_the_published_schema() {
     use TradeDifference::{
         BothQuantities, Counterparty, Date, Direction, GivenAsset, GivenQuantity, Payment, ReceivedAsset,

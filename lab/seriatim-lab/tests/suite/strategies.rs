@@ -68,6 +68,7 @@ async fn assert_part_holds(part: CalibratedPart) {
 const LONG: [CalibratedPart; 3] = [CalibratedPart::PerPosition, CalibratedPart::Bookkeeping, CalibratedPart::Shards];
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long"]
 async fn calibrated_figures_match_the_model_and_the_end_state_is_sound() {
     assert_eq!(PARTS.map(|(part, _)| part), CalibratedPart::ALL);
     for part in CalibratedPart::ALL.into_iter().filter(|part| !LONG.contains(part)) {
@@ -76,16 +77,19 @@ async fn calibrated_figures_match_the_model_and_the_end_state_is_sound() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long"]
 async fn calibrated_figures_of_many_positions_match_the_model() {
     assert_part_holds(CalibratedPart::PerPosition).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long"]
 async fn calibrated_figures_of_bookkeeping_match_the_model() {
     assert_part_holds(CalibratedPart::Bookkeeping).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long"]
 async fn calibrated_figures_of_shards_match_the_model() {
     assert_part_holds(CalibratedPart::Shards).await;
 }
@@ -112,6 +116,7 @@ impl NativeObserver for Announced {
 
 /// The native runs, here with the slow-ledger model so that time can be simulated.
 #[tokio::test(start_paused = true)]
+#[ignore = "long"]
 async fn every_strategy_has_its_native_runs_and_leaves_nothing_behind() {
     let texts =
         ["naive", "serial", "split", "command", "batching:5", "shards:8:5", "shards:4:5", "p99:8:1", "bookkeeping:5"];

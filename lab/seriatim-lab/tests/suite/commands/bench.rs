@@ -105,6 +105,7 @@ fn real_block() -> String {
 }
 
 #[test]
+#[ignore = "long; needs bitcoin-block"]
 fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
     let whole = report(&seriatim(&["replay", "--block", &real_block(), "--clients", "16", "--json"]));
     assert_eq!(whole["runs"].as_array().unwrap().len(), 2);
@@ -116,6 +117,7 @@ fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
 }
 
 #[test]
+#[ignore = "long; needs bitcoin-block"]
 fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
     let report = report(&seriatim(&["bench", "prove", "--size", "1", "--block", &real_block(), "--json"]));
     let mut rows = report["rows"].as_array().unwrap().iter();
@@ -125,6 +127,7 @@ fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_short_endurance_run_goes_through_every_operation_and_all_of_it_is_proved() {
     let report =
         report(&seriatim(&["bench", "endurance", "--fill-mb", "20", "--duration", "90", "--rate", "100", "--json"]));

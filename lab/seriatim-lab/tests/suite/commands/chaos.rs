@@ -135,6 +135,7 @@ fn assert_enough_was_done(report: &Value, seconds: usize) {
 }
 
 #[test]
+#[ignore = "long; exclusive"]
 fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().join("run");
@@ -188,6 +189,7 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
 }
 
 #[test]
+#[ignore = "long; exclusive"]
 fn real_processes_under_faults_commit_without_their_leader_and_first_name_server() {
     let directory = tempfile::tempdir().unwrap();
     let options = "chaos run --seed 1 --duration 1s --faults kill-leader-and-dns --workloads bank --clients 2 --no-prover --json --out";
@@ -216,6 +218,7 @@ fn processes(of: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_killed_runner_leaves_no_processes_or_mounts() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().to_str().unwrap();

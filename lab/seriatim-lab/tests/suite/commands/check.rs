@@ -139,6 +139,7 @@ async fn a_new_cluster_passes_every_check_and_its_outage_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn two_concurrent_checks_pass_on_a_ledger_that_prunes_their_history_in_full() {
     let (cluster, directory) = (TestCluster::start(3).await, tempfile::tempdir().unwrap());
     provers::configure(&cluster, &[9], 1).await;
@@ -228,6 +229,7 @@ async fn a_node_or_a_prover_that_stays_down_leaves_the_result_undecided() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_cluster_that_is_down_for_most_of_the_run_leaves_the_result_undecided_in_full() {
     let mut cluster = TestCluster::start(1).await;
     let began = Instant::now();

@@ -15,6 +15,7 @@ fn run_with(driver: &str, directory: &Path) -> Output {
 }
 
 #[test]
+#[ignore = "long; exclusive; needs python-sdk"]
 fn python_sdk_clients_settle_once_as_real_processes_under_faults() {
     let directory = tempfile::tempdir().unwrap();
     let package = path().ancestors().nth(2).unwrap().join("python");

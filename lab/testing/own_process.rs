@@ -1,0 +1,21 @@
+//! Isolates a test that changes the state of its whole process. Test programs include this file with `#[path]`, so that crates
+//! below `testing` can use it too.
+
+use std::process::Command;
+use std::{env, thread};
+
+const CHILD: &str = "SERIATIM_TEST_OWN_PROCESS";
+
+/// Whether the calling test is alone in its process. If it is not, this function runs the test in a child process and requires
+/// it to pass, and the caller must return.
+pub(crate) fn is_alone_or_rerun() -> bool {
+    if env::var_os(CHILD).is_some() || env::var("NEXTEST_EXECUTION_MODE").is_ok_and(|mode| mode == "process-per-test") {
+        return true;
+    }
+    let mut child = Command::new(env::current_exe().unwrap());
+    child.args(["--include-ignored", "--exact", thread::current().name().unwrap()]).env(CHILD, "1");
+    let output = child.output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && text.contains("1 passed"), "{}: {text}", output.status);
+    false
+}
