@@ -241,12 +241,23 @@ ALL_FEATURES=(-p architecture)
 # build_quickly PROGRAM: into $target_dir/debug
 build_quickly() { cargo build --locked "${ALL_FEATURES[@]}" -p "$1" --bin "$1"; }
 
-# use_cargo_tool NAME: installs `cargo NAME` into the cache if it is missing
+# link_as_release PROGRAM: links the quick build into $target_dir/release, unless Cargo has built the program there.
+# Cargo's own file is a link to, or a copy of, one in release/deps.
+link_as_release() {
+    local link="$target_dir/release/$1" built
+    for built in "$target_dir/release/deps/$1"-*; do
+        ! cmp -s "$built" "$link" || return 0
+    done
+    mkdir -p "$target_dir/release"
+    ln -f "$target_dir/debug/$1" "$link"
+}
+
+# use_cargo_tool NAME [VERSION]: installs `cargo NAME` into the cache if it is missing
 use_cargo_tool() {
     export PATH="$PATH:$cache_dir/tools/bin"
     ! cargo "$1" --version >/dev/null 2>&1 || return 0
     say "Compiling cargo-$1, once on this machine; that takes some minutes"
-    cargo install --locked --debug --root "$cache_dir/tools" "cargo-$1" || stop "install cargo-$1, then run this again"
+    cargo install --locked --debug --root "$cache_dir/tools" "cargo-$1${2:+@$2}" || stop "install cargo-$1${2:+ $2 or later}, then run this again"
 }
 
 # What this machine cannot test goes into a list, which the outermost script prints at its end.
