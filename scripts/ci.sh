@@ -42,6 +42,22 @@ tests() {
 
 long_tests() { ./test --long; }
 
+# After ./test, plain Cargo must find the same libraries without the scripts' variables, and so compile nothing.
+plain_cargo() {
+    local command compiled
+    for command in build "test --tests --no-run"; do
+        # shellcheck disable=SC2086 # several words
+        compiled=$(cargo $command --locked --message-format json-render-diagnostics | sed -n '/"fresh":false/s/.*"package_id":"\([^"]*\)".*/\1/p')
+        [ -z "$compiled" ] || stop "cargo $command does not reuse the build of ./test. It compiled: $compiled"
+    done
+}
+
+# Tests share a process here, and get none of the variables that ./test exports.
+cargo_test() {
+    scripts/setup
+    cargo test --locked --no-fail-fast
+}
+
 compatibility() { scripts/check-compatibility; }
 
 # new_seeds SECONDS: an eighth of them each with split votes alone, governors, swaps, private ledgers, SDK applications and signing policies, the rest as the seeds draw
@@ -166,14 +182,17 @@ java_clients() {
     SERIATIM_PROGRAM="$target_dir/debug/seriatim" desk/tests/outside/run java
 }
 
+# SERIATIM_PROGRAM names a binary to package instead of the optimised build.
 packages() {
+    SERIATIM_PROGRAM=$(realpath -e "${SERIATIM_PROGRAM:-$(scripts/build-optimised)}")
+    export SERIATIM_PROGRAM
     deploy/package/build
-    SERIATIM_PROGRAM="$target_dir/optimised/seriatim" deploy/package/test
+    deploy/package/test
 }
 
 sdk_packages() { scripts/check-sdk-packages; }
 
-# the second takes the image that the first builds
+# The second test uses the image that the first builds. SERIATIM_IMAGE and SERIATIM_HARNESS_IMAGE name images to use instead.
 deployments() { deploy/docker/with-engine bash -c 'deploy/compose/test && deploy/kubernetes/test'; }
 
 readme() {

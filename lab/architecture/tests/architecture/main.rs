@@ -2,6 +2,9 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod manual;
+mod scripts;
+mod shell_blocks;
+mod tiers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -172,12 +175,13 @@ fn tests_named_on(page: &str) -> Vec<(String, String)> {
     found
 }
 
-/// Whether a source file has this test and runs it. An ignored test proves nothing.
+/// Whether a source file has this test and runs it. An ignored test proves nothing, unless `./test` runs it in a tier.
 fn is_run(source: &str, test: &str) -> bool {
     let Some((before, _)) = source.split_once(&format!("fn {test}(")) else { return false };
     // the test's attributes, which may span several lines, begin after the last empty line or the end of the previous item
     let above = before.rsplit('\n').skip(1).map(str::trim).filter(|line| !line.starts_with("//"));
     let own = above.take_while(|line| !line.is_empty() && !line.ends_with(['{', '}', ';']));
+    let own = own.filter(|line| !tiers::declares_a_tier(line));
     // this includes `tokio::test`, and attributes that `cfg_attr` adds
     let words = own.flat_map(|line| line.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_'));
     let words: BTreeSet<&str> = words.collect();
@@ -199,6 +203,7 @@ fn a_promise_is_kept_by_a_test_that_runs() {
         ("#[tokio::test(flavor = \"multi_thread\")]\n// why\nasync fn it_holds() {", true),
         ("#[test]\n#[ignore]\nfn other() {\n}\n#[test]\nfn it_holds() {", true),
         ("#[test]\n/// Nothing to ignore.\nfn it_holds() {", true),
+        ("#[test]\n#[ignore = \"long; needs root\"]\nfn it_holds() {", true),
         ("#[test]\n#[ignore]\nfn it_holds() {", false),
         ("#[ignore = \"it hung once\"]\n#[test]\nfn it_holds() {", false),
         ("#[test]\n#[ignore]\n// why\npub fn it_holds() {", false),

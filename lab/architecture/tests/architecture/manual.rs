@@ -9,7 +9,7 @@ use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use super::root;
 
 /// The repository's text files that match a git pathspec, with their contents.
-fn files(pathspec: &str) -> Vec<(PathBuf, String)> {
+pub(crate) fn files(pathspec: &str) -> Vec<(PathBuf, String)> {
     let listed = Command::new("git").args(["ls-files", pathspec]).current_dir(root()).output().unwrap();
     let names = String::from_utf8(listed.stdout).unwrap();
     assert!(!names.is_empty(), "git lists no files for {pathspec}: run the tests in a clone");

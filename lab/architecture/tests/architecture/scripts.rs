@@ -1,0 +1,130 @@
+//! Runs the functions of `scripts/prepare.sh` on imitations of other machines.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::root;
+
+/// An empty directory for one test.
+fn directory(name: &str) -> PathBuf {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("scripts-{name}"));
+    if path.exists() {
+        fs::remove_dir_all(&path).unwrap();
+    }
+    fs::create_dir_all(&path).unwrap();
+    path
+}
+
+fn write(directory: &Path, file: &str, text: &str) {
+    let path = directory.join(file);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+/// Runs commands after loading the script. Returns their output, or their error output if they fail.
+fn run(directory: &Path, commands: &str) -> Result<String, String> {
+    let mut bash = Command::new("bash");
+    bash.args(["-euo", "pipefail", "-c", &format!(". \"$0\"; {commands}")]).arg(root().join("scripts/prepare.sh"));
+    let output = bash.current_dir(directory).env_remove("CARGO_BUILD_JOBS").output().unwrap();
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+#[test]
+fn a_checkout_never_converts_line_endings() {
+    let converted = run(root(), "git ls-files --eol | grep -v 'attr/-text' || true");
+    assert_eq!(converted.unwrap(), "");
+}
+
+#[test]
+fn available_memory_respects_the_limits_of_control_groups() {
+    let machine = directory("memory");
+    let gib = || run(&machine, "available_gib .").unwrap();
+    write(&machine, "proc/meminfo", "MemTotal:       33554432 kB\nMemAvailable:   17000000 kB\n");
+    assert_eq!(gib(), "16");
+    write(&machine, "proc/self/cgroup", "4:memory:/old\n0::/user/session\n");
+    write(&machine, "sys/fs/cgroup/user/session/memory.max", "max\n");
+    write(&machine, "sys/fs/cgroup/memory/old/memory.limit_in_bytes", "9223372036854771712\n");
+    assert_eq!(gib(), "16");
+    write(&machine, "sys/fs/cgroup/user/memory.max", "5368709120\n");
+    assert_eq!(gib(), "5");
+    write(&machine, "sys/fs/cgroup/memory/memory.limit_in_bytes", "3221225472\n");
+    assert_eq!(gib(), "3");
+}
+
+#[test]
+fn at_most_one_compiler_runs_for_each_gib() {
+    for (cores, gib, expected) in [(8, 5, "5 8"), (2, 20, "2 2"), (2, 2, "2 8"), (4, 0, "1 8"), (32, 64, "32 8")] {
+        let machine = format!("nproc() {{ echo {cores}; }}; available_gib() {{ echo {gib}; }}");
+        let chosen = run(root(), &format!("{machine}; echo $(compilers) $(rocksdb_pieces)"));
+        assert_eq!(chosen.unwrap(), expected, "{cores} cores, {gib} GiB");
+    }
+}
+
+#[test]
+fn a_system_without_apt_needs_only_the_programs() {
+    let without = |programs: &str| {
+        let machine = "dpkg-query() { return 127; }; has_libclang() { :; }; python3() { :; }; clang_compiles() { :; }";
+        run(root(), &format!("{machine}; has_program() {{ [[ $1 != @({programs}) ]]; }}; install_packages"))
+    };
+    assert_eq!(without("apt-get"), Ok(String::new()));
+    assert!(without("apt-get|clang++").unwrap_err().contains("are missing: clang\n"));
+}
+
+#[test]
+fn the_headers_of_the_gcc_that_clang_selects_are_installed() {
+    let machine = r#"has_package() { :; }; headers=
+        clang++() { echo "Selected GCC installation: /usr/bin/../lib/gcc/x86_64-linux-gnu/12" >&2; [ "$1" = -v ]; }
+        clang_compiles() { [ -n "$headers" ]; }; install_with_apt() { headers=$*; }"#;
+    assert_eq!(run(root(), &format!("{machine}; install_packages; echo $headers")).unwrap(), "libstdc++-12-dev");
+}
+
+#[test]
+fn a_mac_is_pointed_to_compose() {
+    let error = run(root(), "uname() { echo Darwin; }; install_packages").unwrap_err();
+    assert!(error.contains("deploy/compose/README.md"), "{error}");
+}
+
+#[test]
+fn old_and_new_versions_of_cargo_are_given_the_libraries() {
+    let checkout = directory("configuration");
+    write(&checkout, ".cargo/config.toml", &fs::read_to_string(root().join(".cargo/config.toml")).unwrap());
+    let configure = |version: &str| {
+        let machine = r#"compilers() { echo 3; }; CARGO_BUILD_JOBS=3 ROCKSDB_LIB_DIR='/a "b"'"#;
+        run(&checkout, &format!("cargo() {{ echo cargo {version}; }}; {machine}; configure_cargo")).unwrap();
+    };
+    let (read, library) =
+        (|file| fs::read_to_string(checkout.join(file)), "[env]\nROCKSDB_LIB_DIR = \"/a \\\"b\\\"\"\n");
+
+    configure("1.90.0");
+    let merged = read(".cargo/config").unwrap();
+    assert!(merged.contains(library) && merged.contains("[build]\njobs = 3\n"), "{merged}");
+    assert!(merged.contains("tokio_unstable") && !merged.contains("include ="), "{merged}");
+
+    configure("1.94.0");
+    assert!(read(".cargo/local.toml").unwrap().contains(library));
+    assert!(read(".cargo/config").is_err());
+}
+
+#[test]
+fn the_demo_replaces_only_its_own_link_in_the_release_directory() {
+    let checkout = directory("link");
+    let link = || run(&checkout, "target_dir=target; link_as_release seriatim; cat target/release/seriatim").unwrap();
+    let rebuild = |file: &str, text: &str| {
+        write(&checkout, "new", text);
+        fs::rename(checkout.join("new"), checkout.join(file)).unwrap();
+    };
+    write(&checkout, "target/debug/seriatim", "first");
+    assert_eq!(link(), "first");
+    rebuild("target/debug/seriatim", "second");
+    assert_eq!(link(), "second");
+
+    // Earlier versions of `./demo` left a hard link, which a rebuild turned into a stale copy.
+    rebuild("target/release/seriatim", "stale");
+    assert_eq!(link(), "second");
+
+    rebuild("target/release/seriatim", "optimised");
+    write(&checkout, "target/release/deps/seriatim-0123456789abcdef", "optimised");
+    assert_eq!(link(), "optimised");
+}
