@@ -208,6 +208,50 @@ tests:
         exp_samples:
           - {labels: '{alertname="SeriatimBackupOld", part="log"}', value: 1}
 
+  - name: a ledger without a backup process
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_backup_reported_timestamp_seconds{instance="a", cluster="c"}', values: 0x20}
+      - {series: 'seriatim_backup_reported_timestamp_seconds{instance="b", cluster="c"}', values: 0x20}
+      - {series: 'seriatim_backup_reported_timestamp_seconds{instance="a", cluster="other"}', values: 60+60x20}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: SeriatimBackupMissing}
+      - {eval_time: 16m, alertname: SeriatimBackupOld}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="SeriatimBackupMissing", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="SeriatimBackupMissing"}', value: 1}
+
+  - name: a backup process whose first backup takes twenty minutes
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_backup_reported_timestamp_seconds{instance="a", cluster="c"}', values: 0x19 1200+60x5}
+      - {series: 'seriatim_backup_success_timestamp_seconds{part="log", cluster="c"}', values: 0x19 1200+60x5}
+    alert_rule_test:
+      - {eval_time: 21m, alertname: SeriatimBackupMissing}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="SeriatimBackupMissing", alertstate="firing"})
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{}', value: 1}
+
+  - name: a backup process that reports to one node, which then restarts
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_backup_reported_timestamp_seconds{instance="a", cluster="c"}', values: 60 60 0x20}
+      - {series: 'seriatim_backup_reported_timestamp_seconds{instance="b", cluster="c"}', values: 0x22}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: SeriatimBackupMissing}
+
+  - name: a backup process of an older release, which does not report to the nodes
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_backup_reported_timestamp_seconds{instance="a", cluster="c"}', values: 0x20}
+      - {series: 'seriatim_backup_success_timestamp_seconds{part="log", cluster="c"}', values: 60+60x20}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: SeriatimBackupMissing}
+
   - name: a restore that the governors approve after five minutes
     interval: 1m
     input_series:

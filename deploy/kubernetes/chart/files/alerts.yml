@@ -292,3 +292,12 @@ groups:
         annotations:
           summary: "The last successful {{ $labels.part }} backup is older than twice the backup interval"
           description: Check that `seriatim backups run` is running, and look for errors in its log.
+      - alert: SeriatimBackupMissing
+        # see: [continuous backups](../runbooks/backup-and-restore.md#monitor-the-repository)
+        # Based on the nodes' series, which exist without a backup process. A node forgets the last report when it restarts.
+        expr: max by (cluster) (seriatim_backup_reported_timestamp_seconds) unless on (cluster) (((max_over_time(seriatim_backup_reported_timestamp_seconds[2d]) or seriatim_backup_success_timestamp_seconds) > 0) > time() - 172800)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The ledger has never been backed up, or not in the last two days
+          description: If a majority of the nodes lose their disks, everything since the last backup is lost. Start `seriatim backups run`, or check its log if it is running. Backups taken with `seriatim admin backup` do not count.
