@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Writes the Kustomize base, desk and components from the Helm chart, which is their source. Needs helm and PyYAML.
+"""Writes the Kustomize base, desk, backups and components from the Helm chart, which is their source. Needs helm and PyYAML.
 
 generate.py: writes the files. Run it after changing the chart or ../observability/alerts.yml.
 generate.py --check: fails if a file is out of date.
 
-The base is the chart rendered with BASE. A component is the difference that some values make. The desk has a folder of
-its own, which an overlay lists in `resources`: every component then applies to it, and skips it where it is absent.
+The base is the chart rendered with BASE. A component is the difference that some values make. The desk and backups each
+have a folder, which an overlay lists in `resources`: every component then applies to it, and skips it where it is absent.
 """
 
 import functools
@@ -25,6 +25,7 @@ cluster: local
 image: {repository: seriatim}
 tls: {enabled: false}
 desk: {enabled: true}
+backups: {repository: s3://BUCKET/PATH}
 monitoring: {enabled: true}
 validators: {autoscaling: {maxReplicas: 10}}
 nodes:
@@ -151,7 +152,7 @@ def kustomization(kind, description, **fields):
 
 
 def base():
-    files = dict(render("desk.enabled=false"))
+    files = dict(render("desk.enabled=false,backups.repository="))
     generators = []
     for (_, name), settings in by_name(files.pop("settings.yaml")).items():
         generators.append({"name": name, "literals": [f"{key}={value}" for key, value in settings["data"].items()]})
@@ -172,6 +173,18 @@ def desk():
     description = "A desk. List it in an overlay's `resources`, beside the base."
     listing = kustomization("Kustomization", description, resources=["desk.yaml"])
     return {"desk.yaml": render("")["desk.yaml"], "kustomization.yaml": listing}
+
+
+def backups():
+    settings = by_name(render("")["settings.yaml"])["ConfigMap", "backups"]["data"]
+    listing = kustomization(
+        "Kustomization",
+        "Continuous backups. List it in an overlay's `resources`, and set SERIATIM_BACKUP_REPOSITORY there.",
+        resources=["backups.yaml"],
+        labels=[{"pairs": {"app.kubernetes.io/name": "seriatim"}}],
+        configMapGenerator=[{"name": "backups", "literals": [f"{key}={value}" for key, value in settings.items()]}],
+    )
+    return {"backups.yaml": render("")["backups.yaml"], "kustomization.yaml": listing}
 
 
 def component(description, presupposed, values):
@@ -195,11 +208,13 @@ def generated():
     alerts = (HERE.parent / "observability/alerts.yml").read_text()
     yield "chart/files/alerts.yml", "# Copied from deploy/observability by deploy/kubernetes/generate.py.\n" + alerts
     yield "overlays/production/priority.yaml", HEADER + render("nodes.priorityClassName=seriatim-nodes")["priority.yaml"]
+    yield "rollout-guard.yaml", HEADER + render("rolloutGuard=true")["rollout-guard.yaml"]
     check = "--set=forKustomize=true,cluster=CLUSTER-NAME,check.cluster=CLUSTER-NAME,check.reportClaim=seriatim-check"
     for overlay, values in {"production": "", "dev": (HERE / "chart/values-dev.yaml").read_text()}.items():
         text = helm_template(check, "--show-only=templates/check.yaml", values=values)
         yield f"overlays/{overlay}/check.yaml", HEADER + re.sub(r"# Source: .*\n", "", text).removeprefix("---\n")
-    folders = {"base": base(), "desk": desk()} | {f"components/{name}": component(*it) for name, it in COMPONENTS.items()}
+    folders = {"base": base(), "desk": desk(), "backups": backups()}
+    folders |= {f"components/{name}": component(*it) for name, it in COMPONENTS.items()}
     for folder, files in folders.items():
         for name, text in files.items():
             yield f"{folder}/{name}", HEADER + text

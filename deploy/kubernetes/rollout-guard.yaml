@@ -1,5 +1,7 @@
-# Refuses to replace the nodes' pods while that could stop settlement. Apply it once per Kubernetes cluster: it covers every
-# ledger, whether kubectl, Helm, Argo CD or Flux makes the change. It checks only at the start of an update.
+# Generated from the Helm chart by deploy/kubernetes/generate.py.
+# Refuses to replace the nodes' pods while that could stop settlement, whether kubectl, Helm, Argo CD or Flux makes the change.
+# It checks only at the start of an update.
+# Apply it once per Kubernetes cluster: it covers every ledger.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -43,7 +43,7 @@ spec:
     - from:
         - podSelector:
             matchExpressions:
-              - {key: app.kubernetes.io/component, operator: In, values: [node, validator, prover, desk, admission, workload]}
+              - {key: app.kubernetes.io/component, operator: In, values: [node, validator, prover, desk, backups, admission, workload]}
       ports: [{port: 7400, protocol: TCP}]
     # A support bundle made in one node's pod collects the metrics of all nodes.
     - from:
@@ -94,7 +94,7 @@ metadata:
 spec:
   podSelector:
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [node, validator, prover]}
+      - {key: app.kubernetes.io/component, operator: In, values: [node, validator, prover, backups]}
   policyTypes: [Ingress]
   ingress:
     - from:

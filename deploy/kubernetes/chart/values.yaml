@@ -1,10 +1,20 @@
-# The defaults match the overlay `production`, without monitoring. deploy/kubernetes/README.md explains how to create the secrets.
+# `seriatim init` writes the values for a new ledger, including its secrets: see deploy/kubernetes/README.md.
+# The defaults match the overlay `production`, without monitoring and backups.
 # Object names are fixed, because certificates and the membership contain them. Give each ledger its own namespace.
 
 # The ledger's name. It must be unique and cannot change after the first start.
 cluster: production
-# Form a cluster if there is none. Set this to false once the cluster is up.
+# Form a cluster if there is none. Once the cluster is up, set this to false unless `initializeUntil` is set.
 initialize: true
+# A UTC time, such as 2027-03-31T12:00:00Z, after which `initialize` has no effect. If it is set, changes of `initialize` and
+# `nodes.members` apply at each node's next start instead of restarting the nodes.
+initializeUntil: ""
+
+# Secrets to create, as {SECRET-NAME: {FILE: content}}. They survive `helm uninstall`. Any secret that the values below name
+# can be listed here or created separately.
+secrets: {}
+# Install a cluster-scoped admission policy that refuses to restart this ledger's nodes while too few are ready.
+rolloutGuard: false
 
 image:
   repository: registry.example.com/seriatim
@@ -16,7 +26,7 @@ image:
 # For example [{name: registry}].
 imagePullSecrets: []
 
-# Environment variables of nodes, validators, the prover and the desk, such as SERIATIM_LOG or OTEL_EXPORTER_OTLP_ENDPOINT.
+# Environment variables of nodes, validators, the prover, backups and the desk, such as SERIATIM_LOG or OTEL_EXPORTER_OTLP_ENDPOINT.
 settings: {}
 # Enable on IPv6-only clusters, and on dual-stack clusters with IPv6 first.
 ipv6: false
@@ -45,7 +55,7 @@ nodes:
   resources:
     requests: {cpu: "2", memory: 4Gi}
     limits: {cpu: "8", memory: 8Gi}
-  # `validators`, `prover`, `desk`, `admission` and `check` also accept the next six values and `priorityClassName`.
+  # `validators`, `prover`, `backups`, `desk`, `admission` and `check` also accept the next six values and `priorityClassName`.
   extraEnv: []
   podLabels: {}
   podAnnotations: {}
@@ -71,6 +81,45 @@ prover:
   resources:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {cpu: "2", memory: 4Gi}
+
+# Continuous backups (docs/runbooks/backup-and-restore.md).
+backups:
+  # s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH, or a directory in /var/lib/seriatim, which is the backup
+  # process's own volume. If empty, there are no backups.
+  repository: ""
+  # The intervals between snapshots and between copies of new batches, and the retention period ("" deletes nothing).
+  every: 6h
+  logEvery: 10s
+  keep: 30days
+  # A secret with the encryption key in the file backup.key. Keep a copy of the key outside the cluster.
+  keySecret: backup-key
+  # A secret whose keys are environment variables, such as AWS_ACCESS_KEY_ID. It can be "" if the pod has a cloud identity.
+  storageSecret: backup-storage
+  # For a cloud identity, such as {eks.amazonaws.com/role-arn: …}. The account's name is seriatim-backups.
+  serviceAccount:
+    annotations: {}
+  # The TCP ports that the process may connect to, at any address.
+  egressPorts: [443]
+  # Further egress rules in NetworkPolicy syntax, for example for an identity agent.
+  extraEgress: []
+  # Enlarge the volume if it holds the repository.
+  persistence:
+    size: 10Gi
+    storageClass: ""
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {cpu: "2", memory: 2Gi}
+
+# The steps of a restore. Pass these values with --set, as in "Restore" in deploy/kubernetes/README.md.
+restore:
+  # The repository to restore the first node from. The nodes, the prover and backups are stopped while this is set.
+  from: ""
+  # The time or batch number to restore to. Default: the latest.
+  until: ""
+  # Keep the restored cluster closed until `seriatim admin resume`.
+  hold: false
+  # The state hash that the restore printed, if the ledger has governors. The prover and backups are stopped while this is set.
+  acceptState: ""
 
 # The JSON settlement API for one firm (docs/desk/overview.md).
 desk:
@@ -115,6 +164,7 @@ tls:
     node: node-tls
     validator: validator-tls
     prover: prover-tls
+    backups: backups-tls
     desk: desk-tls
     operator: operator-tls
     auditor: auditor-tls

@@ -38,11 +38,11 @@ annotations:
 {{- end }}
 {{- end }}
 
-{{/* The fields that all pods have. Arguments: the root, and the component's values. */}}
+{{/* The fields that all pods have. Arguments: the root, and the component's values. Only `backups` has its own account. */}}
 {{- define "seriatim.pod" -}}
 {{- $values := (first .).Values -}}
 {{- $own := last . -}}
-serviceAccountName: seriatim
+serviceAccountName: seriatim{{ if hasKey $own "serviceAccount" }}-backups{{ end }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 {{- with $values.imagePullSecrets }}

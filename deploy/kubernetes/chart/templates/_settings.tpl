@@ -15,6 +15,9 @@
 {{- end -}}
 SERIATIM_MEMBERS: {{ join "," $members }}
 SERIATIM_INITIALIZE: {{ quote .Values.initialize }}
+{{- with .Values.initializeUntil }}
+SERIATIM_INITIALIZE_UNTIL: {{ quote . }}
+{{- end }}
 {{- end }}
 
 {{/* The addresses of all nodes, for validators, provers and desks. */}}
@@ -32,6 +35,10 @@ NODES: {{ join "," $addresses }}
 {{- range until (int .Values.nodes.count) -}}
 {{- $pod := printf "seriatim-node-%d" (add1 .) -}}
 {{- $_ := set $files (print $pod ".toml") (printf "id = %d" (get $.Values.nodes.numbers $pod | default (add1 .) | int)) -}}
+{{- end -}}
+{{- /* Only the second node needs the hash. Two members co-sign the state for the later ones. */ -}}
+{{- with (.Values.restore).acceptState -}}
+{{- $_ := set $files "seriatim-node-2.toml" (printf "%s\naccept-state = %q" (get $files "seriatim-node-2.toml") .) -}}
 {{- end -}}
 {{ toYaml $files }}
 {{- end }}

@@ -14,6 +14,8 @@ httpGet: {path: /health/{{ last . }}, port: http{{ if (first .).Values.tls.enabl
 {{- define "seriatim.tlsSource" -}}
 {{- $values := (first .).Values -}}
 {{- $role := last . | splitList "/" | first -}}
+{{- /* The backup process has its own secret, but an operator's rights. */ -}}
+{{- $identity := eq $role "backups" | ternary "operator" (last .) -}}
 {{- if $values.tls.certManager.enabled -}}
 {{- /* Prometheus and commands inside the pod call localhost. */ -}}
 {{- $names := list "localhost" -}}
@@ -33,9 +35,9 @@ csi:
     csi.cert-manager.io/issuer-{{ $field }}: {{ quote $value }}
     {{- end }}
     csi.cert-manager.io/common-name: ${POD_NAME}
-    csi.cert-manager.io/uri-sans: seriatim://role/{{ last . }}
+    csi.cert-manager.io/uri-sans: seriatim://role/{{ $identity }}
     csi.cert-manager.io/key-encoding: PKCS8
-    {{- if eq $role "operator" "auditor" }}
+    {{- if eq $identity "operator" "auditor" }}
     csi.cert-manager.io/key-usages: digital signature,client auth
     {{- else }}
     csi.cert-manager.io/key-usages: digital signature,client auth,server auth

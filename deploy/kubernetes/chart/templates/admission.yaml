@@ -1,3 +1,4 @@
+{{- if not (include "seriatim.restoring" .) -}}
 # Admits the validators' and the prover's keys to the ledger. It waits for the cluster, and is safe to repeat.
 {{- /*
 A Job cannot change, so each Helm revision has its own. It is not a Helm hook: `--wait` runs hooks after the validators are
@@ -53,3 +54,4 @@ spec:
         - name: tls
           {{- include "seriatim.tlsSource" (list $ "operator") | nindent 10 }}
         {{- end }}
+{{- end }}

@@ -1,15 +1,17 @@
+{{/* An endpoint of a monitor. Arguments: the root, and whether the process serves TLS. */}}
 {{- define "seriatim.scrape" -}}
+{{- $values := (first .).Values -}}
 - port: http
   interval: 15s
-  {{- if .Values.tls.enabled }}
+  {{- if last . }}
   scheme: https
   # Prometheus scrapes pod IPs, which are unknown when certificates are issued. Every certificate is valid for localhost.
-  tlsConfig: {ca: {secret: {name: {{ .Values.tls.secrets.authority }}, key: ca.crt}}, serverName: localhost}
+  tlsConfig: {ca: {secret: {name: {{ $values.tls.secrets.authority }}, key: ca.crt}}, serverName: localhost}
   {{- end }}
   relabelings:
     - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
       targetLabel: component
-    {{- if not .Values.monitoring.externalClusterLabel }}
+    {{- if not $values.monitoring.externalClusterLabel }}
     - sourceLabels: [__meta_kubernetes_namespace]
       targetLabel: cluster
     {{- end }}
@@ -32,7 +34,22 @@ spec:
     matchExpressions:
       - {key: app.kubernetes.io/component, operator: In, values: [validator, prover, desk]}
   podMetricsEndpoints:
-    {{- include "seriatim.scrape" . | nindent 4 }}
+    {{- include "seriatim.scrape" (list $ .Values.tls.enabled) | nindent 4 }}
+---
+# The backup process serves its metrics without TLS.
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: seriatim-backups
+  {{- include "seriatim.metadata" (list $ "") | nindent 2 }}
+    {{- with .Values.monitoring.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/component: backups}
+  podMetricsEndpoints:
+    {{- include "seriatim.scrape" (list $ false) | nindent 4 }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -46,7 +63,7 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/component: node}
   endpoints:
-    {{- include "seriatim.scrape" . | nindent 4 }}
+    {{- include "seriatim.scrape" (list $ .Values.tls.enabled) | nindent 4 }}
 ---
 # The rules of deploy/observability/alerts.yml.
 apiVersion: monitoring.coreos.com/v1

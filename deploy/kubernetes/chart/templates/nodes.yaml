@@ -1,4 +1,9 @@
 {{- $certManager := .Values.tls.certManager.enabled -}}
+{{- /*
+Nodes read `beginning` only when they start. Without a time limit, they restart so that `initialize: false` takes effect. With
+one, they do not, so that replacing a failed node leaves the others running.
+*/ -}}
+{{- $configuration := .Values.initializeUntil | empty | ternary (list "cluster" "beginning") (list "cluster") -}}
 # Gives each node a stable name.
 apiVersion: v1
 kind: Service
@@ -33,7 +38,7 @@ metadata:
   {{- include "seriatim.metadata" (list $ "node") | nindent 2 }}
 spec:
   serviceName: seriatim-nodes
-  replicas: {{ .Values.nodes.count }}
+  replicas: {{ if (.Values.restore).from }}0{{ else }}{{ .Values.nodes.count }}{{ end }}
   ordinals: {start: 1}
   # No node is ready until a majority runs.
   podManagementPolicy: Parallel
@@ -46,7 +51,7 @@ spec:
     matchLabels: {app.kubernetes.io/component: node}
   template:
     metadata:
-      {{- include "seriatim.podMetadata" (list $ "node" .Values.nodes "cluster" "beginning") | nindent 6 }}
+      {{- include "seriatim.podMetadata" (concat (list $ "node" .Values.nodes) $configuration) | nindent 6 }}
     spec:
       {{- include "seriatim.pod" (list $ .Values.nodes) | nindent 6 }}
       # Covers preStop and shutdown: pending responses (2 s), leadership transfer (5 s), open requests (5 s), storage (30 s).

@@ -16,7 +16,8 @@ metadata:
   name: seriatim-prover
   {{- include "seriatim.metadata" (list $ "prover") | nindent 2 }}
 spec:
-  replicas: 1
+  {{- /* A running prover refuses the restored ledger. */}}
+  replicas: {{ if include "seriatim.restoring" . }}0{{ else }}1{{ end }}
   revisionHistoryLimit: 5
   # Two provers must never share a key or a disk. A second prover needs its own Deployment.
   strategy: {type: Recreate}

@@ -1,4 +1,8 @@
-{{- range list "cluster" "beginning" "nodes" "numbers" }}
+{{- $names := list "cluster" "beginning" "nodes" "numbers" }}
+{{- if (.Values.backups).repository }}
+{{- $names = append $names "backups" }}
+{{- end }}
+{{- range $names }}
 ---
 apiVersion: v1
 kind: ConfigMap

@@ -1,5 +1,5 @@
 {{- /* Rules that involve several values. values.schema.json has the others. */ -}}
-{{- $numbers := include "seriatim.settings.numbers" . | fromYaml -}}
+{{- $numbers := include "seriatim.settings.numbers" (dict "Values" (omit .Values "restore")) | fromYaml -}}
 {{- with .Values -}}
 {{- if gt (len .nodes.members) (int .nodes.count) -}}
   {{- fail "nodes.members lists more nodes than nodes.count: for three nodes, set it to [1, 2, 3]" -}}
@@ -23,5 +23,27 @@
 {{- end -}}
 {{- if and (or .ingress.enabled .gateway.enabled) (eq .external.grpcHost .external.httpHost) -}}
   {{- fail "set external.grpcHost, external.httpHost or both, to different names: the name selects the port" -}}
+{{- end -}}
+{{- $certificates := get (.secrets | default dict) .tls.secrets.node -}}
+{{- if and $certificates .tls.enabled (not .tls.certManager.enabled) -}}
+  {{- range keys $numbers | sortAlpha -}}
+    {{- $pod := trimSuffix ".toml" . -}}
+    {{- if not (and (hasKey $certificates (print $pod ".crt")) (hasKey $certificates (print $pod ".key"))) -}}
+      {{- fail (printf "`secrets` has no TLS certificate and key for %s: lower nodes.count, or add the node with `seriatim init --node-ids`" $pod) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- if (.restore).from -}}
+  {{- if not (.backups).repository -}}
+    {{- fail "restore.from uses the key and the credentials of `backups`: set backups.repository to a new repository" -}}
+  {{- else if eq (trimSuffix "/" .restore.from) (trimSuffix "/" .backups.repository) -}}
+    {{- fail "the old repository refuses a restored ledger: set backups.repository to a new one, or pass it to `seriatim init --backups`" -}}
+  {{- else if or .initialize (ne (len .nodes.numbers) (int .nodes.count)) -}}
+    {{- fail "a restore needs `initialize: false` and an unused id for every pod in nodes.numbers: run `seriatim init --node-ids`" -}}
+  {{- else if .restore.acceptState -}}
+    {{- fail "restore.from keeps the nodes stopped, and restore.acceptState starts them: set one at a time" -}}
+  {{- end -}}
+{{- else if or (.restore).until (.restore).hold -}}
+  {{- fail "restore.until and restore.hold need restore.from" -}}
 {{- end -}}
 {{- end -}}

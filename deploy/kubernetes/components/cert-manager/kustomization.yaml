@@ -32,6 +32,30 @@ patches:
               csi.cert-manager.io/key-usages: digital signature,client auth
               csi.cert-manager.io/fs-group: '65532'
   - target:
+      kind: Deployment
+      name: seriatim-backups
+    patch: |
+      - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_CA, value: /tls/ca.crt}}
+      - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_CERTIFICATE, value: /tls/tls.crt}}
+      - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_KEY, value: /tls/tls.key}}
+      - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /tls, readOnly: true}}
+      - op: add
+        path: /spec/template/spec/volumes/-
+        value:
+          name: tls
+          csi:
+            driver: csi.cert-manager.io
+            readOnly: true
+            volumeAttributes:
+              csi.cert-manager.io/issuer-group: cert-manager.io
+              csi.cert-manager.io/issuer-kind: Issuer
+              csi.cert-manager.io/issuer-name: seriatim
+              csi.cert-manager.io/common-name: ${POD_NAME}
+              csi.cert-manager.io/uri-sans: seriatim://role/operator
+              csi.cert-manager.io/key-encoding: PKCS8
+              csi.cert-manager.io/key-usages: digital signature,client auth
+              csi.cert-manager.io/fs-group: '65532'
+  - target:
       kind: StatefulSet
       name: seriatim-desk
     patch: |

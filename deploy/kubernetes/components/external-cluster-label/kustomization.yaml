@@ -29,6 +29,31 @@ patches:
               - __meta_kubernetes_pod_name
             targetLabel: instance
   - target:
+      kind: PodMonitor
+      name: seriatim-backups
+    patch: |
+      - op: test
+        path: /spec/podMetricsEndpoints/0/relabelings
+        value:
+          - sourceLabels:
+              - __meta_kubernetes_pod_label_app_kubernetes_io_component
+            targetLabel: component
+          - sourceLabels:
+              - __meta_kubernetes_namespace
+            targetLabel: cluster
+          - sourceLabels:
+              - __meta_kubernetes_pod_name
+            targetLabel: instance
+      - op: replace
+        path: /spec/podMetricsEndpoints/0/relabelings
+        value:
+          - sourceLabels:
+              - __meta_kubernetes_pod_label_app_kubernetes_io_component
+            targetLabel: component
+          - sourceLabels:
+              - __meta_kubernetes_pod_name
+            targetLabel: instance
+  - target:
       kind: ServiceMonitor
       name: seriatim-nodes
     patch: |

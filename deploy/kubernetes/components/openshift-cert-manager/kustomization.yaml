@@ -12,6 +12,14 @@ patches:
       - {op: remove, path: /spec/template/spec/securityContext/fsGroup}
       - {op: remove, path: /spec/template/spec/volumes/2/csi/volumeAttributes/csi.cert-manager.io~1fs-group}
   - target:
+      kind: Deployment
+      name: seriatim-backups
+    patch: |
+      - {op: remove, path: /spec/template/spec/securityContext/runAsUser}
+      - {op: remove, path: /spec/template/spec/securityContext/runAsGroup}
+      - {op: remove, path: /spec/template/spec/securityContext/fsGroup}
+      - {op: remove, path: /spec/template/spec/volumes/3/csi/volumeAttributes/csi.cert-manager.io~1fs-group}
+  - target:
       kind: StatefulSet
       name: seriatim-desk
     patch: |

@@ -11,6 +11,13 @@ patches:
       - {op: remove, path: /spec/template/spec/securityContext/runAsGroup}
       - {op: remove, path: /spec/template/spec/securityContext/fsGroup}
   - target:
+      kind: Deployment
+      name: seriatim-backups
+    patch: |
+      - {op: remove, path: /spec/template/spec/securityContext/runAsUser}
+      - {op: remove, path: /spec/template/spec/securityContext/runAsGroup}
+      - {op: remove, path: /spec/template/spec/securityContext/fsGroup}
+  - target:
       kind: StatefulSet
       name: seriatim-desk
     patch: |

@@ -9,6 +9,11 @@ patches:
     patch: |
       - {op: add, path: /spec/template/spec/imagePullSecrets, value: [{name: registry}]}
   - target:
+      kind: Deployment
+      name: seriatim-backups
+    patch: |
+      - {op: add, path: /spec/template/spec/imagePullSecrets, value: [{name: registry}]}
+  - target:
       kind: StatefulSet
       name: seriatim-desk
     patch: |

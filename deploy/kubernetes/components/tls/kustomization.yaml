@@ -17,6 +17,15 @@ patches:
       - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /tls, readOnly: true}}
       - {op: add, path: /spec/template/spec/volumes/-, value: {name: tls, secret: {secretName: operator-tls, defaultMode: 288}}}
   - target:
+      kind: Deployment
+      name: seriatim-backups
+    patch: |
+      - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_CA, value: /tls/ca.crt}}
+      - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_CERTIFICATE, value: /tls/tls.crt}}
+      - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_KEY, value: /tls/tls.key}}
+      - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /tls, readOnly: true}}
+      - {op: add, path: /spec/template/spec/volumes/-, value: {name: tls, secret: {secretName: backups-tls, defaultMode: 288}}}
+  - target:
       kind: StatefulSet
       name: seriatim-desk
     patch: |

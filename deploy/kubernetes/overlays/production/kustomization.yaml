@@ -1,12 +1,13 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
-# Five nodes on separate machines, spread over zones. Follow "Prepare for production" in deploy/kubernetes/README.md first.
+# Five nodes on separate machines, spread over zones. Follow "Use Kustomize" in deploy/kubernetes/README.md first.
 # namespace.yaml is left out on purpose: `kubectl delete -k` would delete it, and all disks with it.
 namespace: seriatim
 resources:
   - priority.yaml
   - ../../base
+  - ../../backups
 # Without TLS, anybody who reaches a node can administer the cluster.
 components:
   - ../../components/tls
@@ -15,6 +16,9 @@ configMapGenerator:
   - name: cluster
     behavior: merge
     literals: [SERIATIM_CLUSTER=production]
+  - name: backups
+    behavior: merge
+    literals: [SERIATIM_BACKUP_REPOSITORY=s3://BUCKET/PATH]
   - name: beginning
     behavior: merge
     literals:

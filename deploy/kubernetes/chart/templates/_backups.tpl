@@ -1,0 +1,21 @@
+{{/* Not empty during a restore, when only the nodes and the validators may use the ledger. */}}
+{{- define "seriatim.restoring" -}}
+{{ (.Values.restore).from }}{{ (.Values.restore).acceptState }}
+{{- end }}
+
+{{/* The settings of the backup process. */}}
+{{- define "seriatim.settings.backups" -}}
+{{- with .Values.backups -}}
+SERIATIM_BACKUP_REPOSITORY: {{ quote .repository }}
+SERIATIM_BACKUP_EVERY: {{ quote .every }}
+SERIATIM_BACKUP_LOG_EVERY: {{ quote .logEvery }}
+{{- with .keep }}
+SERIATIM_BACKUP_KEEP: {{ quote . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The storage credentials, if this release manages them. A process reads them only when it starts. */}}
+{{- define "seriatim.settings.storage" -}}
+{{ get (.Values.secrets | default dict) .Values.backups.storageSecret | toYaml }}
+{{- end }}
