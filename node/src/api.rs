@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub mod backup;
+pub mod checkup;
 pub mod governance;
 pub mod proofs;
 pub mod reader;
@@ -137,6 +138,7 @@ struct ApiInner {
     turns: Turns,
     /// Allows one backup at a time, because each keeps a snapshot on disk.
     backups: Arc<Semaphore>,
+    backup_reports: checkup::BackupReports,
 }
 
 impl fmt::Debug for Api {
@@ -169,6 +171,7 @@ impl Api {
             rates: Rates::new(gateway.client_rate),
             turns: Turns::new(gateway),
             backups: Arc::new(Semaphore::new(1)),
+            backup_reports: checkup::BackupReports::default(),
         }))
     }
 

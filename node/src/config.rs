@@ -57,6 +57,10 @@ service::settings! {
         /// empty disks never create a new ledger [default: false]
         #[arg(long, env = "SERIATIM_INITIALIZE", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
         initialize: bool,
+        /// Ignore --initialize at every start after this time, such as 2027-03-31T12:00:00Z, so that the flag need not be
+        /// removed [default: no limit]
+        #[arg(long, env = "SERIATIM_INITIALIZE_UNTIL", value_name = "TIME")]
+        initialize_until: String,
         /// Addresses of validators that do not announce themselves. List the other nodes to use them as validators
         #[arg(long, env = "SERIATIM_VALIDATORS", value_name = "HOST:PORT,…")]
         validators: AddressList,
@@ -237,6 +241,8 @@ pub struct NodeConfig {
     pub members: MemberList,
     /// Whether this node may form the cluster.
     pub initialize: bool,
+    /// Whether `initialize` is off only because `--initialize-until` has passed.
+    pub has_initialize_expired: bool,
     /// Validators that do not announce themselves.
     pub validators: AddressList,
     /// The largest bundle that the node checks itself although it has validators.
@@ -333,6 +339,8 @@ impl TryFrom<NodeSettings> for NodeConfig {
         let advertise = trimmed("--advertise", settings.advertise)?.or(own);
         let listen = settings.listen.unwrap_or_else(|| loopback(7400));
         require_advertise(listen, advertise.as_deref())?;
+        let initialize = settings.initialize.unwrap_or(false);
+        let is_too_late = has_passed(settings.initialize_until.as_deref().unwrap_or_default())?;
         Ok(Self {
             id,
             cluster: cluster_name(settings.cluster)?,
@@ -345,7 +353,8 @@ impl TryFrom<NodeSettings> for NodeConfig {
             advertise,
             http_advertise: trimmed("--http-advertise", settings.http_advertise)?,
             members,
-            initialize: settings.initialize.unwrap_or(false),
+            initialize: initialize && !is_too_late,
+            has_initialize_expired: initialize && is_too_late,
             validators: settings.validators.unwrap_or_default(),
             local_validation_bytes: settings.local_validation_bytes.unwrap_or(32 * 1024),
             election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
@@ -368,6 +377,19 @@ impl TryFrom<NodeSettings> for NodeConfig {
             log_format: settings.log_format.unwrap_or_default(),
         })
     }
+}
+
+/// An empty value means no limit, because deployment templates pass unset variables that way.
+fn has_passed(until: &str) -> Result<bool, ConfigFault> {
+    if until.trim().is_empty() {
+        return Ok(false);
+    }
+    let until = humantime::parse_rfc3339_weak(until.trim()).map_err(|fault| {
+        ConfigFault::Settings(format!(
+            "--initialize-until {until} is invalid ({fault}): use a UTC time such as 2027-03-31T12:00:00Z"
+        ))
+    })?;
+    Ok(until.elapsed().is_ok())
 }
 
 /// Beyond the limit, a TLS handshake and a probe no longer fit into the fixed timeouts of connections.
@@ -508,6 +530,16 @@ mod tests {
     }
 
     #[test]
+    fn initialize_has_no_effect_after_its_time_limit() {
+        for (until, expected) in
+            [("", (true, false)), ("9999-01-01T00:00:00Z", (true, false)), ("2020-01-01T00:00:00Z", (false, true))]
+        {
+            let config = NodeConfig::try_from(file(&format!("initialize = true\ninitialize-until = {until:?}"))).unwrap();
+            assert_eq!((config.initialize, config.has_initialize_expired), expected, "{until}");
+        }
+    }
+
+    #[test]
     fn line_ends_are_trimmed_from_settings() {
         let config = NodeConfig::try_from(file("cluster = \"venue\\r\"\nadvertise = \" a:1\\r\\n\"")).unwrap();
         assert_eq!((config.cluster.as_str(), config.advertise.as_deref()), ("venue", Some("a:1")));
@@ -523,6 +555,7 @@ mod tests {
     fn settings_that_contradict_one_another_are_refused_with_advice() {
         let table = [
             ("id = 0", "start at 1"),
+            ("initialize-until = \"tomorrow\"", "use a UTC time"),
             ("id = 3\nmembers = \"1=a:1,2=b:2\"", "does not list this node"),
             ("listen = \"0.0.0.0:7400\"", "--advertise"),
             ("cluster = \"\"", "is empty"),

@@ -18,6 +18,8 @@ pub struct BackupMetrics {
     pub log_interval: Duration,
     /// The last batch that can be restored.
     pub batch: u64,
+    /// The incarnation of the cluster that this batch came from; `None` before the first backup or protocol 6.
+    pub incarnation: Option<[u8; 16]>,
     /// Attempts that failed, of snapshots and of the log together.
     pub failures: u64,
     /// Whether the storage has failed a snapshot since the last complete one.

@@ -310,6 +310,7 @@ impl<N: BackupNode> BackupJob<N> {
             *guard = Some(lineage.extended(end.head));
             self.metrics.send_modify(|metrics| {
                 (metrics.log_time, metrics.batch) = (started, end.head.batch);
+                metrics.incarnation = report.identity.incarnation.as_slice().try_into().ok();
                 metrics.log_storage_failed = false;
             });
             Ok(())

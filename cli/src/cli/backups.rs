@@ -1,6 +1,7 @@
 //! `seriatim backups`, and the options with which other commands read a repository.
 
 mod remote;
+mod reporting;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,6 +29,7 @@ use super::endpoints::Endpoints;
 use super::text::{columns, size};
 use super::{progress, typed};
 use remote::RemoteNode;
+use reporting::Reporter;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupsCommand {
@@ -105,7 +107,7 @@ fn period(text: &str) -> Result<Duration, String> {
     Ok(period)
 }
 
-fn retention(text: &str) -> Result<Duration, String> {
+pub(super) fn retention(text: &str) -> Result<Duration, String> {
     if text.trim().ends_with(['m', 'M']) {
         return Err("the unit is ambiguous: write min or months".to_owned());
     }
@@ -196,12 +198,19 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
     let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep };
     let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
     if !once {
-        let server = HttpServer::serve(http_listen, monitor(&repository, job.metrics(), access.tls)?, None).await?;
+        let (health, routes) = monitor(&repository, job.metrics(), access.tls.clone())?;
+        let server = HttpServer::serve(http_listen, routes, None).await?;
         tracing::info!(repository = place.repository, encrypted = place.key_file.is_some(), http = %server.address(), "backing up");
-        let Err(fault) = job.run().await;
+        let reporter = Reporter { access, metrics: job.metrics(), health: Some(health) };
+        // both run until the job fails, and either can be dropped at any time
+        let Err(fault) = tokio::select! {
+            ended = job.run() => ended,
+            never = reporter.run() => match never {},
+        };
         return Err(explained(fault));
     }
     let summary = job.once(&progress::backup("Taking a backup")).await.map_err(explained)?;
+    Reporter { access, metrics: job.metrics(), health: None }.report().await;
     if place.json {
         println!("{:#}", json!(summary));
     } else {
@@ -216,12 +225,12 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts the health checks, and returns the routes for probes and metrics.
+/// Starts the health checks, and returns them with the routes for probes and metrics.
 fn monitor(
     repository: &Repository,
     metrics: watch::Receiver<BackupMetrics>,
     tls: Option<Identity>,
-) -> std::io::Result<Router> {
+) -> std::io::Result<(HealthMonitor, Router)> {
     let process = ProcessHealth::new(tls.clone());
     if let Some(directory) = repository.directory() {
         process.watch_directory(directory, &[])?;
@@ -235,7 +244,7 @@ fn monitor(
         move |report| current().check_health(report, UNIX_EPOCH.elapsed().unwrap_or_default())
     });
     drop(tokio::spawn(health.clone().log_changes()));
-    Ok(with_probes_and_metrics(Router::new(), "backups", health, current))
+    Ok((health.clone(), with_probes_and_metrics(Router::new(), "backups", health, current)))
 }
 
 /// The log time of a head, as `--until` takes it.

@@ -10,7 +10,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     SanType,
 };
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
 use time::OffsetDateTime;
+use webpki::EndEntityCert;
 
 use crate::files::{Files, OwnFiles};
 use crate::role::Role;
@@ -184,6 +187,17 @@ impl Authority {
         replace(&own.certificate, &issued.pem(), 0o644)?;
         Ok(Issued { files: Files { authority: self.certificate(), own: Some(own) }, role })
     }
+}
+
+/// Whether the first certificate in a file is valid for all of these host names and IP addresses. An unreadable file is valid for none.
+#[must_use]
+pub fn is_valid_for_names(certificate: &Path, names: &[String]) -> bool {
+    let Ok(encoded) = CertificateDer::from_pem_file(certificate) else { return false };
+    let Ok(leaf) = EndEntityCert::try_from(&encoded) else { return false };
+    let is_listed = |name: &String| {
+        ServerName::try_from(name.as_str()).is_ok_and(|name| leaf.verify_is_valid_for_subject_name(&name).is_ok())
+    };
+    names.iter().all(is_listed)
 }
 
 /// The CA's parameters. They follow from the key, so the key is all that has to be kept.

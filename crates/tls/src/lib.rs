@@ -30,7 +30,7 @@ mod authority;
 mod key_file;
 
 pub use accepted::AcceptedStream;
-pub use authority::{Authority, AuthorityFault, Issued, LOCAL_NAMES, own_name};
+pub use authority::{Authority, AuthorityFault, Issued, LOCAL_NAMES, is_valid_for_names, own_name};
 pub use connector::{ConnectFault, Connector, Expectation, SecuredStream, secured_fault};
 pub use dialler::{Dialler, connect_plain};
 pub use fault::TlsFault;

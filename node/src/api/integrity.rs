@@ -81,6 +81,7 @@ impl Api {
             prunes_unattested: settings.prunes_unattested,
             warnings: self.warnings(),
             integrity: Some(integrity.status()),
+            health_details: Some(self.health_details()),
             ..wire::NodeStatus::default()
         })
     }

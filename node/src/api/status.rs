@@ -256,6 +256,9 @@ impl Api {
             round_trips: replica.round_trips().all().into_iter().map(round_trip).collect(),
             integrity: Some(replica.integrity().status()),
             is_private: state.is_private(),
+            health_details: Some(self.health_details()),
+            backup: self.backup_report(),
+            unattested_age_ms: self.oldest_unattested().map_or(0, |(_, age)| super::checkup::millis(age)),
         })
     }
 

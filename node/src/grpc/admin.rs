@@ -102,6 +102,18 @@ impl Admin for AdminService {
         Ok(Response::new(self.api.node_status().await?))
     }
 
+    async fn get_cluster_status(
+        &self,
+        _request: Request<wire::GetStatusRequest>,
+    ) -> Result<Response<wire::ClusterStatus>, Status> {
+        Ok(Response::new(self.api.cluster_status().await?))
+    }
+
+    async fn report_backup(&self, request: Request<wire::BackupReport>) -> AdminReply {
+        self.api.report_backup(request.into_inner())?;
+        reply("the report is recorded".to_owned())
+    }
+
     async fn initialize(&self, request: Request<wire::InitializeRequest>) -> AdminReply {
         let members = request.into_inner().members;
         let listed = members.iter().map(|listed| member(Some(listed))).collect::<Result<BTreeMap<_, _>, _>>()?;

@@ -29,6 +29,7 @@ pub(super) struct NodeMetrics {
     turns: (u64, u64),
     rates: RateMetrics,
     integrity: wire::IntegrityStatus,
+    backup_time: Duration,
     running: Option<RunningMetrics>,
 }
 
@@ -70,6 +71,7 @@ impl NodeMetrics {
             turns: api.turn_metrics(),
             rates: api.rate_metrics(),
             integrity: api.integrity().map(Integrity::status).unwrap_or_default(),
+            backup_time: Duration::from_millis(api.backup_report().map_or(0, |report| report.complete_until_ms)),
             running,
         }
     }
@@ -112,6 +114,8 @@ impl Metrics for NodeMetrics {
         let help = "Work waiting for admission at the gateway, in units of one transaction or 4 KiB";
         writer.gauge("admission_waiting_pieces", help, waiting)?;
         writer.counter("admission_refused", "Submissions refused because they were not admitted in time", refused)?;
+        let help = "Unix time up to which a backup process has reported a complete backup; 0 if none has since the node started";
+        writer.seconds_gauge("backup_reported_timestamp", help, self.backup_time)?;
         self.write_rates(writer)?;
         self.write_integrity(writer)?;
         let help = "Client requests refused because they were for another ledger or incarnation";

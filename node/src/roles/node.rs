@@ -245,6 +245,12 @@ impl NodeHost {
         let lookups = config.members.as_map().values().map(|address| tls::prefetch(address.as_str()));
         drop(timeout(LOOKUP_TIMEOUT, join_all(lookups.collect::<Vec<_>>())).await);
         if self.info.fresh {
+            if config.has_initialize_expired {
+                tracing::warn!(
+                    "--initialize-until has passed, so this node will not form a cluster. If the ledger is new, extend \
+                     the time or repeat `seriatim init`. Otherwise, join the node or restore a backup"
+                );
+            }
             if config.members.is_empty() && !config.initialize {
                 tracing::warn!("without --members, this node cannot check with its peers whether it has lost its disk");
             }

@@ -1,0 +1,48 @@
+//! Reports the state of a backup process to the nodes, where `seriatim doctor` and the alerts find it.
+
+use std::convert::Infallible;
+
+use ::backup::BackupMetrics;
+use ::node::api::checkup::{BACKUP_REPORT_INTERVAL, health_details, millis};
+use client::Access;
+use futures::future::join_all;
+use proto::wire;
+use service::health::HealthMonitor;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::cli::endpoints::{AdminConnection, ask_one};
+
+pub(super) struct Reporter {
+    pub(super) access: Access,
+    pub(super) metrics: watch::Receiver<BackupMetrics>,
+    /// `None` for a single run, which has no health checks.
+    pub(super) health: Option<HealthMonitor>,
+}
+
+impl Reporter {
+    pub(super) async fn run(&self) -> Infallible {
+        loop {
+            tokio::join!(self.report(), sleep(BACKUP_REPORT_INTERVAL));
+        }
+    }
+
+    /// A failed report does not affect the backup. Nodes may be down, or of a release that takes no reports.
+    pub(super) async fn report(&self) {
+        let metrics = *self.metrics.borrow();
+        let report = &wire::BackupReport {
+            incarnation: metrics.incarnation.map(|bytes| bytes.to_vec().into()).unwrap_or_default(),
+            complete_until_ms: millis(metrics.log_time),
+            batch: metrics.batch,
+            health: self.health.as_ref().map(|health| health_details(&health.report(), self.access.tls.as_ref())),
+            age_ms: 0,
+        };
+        let send = |mut admin: AdminConnection| async move { admin.report_backup(report.clone()).await };
+        let reports = self.access.addresses.iter().map(|address| async move {
+            if let Ok(Err(problem)) = timeout(BACKUP_REPORT_INTERVAL, ask_one(&self.access, address, send)).await {
+                tracing::debug!(address, %problem, "a node did not accept the backup report");
+            }
+        });
+        join_all(reports).await;
+    }
+}

@@ -1,0 +1,139 @@
+//! What `seriatim doctor` reads through one node: the status of every member, and the latest report of a backup process.
+//!
+//! Reports are held in memory only. A backup process repeats its report every few seconds, so a restarted node soon has one again.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, SystemTime};
+
+use futures::future::join_all;
+use proto::{Problem, ProblemKind, wire};
+use service::health::HealthReport;
+use tokio::time::{Instant, timeout};
+
+use super::Api;
+
+/// How often a backup process reports to the nodes.
+pub const BACKUP_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// A process that has not reported for this long counts as stopped. It allows for several lost reports.
+pub const BACKUP_REPORT_AGE_MAX: Duration = Duration::from_secs(30);
+/// How long a member may take to send its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most useful report that a node has received, and when it arrived.
+#[derive(Debug, Default)]
+pub(super) struct BackupReports(Mutex<Option<(wire::BackupReport, Instant)>>);
+
+impl BackupReports {
+    /// If several processes report, the one with the most recent backup wins for as long as it keeps reporting.
+    fn add(&self, mut report: wire::BackupReport, now: Instant) {
+        let mut held = self.held();
+        if let Some((earlier, received)) = &*held
+            && earlier.complete_until_ms > report.complete_until_ms
+        {
+            if now.duration_since(*received) <= BACKUP_REPORT_AGE_MAX {
+                return;
+            }
+            // a restarted process knows of no backup until it completes one
+            if report.complete_until_ms == 0 {
+                (report.complete_until_ms, report.batch) = (earlier.complete_until_ms, earlier.batch);
+            }
+        }
+        *held = Some((report, now));
+    }
+
+    fn latest(&self, now: Instant) -> Option<wire::BackupReport> {
+        let (report, received) = self.held().clone()?;
+        Some(wire::BackupReport { age_ms: millis(now.duration_since(received)), ..report })
+    }
+
+    fn held(&self) -> MutexGuard<'_, Option<(wire::BackupReport, Instant)>> {
+        self.0.lock().expect("no holder panics")
+    }
+}
+
+impl Api {
+    /// Records the state of a backup process.
+    ///
+    /// # Errors
+    /// If the process backs up another cluster.
+    pub fn report_backup(&self, report: wire::BackupReport) -> Result<(), Problem> {
+        self.initialized()?;
+        if report.complete_until_ms > 0 && report.incarnation != self.incarnation_bytes() {
+            return Err(Problem::bad_request("incarnation", "belongs to another cluster: correct --endpoint"));
+        }
+        self.0.backup_reports.add(report, Instant::now());
+        Ok(())
+    }
+
+    /// The latest report of a backup process, if any has arrived since the node started.
+    pub(crate) fn backup_report(&self) -> Option<wire::BackupReport> {
+        self.0.backup_reports.latest(Instant::now())
+    }
+
+    /// The status of every member, or the reason why this node cannot get it.
+    ///
+    /// # Errors
+    /// While the node is starting, or if it belongs to no cluster.
+    pub async fn cluster_status(&self) -> Result<wire::ClusterStatus, Problem> {
+        self.initialized()?;
+        let own = &self.node_status().await?;
+        let members = own.members.iter().map(|member| async move {
+            let status = if member.node == own.node {
+                Ok(own.clone())
+            } else {
+                let silent = |_elapsed| Err(Problem::new(ProblemKind::Timeout, "it did not respond"));
+                timeout(STATUS_TIMEOUT, self.status_of(member.node)).await.unwrap_or_else(silent)
+            };
+            wire::MemberStatus {
+                member: Some(member.clone()),
+                problem: status.as_ref().err().map(|problem| problem.message.clone()).unwrap_or_default(),
+                status: status.ok(),
+            }
+        });
+        Ok(wire::ClusterStatus { node: own.node, members: join_all(members).await })
+    }
+
+    /// This node's health, in a form that programs can evaluate.
+    pub(super) fn health_details(&self) -> wire::HealthDetails {
+        health_details(&self.health_monitor().report(), self.channels().identity())
+    }
+}
+
+/// The active conditions of a process, and the expiry of its TLS certificate.
+#[must_use]
+pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -> wire::HealthDetails {
+    let conditions = report
+        .active()
+        .map(|it| wire::HealthCondition { name: it.name.to_owned(), message: it.message.to_owned() });
+    let expires = identity.and_then(tls::Identity::expires);
+    wire::HealthDetails {
+        conditions: conditions.collect(),
+        certificate_expires_ms: expires.map(|at| millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())),
+    }
+}
+
+/// A duration in milliseconds, as on the wire.
+#[must_use]
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lagging_process_hides_a_current_one_only_after_that_one_has_stopped_reporting() {
+        let (reports, start) = (BackupReports::default(), Instant::now());
+        assert_eq!(reports.latest(start), None);
+        // each row has the time in seconds, the reported backup time, and the expected backup time and age of the report
+        for (second, reported, expected) in
+            [(0, 0, (0, 0)), (5, 900, (900, 0)), (10, 400, (900, 5_000)), (36, 400, (400, 0)), (70, 0, (400, 0))]
+        {
+            let now = start + Duration::from_secs(second);
+            reports.add(wire::BackupReport { complete_until_ms: reported, ..Default::default() }, now);
+            let latest = reports.latest(now).unwrap();
+            assert_eq!((latest.complete_until_ms, latest.age_ms), expected, "at {second} s");
+        }
+    }
+}
