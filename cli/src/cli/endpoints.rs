@@ -186,6 +186,22 @@ impl TlsArgs {
 }
 
 impl Endpoints {
+    /// The nodes of a known ledger. The given addresses and certificates apply unless the command line names others.
+    pub(crate) fn or_deployed(mut self, ledger: &str, addresses: Vec<String>, tls: Option<TlsFiles>) -> Self {
+        if self.explicit_addresses().is_none() {
+            self.addresses = addresses;
+        }
+        if let Some(TlsFiles { authority, own }) = tls.filter(|_| !self.tls.is_given()) {
+            let (tls_certificate, tls_key) = own.map(|own| (own.certificate, own.key)).unzip();
+            self.tls = TlsArgs { tls_ca: Some(authority), tls_certificate, tls_key };
+        }
+        Self { ledger: Some(ClusterId::of_name(ledger)), ..self }
+    }
+
+    fn explicit_addresses(&self) -> Option<&[String]> {
+        (self.addresses != LOCAL_NODES).then_some(&self.addresses)
+    }
+
     /// The same nodes, for a reader that limits its rate.
     pub(crate) fn paced(&self, bytes_per_second: Option<u64>) -> Self {
         Self { is_slow: bytes_per_second.is_some_and(|rate| rate <= SLOW_BYTES_PER_SECOND), ..self.clone() }

@@ -13,6 +13,7 @@ pub(crate) mod alarms;
 mod backups;
 mod continuous_backups;
 mod members;
+mod go_live;
 mod governors;
 mod governed_restore;
 mod restore_hold;

@@ -152,7 +152,7 @@ async fn infos(endpoints: &Endpoints, cluster: &Cluster) -> Result<BTreeMap<u64,
 }
 
 /// How many of these validators certify for a node: the node itself, and those that it reaches.
-pub(super) fn certifiers(own: Option<&Party>, known: &[wire::ValidatorStatus], validators: &Quorum) -> usize {
+pub(in crate::cli) fn certifiers(own: Option<&Party>, known: &[wire::ValidatorStatus], validators: &Quorum) -> usize {
     let running = || known.iter().filter(|validator| ["healthy", "unknown key"].contains(&validator.state.as_str()));
     let is_running =
         |key: &&Party| own == Some(key) || running().any(|validator| validator.key == key.as_bytes().as_slice());

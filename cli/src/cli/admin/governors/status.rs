@@ -83,7 +83,7 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
 
 /// The commands that lead from these members, with whether each votes, to the signed voters. Removals come first, because a
 /// lost node counts towards the majority; unless they would leave fewer than the two voters that vouch for a new node's state.
-pub(super) fn member_steps(settings: &GovernedSettings, members: &BTreeMap<u64, bool>) -> Vec<String> {
+pub(in crate::cli) fn member_steps(settings: &GovernedSettings, members: &BTreeMap<u64, bool>) -> Vec<String> {
     if !settings.has_governors() {
         return Vec::new();
     }

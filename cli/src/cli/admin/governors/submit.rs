@@ -19,10 +19,10 @@ use crate::cli::text::CommandOutput;
 pub(in crate::cli::admin) struct SubmitArguments {
     /// The change file, signed by the governors
     #[arg(value_name = "FILE")]
-    file: PathBuf,
+    pub(super) file: PathBuf,
     /// Submit the change even if settlement would stop because too few validators are running
     #[arg(long)]
-    allow_stop: bool,
+    pub(super) allow_stop: bool,
 }
 
 pub(in crate::cli::admin) async fn submit(

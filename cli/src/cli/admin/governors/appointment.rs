@@ -1,0 +1,59 @@
+//! The appointment of the first governors as one repeatable step, for `seriatim init --finish`.
+
+use std::path::Path;
+
+use ledger::governance::{GovernanceStatus, Quorum};
+use proto::Problem;
+
+use super::file::{ChangeFile, unusable};
+use super::{SettingsEdit, SubmitArguments, prepare, submit, words};
+use crate::cli::endpoints::Endpoints;
+
+/// How far an appointment has come.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::cli) enum Appointment {
+    /// The change file needs this many more signatures. Governors confirm the fingerprint before they sign.
+    Unsigned { missing: u16, fingerprint: String },
+    /// The ledger has the governors.
+    InEffect,
+}
+
+/// Writes the change file if there is none, and submits it once it has enough signatures. The caller has checked that every node
+/// can obtain the required certificates.
+pub(in crate::cli) async fn appoint(
+    endpoints: &Endpoints,
+    status: &GovernanceStatus,
+    path: &Path,
+    governors: &Quorum,
+    certificates: u16,
+) -> Result<Appointment, Problem> {
+    let mut wanted = status.settings.clone();
+    (wanted.governors, wanted.validators.required) = (governors.clone(), certificates);
+    let is_current =
+        |file: &ChangeFile| file.signed.change.check_binding(status).is_ok() && file.signed.change.after == wanted;
+    let file = match ChangeFile::read_if_any(path)? {
+        Some(file) if is_current(&file) => file,
+        Some(file) if !file.signed.signatures.is_empty() => {
+            let why = "the signed change does not match the ledger or deployment.toml any more. Delete the file, repeat \
+                       this command, and have the governors sign the new file";
+            return Err(unusable(path, why));
+        }
+        Some(_) | None => {
+            // a file with only the first of the two edits must never be offered for signing
+            let draft = path.with_extension("draft");
+            seams::files::remove(&draft).map_err(|fault| unusable(&draft, fault))?;
+            prepare(endpoints, &draft, true, SettingsEdit::AppointGovernors(governors.clone())).await?;
+            if certificates != status.settings.validators.required {
+                prepare(endpoints, &draft, true, SettingsEdit::RequireCertificates(certificates)).await?;
+            }
+            std::fs::rename(&draft, path).map_err(|fault| unusable(path, fault))?;
+            ChangeFile::read(path)?
+        }
+    };
+    if let Some(missing) = words::missing_signatures(&file.signed).first() {
+        let fingerprint = words::fingerprint(&file.signed.change);
+        return Ok(Appointment::Unsigned { missing: missing.required, fingerprint });
+    }
+    submit(endpoints, &SubmitArguments { file: path.to_owned(), allow_stop: true }).await?;
+    Ok(Appointment::InEffect)
+}

@@ -1,0 +1,184 @@
+//! `seriatim doctor`: the checklist that a cluster has to pass before it holds value.
+//!
+//! ```text
+//! one node ─► ClusterState (every member's health conditions, backup reports, governance) ─► one Outcome for each Check
+//! ```
+//!
+//! Invariant: a check passes only on evidence. Whatever cannot be read is a finding.
+
+mod state;
+mod checks;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::endpoints::{Endpoints, failed};
+use super::init::DeploymentDirectory;
+use checks::{Evidence, Outcome};
+
+pub(super) use checks::{Check, RENEWAL_PERIOD};
+pub(super) use state::ClusterState;
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Check that a cluster is ready for production, and print the remedy for each finding
+///
+/// The command changes nothing. It needs an operator's TLS certificate, and a connection to any one node.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Exit codes: 0 every check has passed or is accepted, 1 a finding remains or the cluster could not be
+checked.
+
+Examples:
+  seriatim doctor secrets/venue
+  # a cluster that `seriatim init` did not create, whose backups run from cron
+  seriatim doctor --endpoint a:7400 --tls-ca ca.crt --tls-certificate operator.crt \\
+      --tls-key operator.key --accept backup")]
+pub(super) struct DoctorArguments {
+    /// Directory that `seriatim init` wrote. It supplies the endpoints, certificates and accepted findings
+    #[arg(value_name = "DIRECTORY")]
+    directory: Option<PathBuf>,
+    /// Report the findings of this check, but do not fail because of them; repeat for several
+    #[arg(long, value_enum, value_name = "CHECK", value_delimiter = ',')]
+    accept: Vec<Check>,
+    /// Repeat the checks until they pass, for at most this long
+    #[arg(long, value_name = "TIME", value_parser = super::typed::duration, default_value = "0s")]
+    timeout: Duration,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+pub(super) async fn run(arguments: DoctorArguments) -> anyhow::Result<ExitCode> {
+    let DoctorArguments { directory, accept, timeout, json, mut endpoints } = arguments;
+    let directory = directory.as_deref().map(DeploymentDirectory::open).transpose()?;
+    if let Some(directory) = &directory {
+        endpoints = directory.endpoints(endpoints);
+    }
+    examine(&endpoints, directory.as_ref(), &accept, timeout, json).await
+}
+
+/// Runs the checks until they pass or the time is up, and prints the checklist.
+pub(super) async fn examine(
+    endpoints: &Endpoints,
+    directory: Option<&DeploymentDirectory>,
+    accept: &[Check],
+    timeout: Duration,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
+    let mut accepted = accept.to_vec();
+    accepted.extend(directory.into_iter().flat_map(|directory| directory.deployment.accepted()));
+    let mut certificates = directory.map(DeploymentDirectory::certificate_expiries).unwrap_or_default();
+    let own = endpoints.tls.identity()?.and_then(|identity| identity.expires());
+    certificates.extend(own.map(|expiry| ("this command".to_owned(), Some(expiry))));
+    let (deadline, mut reported) = (Instant::now() + timeout, String::new());
+    let checklist = loop {
+        let checklist = ClusterState::read(endpoints).await.map(|state| {
+            let evidence = Evidence {
+                state: &state,
+                certificates: &certificates,
+                planned_voters: directory.map_or(0, |directory| directory.deployment.node_ids.len()),
+                now: SystemTime::now(),
+            };
+            Checklist::of(&evidence, &accepted)
+        });
+        let why = match &checklist {
+            Ok(checklist) if checklist.remaining().is_empty() => String::new(),
+            Ok(checklist) => format!("these checks do not pass yet: {}", checklist.remaining().join(", ")),
+            Err(problem) => problem.to_string(),
+        };
+        if why.is_empty() || Instant::now() >= deadline {
+            break checklist.map_err(|problem| failed(&problem, as_json))?;
+        }
+        if why != reported {
+            eprintln!("waiting: {why}");
+            reported = why;
+        }
+        sleep(RETRY_PAUSE).await;
+    };
+    if as_json {
+        println!("{:#}", checklist.json());
+    } else {
+        println!("{}", checklist.text());
+        if let Some(reminder) = directory.and_then(DeploymentDirectory::offline_reminder) {
+            println!("\n{reminder}");
+        }
+    }
+    Ok(if checklist.remaining().is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Passed,
+    Accepted,
+    Failed,
+}
+
+impl Verdict {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Accepted => "accepted",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+struct Checklist(Vec<(Check, Verdict, Outcome)>);
+
+impl Checklist {
+    fn of(evidence: &Evidence<'_>, accepted: &[Check]) -> Self {
+        let judge = |check: &Check| {
+            let outcome = check.run(evidence);
+            let verdict = match (outcome.findings.is_empty(), accepted.contains(check)) {
+                (true, _) => Verdict::Passed,
+                (false, true) => Verdict::Accepted,
+                (false, false) => Verdict::Failed,
+            };
+            (*check, verdict, outcome)
+        };
+        Self(<Check as clap::ValueEnum>::value_variants().iter().map(judge).collect())
+    }
+
+    /// The names of the checks with findings that are not accepted.
+    fn remaining(&self) -> Vec<String> {
+        self.0.iter().filter(|(_, verdict, _)| *verdict == Verdict::Failed).map(|(check, ..)| check.name()).collect()
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let entry = |(check, verdict, outcome): &(Check, Verdict, Outcome)| json!({ "check": check, "verdict": verdict.name(), "summary": outcome.summary, "findings": outcome.findings });
+        json!({ "ready": self.remaining().is_empty(), "checks": self.0.iter().map(entry).collect::<Vec<_>>() })
+    }
+
+    fn text(&self) -> String {
+        let mut lines = Vec::new();
+        for (check, verdict, Outcome { summary, findings }) in &self.0 {
+            let label = if *verdict == Verdict::Passed { "ok".to_owned() } else { verdict.name().to_uppercase() };
+            lines.push(format!("{label:<9} {:<16} {summary}", check.name()));
+            for finding in findings {
+                lines.push(format!("          * {}", client::visible_text(&finding.problem)));
+                lines.push(format!("            What to do: {}", finding.remedy));
+            }
+        }
+        let has_accepted = self.0.iter().any(|(_, verdict, _)| *verdict == Verdict::Accepted);
+        lines.push(match self.remaining().as_slice() {
+            [] if has_accepted => "\nThe cluster is ready for production, with the accepted findings.".to_owned(),
+            [] => "\nThe cluster is ready for production.".to_owned(),
+            names => format!(
+                "\nThe cluster is NOT ready for production. Fix the findings, or accept them with `seriatim doctor \
+                 --accept {}`.",
+                names.join(",")
+            ),
+        });
+        lines.join("\n")
+    }
+}

@@ -1,0 +1,304 @@
+//! The checks of `seriatim doctor`. Each is a pure function of the evidence.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use ::node::api::checkup::BACKUP_REPORT_AGE_MAX;
+use clap::ValueEnum;
+use proto::wire;
+use serde::{Deserialize, Serialize};
+
+use super::ClusterState;
+use crate::cli::admin::member_steps;
+
+/// A certificate that expires sooner is a finding, and `seriatim init` renews it. Processes warn only after half of this period.
+pub(in crate::cli) const RENEWAL_PERIOD: Duration = Duration::from_secs(30 * 86_400);
+/// Provers normally attest a batch within seconds.
+const ATTESTATION_LAG_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(in crate::cli) enum Check {
+    /// Every node uses TLS
+    Tls,
+    /// One stolen key is not enough to move others' funds
+    StolenKey,
+    /// No TLS certificate expires within 30 days
+    Certificates,
+    /// A backup process is running, and its repository is current
+    Backup,
+    /// Provers attest the batches within a minute
+    Attestation,
+    /// Every voter is ready, and the cluster survives the loss of one
+    FaultTolerance,
+    /// History has a retention period
+    Retention,
+    /// No node reports any other health condition
+    Health,
+}
+
+pub(super) struct Evidence<'a> {
+    pub(super) state: &'a ClusterState,
+    /// The certificates on this machine, with their expiry. `None` marks an unusable certificate.
+    pub(super) certificates: &'a [(String, Option<SystemTime>)],
+    /// The number of voters in the deployment's description; 0 without one.
+    pub(super) planned_voters: usize,
+    pub(super) now: SystemTime,
+}
+
+pub(super) struct Outcome {
+    /// What was measured, whether or not the check has passed.
+    pub(super) summary: String,
+    pub(super) findings: Vec<Finding>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Finding {
+    pub(super) problem: String,
+    pub(super) remedy: String,
+}
+
+impl Outcome {
+    fn new(summary: impl Into<String>) -> Self {
+        Self { summary: summary.into(), findings: Vec::new() }
+    }
+
+    fn add(&mut self, problem: impl Into<String>, remedy: impl Into<String>) {
+        self.findings.push(Finding { problem: problem.into(), remedy: remedy.into() });
+    }
+}
+
+impl Check {
+    pub(super) fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    pub(super) fn run(self, evidence: &Evidence<'_>) -> Outcome {
+        let mut outcome = match self {
+            Self::Tls => tls(evidence.state),
+            Self::StolenKey => stolen_key(evidence.state),
+            Self::Certificates => certificates(evidence),
+            Self::Backup => backup(evidence),
+            Self::Attestation => attestation(evidence.state),
+            Self::FaultTolerance => fault_tolerance(evidence),
+            Self::Retention => retention(evidence.state),
+            Self::Health => health(evidence.state),
+        };
+        self.add_conditions(evidence.state, &mut outcome);
+        outcome
+    }
+
+    /// The check that lists a health condition of a node. `None` if a check already reports its cause.
+    fn of_condition(name: &str) -> Option<Self> {
+        match name {
+            "certificate_expiring" | "certificate_expired" => None,
+            // accepting a slow prover must not hide `proof_refuted`
+            "proof_overdue" | "proof_inconclusive" | "pruning_held_back" => Some(Self::Attestation),
+            _ => Some(Self::Health),
+        }
+    }
+
+    /// Adds the nodes' conditions that belong to this check. A condition that several nodes share is one finding.
+    fn add_conditions(self, state: &ClusterState, outcome: &mut Outcome) {
+        let mut found: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+        for status in state.statuses() {
+            let conditions = status.health_details.iter().flat_map(|health| &health.conditions);
+            for condition in conditions.filter(|condition| Self::of_condition(&condition.name) == Some(self)) {
+                found.entry((&condition.name, &condition.message)).or_default().push(status.node.to_string());
+            }
+        }
+        for ((name, message), nodes) in found {
+            let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+            outcome.add(format!("{noun} {}: {message}", nodes.join(", ")), condition_remedy(name));
+        }
+    }
+}
+
+fn condition_remedy(name: &str) -> String {
+    format!("follow the remedy for `{}` in docs/operating/health.md", client::visible_text(name))
+}
+
+fn tls(state: &ClusterState) -> Outcome {
+    let is_secured = |status: &wire::NodeStatus| expiry(status.health_details.as_ref()).is_some();
+    // nodes with and without TLS cannot reach each other, so one responding node shows how the whole cluster runs
+    if state.statuses().any(is_secured) {
+        return Outcome::new("every connection uses TLS");
+    }
+    let mut outcome = Outcome::new("connections are not secured");
+    outcome.add("anybody who can reach a node can administer the cluster", "enable TLS (docs/operating/security.md)");
+    outcome
+}
+
+fn stolen_key(state: &ClusterState) -> Outcome {
+    let settings = &state.governance.settings;
+    let (governors, needed) = (&settings.governors, settings.stolen_keys_needed());
+    let keys = if needed == 1 { "1 stolen key".to_owned() } else { format!("{needed} stolen keys") };
+    let mut outcome = Outcome::new(format!("an attacker needs {keys} to move others' funds"));
+    if !settings.has_governors() {
+        outcome.add(
+            "the ledger has no governors, so any node or operator key can change its settings",
+            "run `seriatim init DIRECTORY --finish`, or follow docs/runbooks/governors.md",
+        );
+    } else if governors.required < 2 {
+        outcome.add(
+            "a single governor can sign any change",
+            "prepare `seriatim admin appoint-governors --required 2` (docs/runbooks/governors.md)",
+        );
+    }
+    if settings.validators.required < 2 {
+        outcome.add(
+            "a single node or validator key can certify a forged transaction",
+            "run `seriatim admin require-certificates 2`, with --prepare if the ledger has governors",
+        );
+    }
+    outcome
+}
+
+fn expiry(health: Option<&wire::HealthDetails>) -> Option<SystemTime> {
+    Some(UNIX_EPOCH + Duration::from_millis(health?.certificate_expires_ms?))
+}
+
+fn certificates(evidence: &Evidence<'_>) -> Outcome {
+    const RENEW: &str = "repeat `seriatim init DIRECTORY` and deploy the result, or see docs/operating/security.md";
+    let state = evidence.state;
+    let nodes = state.statuses().map(|it| (format!("running node {}", it.node), it.health_details.as_ref()));
+    let backups = backup_report(state).map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
+    let running = nodes.chain(backups).filter_map(|(owner, health)| Some((owner, Some(expiry(health)?))));
+    let all: Vec<(String, Option<SystemTime>)> = running.chain(evidence.certificates.iter().cloned()).collect();
+    let owners = |is_affected: &dyn Fn(Option<SystemTime>) -> bool| {
+        let affected = all.iter().filter(|(_, expiry)| is_affected(*expiry));
+        Some(affected.map(|(owner, _)| owner.as_str()).collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty())
+    };
+    let mut outcome = Outcome::new(match all.iter().filter_map(|(_, expiry)| *expiry).min() {
+        Some(first) => format!("the first certificate expires at {}", humantime::format_rfc3339_seconds(first)),
+        None => "no certificate is in use".to_owned(),
+    });
+    if let Some(owners) = owners(&|expiry| expiry.is_some_and(|at| at < evidence.now + RENEWAL_PERIOD)) {
+        outcome.add(format!("the certificates of {owners} expire within 30 days, or have expired"), RENEW);
+    }
+    if let Some(owners) = owners(&|expiry| expiry.is_none()) {
+        outcome.add(format!("in the directory, the certificates of {owners} are missing, expired or outdated"), RENEW);
+    }
+    outcome
+}
+
+/// The report of a running process if there is one, and otherwise of the most recent backup.
+fn backup_report(state: &ClusterState) -> Option<&wire::BackupReport> {
+    let reports = state.statuses().filter_map(|status| status.backup.as_ref());
+    reports.max_by_key(|report| (is_running(report), report.complete_until_ms, std::cmp::Reverse(report.age_ms)))
+}
+
+fn is_running(report: &wire::BackupReport) -> bool {
+    report.health.is_some() && Duration::from_millis(report.age_ms) <= BACKUP_REPORT_AGE_MAX
+}
+
+fn backup(evidence: &Evidence<'_>) -> Outcome {
+    const START: &str = "start `seriatim backups run` or read its log (docs/runbooks/backup-and-restore.md)";
+    let report = backup_report(evidence.state);
+    let mut outcome = Outcome::new(match report.filter(|report| report.complete_until_ms > 0) {
+        Some(report) => {
+            let time = UNIX_EPOCH + Duration::from_millis(report.complete_until_ms);
+            let age = seconds(evidence.now.duration_since(time).unwrap_or_default());
+            format!("the last backup is {age} old, and ends at batch {}", report.batch)
+        }
+        None => "no backup is known".to_owned(),
+    });
+    match report.map(|report| (report, &report.health)) {
+        None => outcome.add("no backup process has reported to the nodes since they started", START),
+        Some((_, None)) => outcome.add("backups are not continuous, because the last run used --once", START),
+        Some((report, Some(_))) if !is_running(report) => {
+            let silence = seconds(Duration::from_millis(report.age_ms));
+            outcome.add(format!("the backup process has not reported for {silence}"), START);
+        }
+        Some((_, Some(health))) => {
+            for condition in health.conditions.iter().filter(|it| Check::of_condition(&it.name).is_some()) {
+                outcome.add(format!("backup process: {}", condition.message), condition_remedy(&condition.name));
+            }
+        }
+    }
+    outcome
+}
+
+fn attestation(state: &ClusterState) -> Outcome {
+    const RESTART: &str = "start the provers, or read their logs (docs/runbooks/proof-alarms.md)";
+    if state.governance.settings.provers.keys.is_empty() {
+        let mut outcome = Outcome::new("no batch is attested");
+        outcome.add("the ledger has no prover", "start a prover, and register it with `seriatim admin add-prover`");
+        return outcome;
+    }
+    // a node that is catching up would report its own lag
+    let newest = state.statuses().max_by_key(|status| status.applied_index);
+    let attested = newest.and_then(|status| status.proofs.as_ref()).map_or(0, |proofs| proofs.attested_batch);
+    let lag = Duration::from_millis(newest.map_or(0, |status| status.unattested_age_ms));
+    let mut outcome = Outcome::new(format!("attested up to batch {attested}, with a lag of {}", seconds(lag)));
+    if attested == 0 {
+        outcome.add("no batch has been attested yet", RESTART);
+    } else if lag > ATTESTATION_LAG_MAX {
+        outcome.add(format!("a batch has been waiting for attestation for {}", seconds(lag)), RESTART);
+    }
+    outcome
+}
+
+fn fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
+    let state = evidence.state;
+    let voters: Vec<_> = state.members.iter().filter(|member| member.is_voter).collect();
+    let (count, ready) = (voters.len(), voters.iter().filter(|member| member.fault().is_none()).count());
+    let consequence = match ready.checked_sub(count / 2 + 1) {
+        None => "which is no majority".to_owned(),
+        Some(0) => "and the next failure stops the ledger".to_owned(),
+        Some(spare) => format!("and the ledger survives the loss of {spare}"),
+    };
+    let mut outcome = Outcome::new(format!("{ready} of {count} voters are ready, {consequence}"));
+    for member in voters {
+        if let Some(fault) = member.fault() {
+            let remedy = "restart the node and read its log, or replace it (docs/runbooks/members.md)";
+            outcome.add(format!("node {} {fault}", member.node), remedy);
+        }
+    }
+    let wanted = evidence.planned_voters.max(3);
+    if count < wanted {
+        outcome.add(format!("the cluster has only {count} of {wanted} voters"), "add nodes (docs/runbooks/members.md)");
+    }
+    let members = state.members.iter().map(|member| (member.node, member.is_voter)).collect();
+    let steps = member_steps(&state.governance.settings, &members);
+    if !steps.is_empty() && !state.governance.awaits_governors() {
+        outcome.add(
+            "the members differ from the voters that the governors approved",
+            format!("run {}", steps.join("; ")),
+        );
+    }
+    outcome
+}
+
+fn retention(state: &ClusterState) -> Outcome {
+    if let Some(keep_ms) = state.governance.settings.keep_history_ms {
+        return Outcome::new(format!("history is retained for {}", seconds(Duration::from_millis(keep_ms))));
+    }
+    let mut outcome = Outcome::new("history is retained indefinitely");
+    outcome.add(
+        "the disks of nodes and provers will eventually fill up",
+        "run `seriatim admin keep-history 12h`, with --prepare if the ledger has governors (docs/runbooks/pruning.md)",
+    );
+    outcome
+}
+
+fn health(state: &ClusterState) -> Outcome {
+    let reporting = state.statuses().filter(|status| status.health_details.is_some()).count();
+    let mut outcome =
+        Outcome::new(format!("read the health conditions of {reporting} of {} nodes", state.members.len()));
+    for member in &state.members {
+        match &member.status {
+            Ok(status) if status.health_details.is_none() => {
+                let problem = format!("node {} runs a release that does not report its conditions", member.node);
+                outcome.add(problem, "upgrade the node (docs/runbooks/upgrades.md)");
+            }
+            Ok(_) => {}
+            Err(_) => outcome.add(format!("node {} could not be checked", member.node), "start or remove the node"),
+        }
+    }
+    outcome
+}
+
+fn seconds(time: Duration) -> humantime::FormattedDuration {
+    humantime::format_duration(Duration::from_secs(time.as_secs()))
+}

@@ -1,0 +1,60 @@
+//! The state of a whole cluster, read through one of its nodes.
+
+use ::node::api::status::Health;
+use ledger::governance::GovernanceStatus;
+use proto::convert::{self, Consistency};
+use proto::{Problem, ProblemKind, wire};
+
+use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection};
+
+#[derive(Debug, Clone)]
+pub(in crate::cli) struct ClusterState {
+    pub(in crate::cli) members: Vec<MemberState>,
+    pub(in crate::cli) governance: GovernanceStatus,
+}
+
+#[derive(Debug, Clone)]
+pub(in crate::cli) struct MemberState {
+    pub(in crate::cli) node: u64,
+    pub(super) is_voter: bool,
+    /// The member's status, or the reason why it is unavailable.
+    pub(super) status: Result<wire::NodeStatus, String>,
+}
+
+impl ClusterState {
+    pub(in crate::cli) async fn read(endpoints: &Endpoints) -> Result<Self, Problem> {
+        let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
+        let cluster = endpoints.ask(ask).await.map_err(|problem| match problem.kind == ProblemKind::Unsupported {
+            true => Problem::new(ProblemKind::Unsupported, "the nodes must run release 0.4.0 or later"),
+            false => problem,
+        })?;
+        let member = |found: wire::MemberStatus| {
+            let member = found.member.unwrap_or_default();
+            MemberState { node: member.node, is_voter: member.voter, status: found.status.ok_or(found.problem) }
+        };
+        let members: Vec<MemberState> = cluster.members.into_iter().map(member).collect();
+        // without a leader, a node's own settings are all that there is to check
+        let ready = members.iter().filter(|member| member.is_voter && member.fault().is_none()).count();
+        let has_majority = 2 * ready > members.iter().filter(|member| member.is_voter).count();
+        let consistency = if has_majority { Consistency::Linearizable } else { Consistency::Local };
+        let request = wire::GetGovernanceRequest { first_change: None, consistency: Some(consistency.into()) };
+        let answer = endpoints.ask(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
+        Ok(Self { members, governance: convert::canonical("status", &answer.await?.status)? })
+    }
+
+    /// The statuses of the members that have responded.
+    pub(in crate::cli) fn statuses(&self) -> impl Iterator<Item = &wire::NodeStatus> {
+        self.members.iter().filter_map(|member| member.status.as_ref().ok())
+    }
+}
+
+impl MemberState {
+    /// Why the member does not serve clients, as the predicate of a sentence. `None` if it is ready.
+    pub(in crate::cli) fn fault(&self) -> Option<String> {
+        match &self.status {
+            Ok(status) if status.health == Health::Ready.to_string() => None,
+            Ok(status) => Some(format!("is not ready ({})", status.health)),
+            Err(why) => Some(format!("is unreachable ({why})")),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! `seriatim init`: writes the files of a hardened deployment, and finishes its setup on the running cluster.
+//!
+//! ```text
+//! options ─► Deployment (deployment.toml) ─► keys and certificates ─► one platform's settings
+//!                       └─► --finish: ledger settings, governors ─► doctor
+//! ```
+//!
+//! Invariants:
+//! 1. No key is overwritten. Signing keys are created once, and a replaced TLS key is moved aside.
+//! 2. Every run can be repeated, also after it was interrupted.
+//!
+//! Deliberately absent: manifests and units. The settings are values for the files in `deploy/`.
+
+mod options;
+mod deployment;
+mod secrets;
+mod storage;
+mod settings_file;
+mod compose;
+mod helm;
+mod package;
+mod finish;
+mod copy;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use serde_json::json;
+
+use super::endpoints::Endpoints;
+use deployment::Platform;
+use options::DeploymentOptions;
+
+pub(super) use copy::{CopySecretsArguments, copy_secrets};
+pub(super) use deployment::{Deployment, DeploymentDirectory};
+
+/// Write the keys, certificates and settings of a hardened cluster, and finish its setup
+///
+/// The cluster has TLS, governors, two validator certificates, a prover and continuous backups, unless you decline one.
+/// The command is safe to repeat: it never overwrites a key, applies changed options, and renews certificates that expire
+/// within 30 days.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  # each governor sends you the public key that `seriatim key FILE` prints
+  seriatim init secrets/venue --platform helm --nodes 5 --governors KEY,KEY,KEY \\
+      --backups s3://BUCKET/venue --backup-env s3.env
+  # once the cluster runs, and again once the governors have signed
+  seriatim init secrets/venue --finish
+  # after a restore
+  seriatim init secrets/venue --node-ids 6,7,8,9,10 --backups s3://BUCKET/venue-2
+
+Exit codes of --finish: 0 the cluster is ready for production, 1 signatures are missing or a check
+has failed. See docs/operating/go-live.md for the full procedure.")]
+pub(super) struct InitArguments {
+    /// Directory for the deployment's files, which is created if necessary
+    #[arg(value_name = "DIRECTORY")]
+    directory: PathBuf,
+    /// Finish the setup on the running cluster, and run the checks of `seriatim doctor`
+    #[arg(long, conflicts_with = "DeploymentOptions")]
+    finish: bool,
+    /// With --finish: how long to wait for the cluster [default: 5min]
+    #[arg(long, value_name = "TIME", value_parser = super::typed::duration, requires = "finish")]
+    timeout: Option<Duration>,
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    options: DeploymentOptions,
+    #[command(flatten, next_help_heading = "Connection for --finish (by default, as in DIRECTORY/operator.env)")]
+    endpoints: Endpoints,
+}
+
+pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
+    let InitArguments { directory, finish, timeout, json, options, endpoints } = arguments;
+    if finish {
+        let timeout = timeout.unwrap_or(Duration::from_secs(300));
+        return finish::run(DeploymentDirectory::open(&directory)?, endpoints, timeout, json).await;
+    }
+    let written = write(&directory, &options, SystemTime::now())?;
+    println!("{}", if json { format!("{:#}", written.json()) } else { written.text() });
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The result of a run without `--finish`.
+struct Written {
+    directory: DeploymentDirectory,
+    is_new: bool,
+    /// The names of the certificates that were issued.
+    issued: Vec<String>,
+}
+
+fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::Result<Written> {
+    let earlier = Deployment::read(path)?;
+    let is_new = earlier.is_none();
+    let deployment = options.apply(earlier, now)?;
+    let storage = options.backup_env.as_deref().map(storage::read).transpose()?;
+    let directory = DeploymentDirectory::create(path, deployment, is_new)?;
+    secrets::ensure_keys(&directory, is_new)?;
+    let issued = secrets::ensure_certificates(&directory, is_new, now)?;
+    let storage = storage::save(&directory, storage)?;
+    // saved after the secrets, so that its presence shows that they were all created
+    directory.save()?;
+    settings_file::write_operator_env(&directory)?;
+    match directory.deployment.platform {
+        Platform::Compose => compose::write(&directory)?,
+        Platform::Helm => helm::write(&directory, &storage)?,
+        Platform::Package => package::write(&directory, &storage)?,
+    }
+    Ok(Written { directory, is_new, issued })
+}
+
+impl Written {
+    /// The commands that start the cluster, or apply the changed files to it.
+    fn next_commands(&self) -> Vec<String> {
+        let directory = &self.directory;
+        let mut commands = match directory.deployment.platform {
+            Platform::Compose => compose::commands(directory),
+            Platform::Helm => helm::commands(directory),
+            Platform::Package => package::commands(directory),
+        };
+        if !directory.deployment.is_formed {
+            commands.push(format!("seriatim init {} --finish", directory.quoted("")));
+        }
+        commands
+    }
+
+    fn json(&self) -> serde_json::Value {
+        json!({
+            "ledger": self.directory.deployment.ledger,
+            "directory": self.directory.path(""),
+            "created": self.is_new,
+            "issued_certificates": self.issued,
+            "take_offline": self.directory.offline_files(),
+            "warnings": self.directory.deployment.warnings(),
+            "next": self.next_commands(),
+        })
+    }
+
+    fn text(&self) -> String {
+        let Self { directory, is_new, issued } = self;
+        let deployment = &directory.deployment;
+        let verb = if *is_new { "Created" } else { "Updated" };
+        let mut text = format!("{verb} the ledger {} in {}\n", deployment.ledger, directory.path("").display());
+        for (name, value) in deployment.summary() {
+            text.push_str(&format!("\n  {name:<24}{value}"));
+        }
+        if !is_new && !issued.is_empty() {
+            text.push_str(&format!("\n\nIssued new TLS certificates for {}.", issued.join(", ")));
+        }
+        text.extend(deployment.warnings().iter().map(|warning| format!("\n\nWARNING: {warning}")));
+        text.extend(directory.offline_reminder().map(|reminder| format!("\n\n{reminder}")));
+        text + "\n\nNext, from the repository root:\n  " + &self.next_commands().join("\n  ")
+    }
+}

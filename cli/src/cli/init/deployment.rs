@@ -1,0 +1,390 @@
+//! The choices that describe a deployment, and the layout of its directory.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::ValueEnum;
+use ledger::Party;
+use ledger::entry::KEEP_HISTORY_MS_MIN;
+use ledger::governance::Quorum;
+use serde::{Deserialize, Serialize};
+use tls::{Files, OwnFiles};
+
+use crate::cli::doctor::Check;
+use crate::cli::endpoints::Endpoints;
+
+const FILE: &str = "deployment.toml";
+const HEADER: &str = "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
+/// The version of the file's format.
+pub(super) const FORMAT: u32 = 1;
+/// The value of `backups` that stands for the backup process's own volume. A suffix selects another repository there.
+pub(super) const VOLUME: &str = "volume";
+/// The value of `keep-history` that disables pruning.
+pub(super) const EVERYTHING: &str = "everything";
+
+pub(super) const AUTHORITY: &str = "offline/authority";
+pub(super) const OFFLINE_BACKUP_KEY: &str = "offline/backup.key";
+pub(super) const VALIDATOR_KEY: &str = "secrets/keys/validator/validator.key";
+pub(super) const PROVER_KEY: &str = "secrets/keys/prover/prover.key";
+pub(super) const BACKUP_KEY: &str = "secrets/keys/backups/backup.key";
+/// Where the CA's certificate stays when its key is offline.
+pub(super) const CA_CERTIFICATE: &str = "ca.crt";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Platform {
+    /// Docker Compose on one machine
+    Compose,
+    /// Kubernetes, with the Helm chart
+    #[value(alias = "kubernetes")]
+    Helm,
+    /// The Debian package, with one node on each host
+    Package,
+}
+
+/// The content of `deployment.toml`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(in crate::cli) struct Deployment {
+    pub(super) format: u32,
+    pub(super) ledger: String,
+    pub(super) platform: Platform,
+    /// The id of the node in each container, pod or host.
+    pub(in crate::cli) node_ids: Vec<u64>,
+    /// How many of the nodes formed the cluster. The others joined later.
+    pub(super) founders: usize,
+    pub(super) hosts: Vec<String>,
+    pub(super) extra_names: Vec<String>,
+    pub(super) namespace: String,
+    pub(super) image: Option<String>,
+    pub(super) tls: bool,
+    pub(super) governors: Vec<String>,
+    pub(super) governors_required: u16,
+    pub(super) certificates_required: u16,
+    pub(super) prover: bool,
+    pub(super) backups: Option<String>,
+    pub(super) private: bool,
+    pub(super) keep_history: String,
+    /// Until when the nodes may form the cluster; `None` once a node was replaced.
+    pub(super) initialize_until: Option<String>,
+    /// Whether the cluster is known to exist.
+    #[serde(rename = "formed")]
+    pub(super) is_formed: bool,
+    /// The operator's addresses of the nodes, if they differ from the platform's defaults.
+    pub(super) endpoints: Vec<String>,
+    /// The checks of `seriatim doctor` whose findings the operator has accepted.
+    pub(super) accept: Vec<Check>,
+}
+
+impl Deployment {
+    /// `None` if the directory holds no deployment.
+    pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {
+        let path = directory.join(FILE);
+        let text = match seams::files::read_text(&path) {
+            Err(fault) if fault.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.with_context(|| format!("reading {}", path.display()))?,
+        };
+        let invalid = || format!("{} is invalid: correct it, or use the release that wrote it", path.display());
+        let deployment: Self = toml::from_str(&text).with_context(invalid)?;
+        deployment.validate().with_context(invalid)?;
+        Ok(Some(deployment))
+    }
+
+    pub(super) fn validate(&self) -> anyhow::Result<()> {
+        ensure!(self.format == FORMAT, "this release does not support format {}", self.format);
+        for (option, label) in [("--name", &self.ledger), ("--namespace", &self.namespace)] {
+            ensure!(
+                is_label(label),
+                "{option} must start with a letter, and have only a-z, 0-9 and hyphens, at most 63"
+            );
+        }
+        self.validate_nodes()?;
+        self.validate_backups()?;
+        self.governors()?;
+        self.keep_history()?;
+        ensure!((1..=2).contains(&self.certificates_required), "certificates-required must be 1 or 2");
+        ensure!(self.tls || !self.private, "a private ledger needs TLS: omit --private or --no-tls");
+        let is_package = self.platform == Platform::Package;
+        ensure!(self.prover || is_package, "Compose and the chart always run a prover: omit --no-prover");
+        ensure!(self.image.is_none() || !is_package, "the package uses no image: omit --image");
+        let is_image = |image: &String| has_only(image, "-_./:@");
+        ensure!(self.image.iter().all(is_image), "--image must look like registry.example.com/seriatim:0.4.0");
+        Ok(())
+    }
+
+    fn validate_nodes(&self) -> anyhow::Result<()> {
+        let (ids, hosts) = (&self.node_ids, &self.hosts);
+        ensure!([3, 5].contains(&ids.len()), "a cluster has 3 or 5 nodes, but {} were specified", ids.len());
+        ensure!((3..=ids.len()).contains(&self.founders), "founders must be between 3 and the number of nodes");
+        ensure!(
+            is_distinct(ids) && !ids.contains(&0),
+            "--node-ids must be different from each other, and 1 or higher"
+        );
+        if self.platform == Platform::Package {
+            ensure!(hosts.len() == ids.len(), "--hosts must list one host for each of the {} nodes", ids.len());
+            ensure!(is_distinct(hosts), "--hosts lists a host twice, but each node needs its own");
+        } else {
+            ensure!(
+                hosts.is_empty(),
+                "--hosts is for --platform package. For other certificate names, use --extra-name"
+            );
+        }
+        for name in hosts.iter().chain(&self.extra_names) {
+            let is_valid = has_only(name, "-.") && name.starts_with(|first: char| first.is_ascii_alphanumeric());
+            ensure!(is_valid, "{name:?} is not a host name or an IPv4 address: specify it without a user or port");
+        }
+        Ok(())
+    }
+
+    fn validate_backups(&self) -> anyhow::Result<()> {
+        let Some(location) = &self.backups else { return Ok(()) };
+        let bucket = ["s3://", "gs://", "az://"].iter().find_map(|scheme| location.strip_prefix(scheme));
+        let is_remote = bucket.is_some_and(|bucket| !bucket.is_empty() && !bucket.starts_with('/'));
+        let (is_local, local) = match self.platform {
+            Platform::Package => (location.starts_with('/'), "an absolute directory on the first host"),
+            Platform::Compose | Platform::Helm => {
+                let suffix = location.strip_prefix(VOLUME);
+                (
+                    suffix.is_some_and(|it| it.is_empty() || has_only(it, "-")),
+                    "`volume`, or `volume-2` for a second repository",
+                )
+            }
+        };
+        ensure!(
+            (is_remote || is_local) && has_only(location, "-_./:"),
+            "--backups must be s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or {local}, without spaces or \
+             credentials"
+        );
+        Ok(())
+    }
+
+    /// `None` if the operator has declined governors.
+    pub(super) fn governors(&self) -> anyhow::Result<Option<Quorum>> {
+        if self.governors.is_empty() {
+            return Ok(None);
+        }
+        let keys: Vec<Party> = self.governors.iter().map(|key| key.parse()).collect::<Result<_, _>>()?;
+        let (count, required) = (keys.len(), usize::from(self.governors_required));
+        ensure!(is_distinct(&keys), "--governors lists a key twice, but every governor needs a different key");
+        ensure!(required >= 2, "--required must be at least 2, or one stolen governor key can move anybody's funds");
+        ensure!(
+            count > required,
+            "{required} of {count} governors would have to sign, so one lost key would prevent every node replacement \
+             and restore: list at least {} keys in --governors",
+            required + 1
+        );
+        Ok(Some(Quorum::new(self.governors_required, keys)))
+    }
+
+    /// `None` if history is never pruned.
+    pub(super) fn keep_history(&self) -> anyhow::Result<Option<Duration>> {
+        if self.keep_history == EVERYTHING {
+            return Ok(None);
+        }
+        // `12m` could be meant as months, and pruned history is gone
+        let time =
+            humantime::parse_duration(&self.keep_history).ok().filter(|_| !self.keep_history.ends_with(['m', 'M']));
+        let time = time.filter(|time| *time >= Duration::from_millis(KEEP_HISTORY_MS_MIN));
+        time.context("--keep-history must be a duration such as 12h or 30days, or `everything`").map(Some)
+    }
+
+    /// The host names of the nodes within the cluster.
+    pub(super) fn node_hosts(&self) -> Vec<String> {
+        let slots = 1..=self.node_ids.len();
+        match self.platform {
+            Platform::Compose => slots.map(|slot| format!("node-{slot}")).collect(),
+            Platform::Helm => slots.map(|slot| format!("seriatim-node-{slot}.seriatim-nodes")).collect(),
+            Platform::Package => self.hosts.clone(),
+        }
+    }
+
+    /// The addresses at which the operator reaches the nodes.
+    pub(super) fn operator_endpoints(&self) -> Vec<String> {
+        match self.platform {
+            _ if !self.endpoints.is_empty() => self.endpoints.clone(),
+            Platform::Compose => (1..=self.node_ids.len()).map(|slot| format!("localhost:740{slot}")).collect(),
+            Platform::Helm => vec!["localhost:7400".to_owned()],
+            Platform::Package => self.hosts.iter().map(|host| format!("{host}:7400")).collect(),
+        }
+    }
+
+    /// The repository's location as the backup process sees it.
+    pub(super) fn repository(&self) -> Option<String> {
+        let location = self.backups.as_ref()?;
+        Some(
+            location
+                .strip_prefix(VOLUME)
+                .map_or(location.clone(), |rest| format!("/var/lib/seriatim/repository{rest}")),
+        )
+    }
+
+    /// Each protection that the operator has declined, with the check that reports it and the consequence.
+    fn declined(&self) -> Vec<(Check, &'static str)> {
+        let one_key = self.governors.is_empty() || self.certificates_required < 2;
+        let all = [
+            (!self.tls, Check::Tls, "without TLS, anybody who can reach a node can administer the cluster"),
+            (one_key, Check::StolenKey, "one stolen key is enough to move anybody's funds"),
+            (!self.prover, Check::Attestation, "without a prover, no batch is attested"),
+            (self.backups.is_none(), Check::Backup, "without backups, losing most nodes' disks loses the ledger"),
+            (
+                self.keep_history == EVERYTHING,
+                Check::Retention,
+                "history is never pruned, so the disks will fill up",
+            ),
+        ];
+        all.into_iter().filter_map(|(is_declined, check, why)| is_declined.then_some((check, why))).collect()
+    }
+
+    /// The checks that the operator has accepted, directly or by declining a protection.
+    pub(in crate::cli) fn accepted(&self) -> impl Iterator<Item = Check> {
+        self.declined().into_iter().map(|(check, _)| check).chain(self.accept.clone())
+    }
+
+    pub(super) fn warnings(&self) -> Vec<&'static str> {
+        let is_local = self.backups.as_ref().is_some_and(|location| !location.contains("://"));
+        let local = "the backups are stored beside the cluster: copy them elsewhere, or use object storage";
+        self.declined().into_iter().map(|(_, why)| why).chain(is_local.then_some(local)).collect()
+    }
+
+    pub(super) fn summary(&self) -> Vec<(&'static str, String)> {
+        let yes = |holds: bool| if holds { "yes" } else { "no" }.to_owned();
+        let ids: Vec<String> = self.node_ids.iter().map(u64::to_string).collect();
+        let governors = match self.governors.len() {
+            0 => "none".to_owned(),
+            count => format!("{} of {count} must sign", self.governors_required),
+        };
+        let mut rows = vec![
+            ("node ids", ids.join(", ")),
+            ("TLS", yes(self.tls)),
+            ("governors", governors),
+            ("validator certificates", self.certificates_required.to_string()),
+            ("prover", yes(self.prover)),
+            ("backups", self.backups.clone().unwrap_or_else(|| "none".to_owned())),
+            ("history retained", self.keep_history.clone()),
+            ("private", yes(self.private)),
+        ];
+        rows.extend(self.initialize_until.clone().filter(|_| !self.is_formed).map(|until| ("start it before", until)));
+        rows
+    }
+}
+
+fn has_only(text: &str, punctuation: &str) -> bool {
+    !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || punctuation.contains(it))
+}
+
+/// Whether Compose and Kubernetes accept the text as a name.
+fn is_label(text: &str) -> bool {
+    let is_lower_case = !text.contains(|it: char| it.is_ascii_uppercase());
+    has_only(text, "-") && is_lower_case && text.starts_with(char::is_alphabetic) && text.len() <= 63
+}
+
+fn is_distinct<T: Ord>(items: &[T]) -> bool {
+    items.iter().collect::<BTreeSet<_>>().len() == items.len()
+}
+
+/// A deployment, and the directory with its files.
+#[derive(Debug)]
+pub(in crate::cli) struct DeploymentDirectory {
+    root: PathBuf,
+    pub(in crate::cli) deployment: Deployment,
+}
+
+impl DeploymentDirectory {
+    pub(in crate::cli) fn open(path: &Path) -> anyhow::Result<Self> {
+        let Some(deployment) = Deployment::read(path)? else {
+            bail!("{} has no {FILE}: specify the directory that `seriatim init` wrote", path.display());
+        };
+        Ok(Self { root: absolute(path)?, deployment })
+    }
+
+    pub(super) fn create(path: &Path, deployment: Deployment, is_new: bool) -> anyhow::Result<Self> {
+        let directory = Self { root: absolute(path)?, deployment };
+        if is_new {
+            fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
+            // an interrupted first run leaves only these
+            let own = [".gitignore", "offline", "secrets", CA_CERTIFICATE];
+            for entry in fs::read_dir(path)? {
+                let name = entry?.file_name();
+                ensure!(
+                    own.iter().any(|own| name == *own),
+                    "{} already contains {}, but no {FILE}: specify a new or empty directory",
+                    path.display(),
+                    name.display()
+                );
+            }
+            fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
+            directory.write(".gitignore", "*\n")?;
+        }
+        Ok(directory)
+    }
+
+    pub(super) fn save(&self) -> anyhow::Result<()> {
+        self.write(FILE, &format!("{HEADER}{}", toml::to_string(&self.deployment)?))
+    }
+
+    /// The absolute path of a file, or of the directory itself for an empty name.
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        if name.is_empty() { self.root.clone() } else { self.root.join(name) }
+    }
+
+    /// As [`Self::path`], for a shell command or a file of variables.
+    pub(in crate::cli) fn quoted(&self, name: &str) -> String {
+        super::settings_file::quoted(&self.path(name).to_string_lossy())
+    }
+
+    pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {
+        let path = self.path(name);
+        seams::files::read_text(&path).with_context(|| format!("reading {}", path.display()))
+    }
+
+    /// Replaces a file atomically. Only its owner can read it.
+    pub(super) fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
+        let path = self.path(name);
+        let created = path.parent().map_or(Ok(()), fs::create_dir_all);
+        let written = created.and_then(|()| seams::files::replace_with_mode(&path, text.as_bytes(), 0o600));
+        written.with_context(|| format!("writing {}", path.display()))
+    }
+
+    /// The TLS files of a process or person.
+    pub(super) fn tls_files(&self, name: &str) -> Files {
+        let file = |file| self.path(&format!("secrets/tls/{name}/{file}"));
+        Files { authority: file("ca.crt"), own: Some(OwnFiles { certificate: file("tls.crt"), key: file("tls.key") }) }
+    }
+
+    /// The nodes and the operator's certificate, unless the command line names others.
+    pub(in crate::cli) fn endpoints(&self, given: Endpoints) -> Endpoints {
+        let tls = self.deployment.tls.then(|| self.tls_files("operator"));
+        given.or_deployed(&self.deployment.ledger, self.deployment.operator_endpoints(), tls)
+    }
+
+    /// The files that belong offline, and are still here.
+    pub(super) fn offline_files(&self) -> Vec<PathBuf> {
+        let files = [format!("{AUTHORITY}/ca.key"), OFFLINE_BACKUP_KEY.to_owned()];
+        files.iter().map(|file| self.path(file)).filter(|path| path.exists()).collect()
+    }
+
+    pub(in crate::cli) fn offline_reminder(&self) -> Option<String> {
+        let reason = |path: &PathBuf| match path.ends_with(OFFLINE_BACKUP_KEY) {
+            true => "\n  backup.key: without it, no backup can be restored",
+            false => "\n  authority/ca.key: it can issue a certificate for any role, and is needed only to renew them",
+        };
+        let reasons: String = self.offline_files().iter().map(reason).collect();
+        (!reasons.is_empty()).then(|| format!("Move {} to offline storage:{reasons}", self.path("offline").display()))
+    }
+}
+
+fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
+    let root: PathBuf = std::path::absolute(path)?.components().collect();
+    let is_usable = root.to_str().is_some_and(|text| !text.contains(|it: char| it.is_control() || "':".contains(it)));
+    ensure!(
+        is_usable,
+        "{} has a character that settings files cannot hold: choose a simpler path",
+        root.display()
+    );
+    Ok(root)
+}

@@ -1,0 +1,224 @@
+//! `seriatim init --finish`: applies a deployment's ledger settings to its running cluster.
+//!
+//! Each run reads the ledger and takes only the steps that are missing. Once the ledger has governors, it changes nothing.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use ::node::api::checkup::millis;
+use anyhow::{bail, ensure};
+use client::Key;
+use ledger::Party;
+use ledger::governance::GovernedSettings;
+use proto::problem::Retry;
+use proto::{Problem, ProblemKind, wire};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::deployment::{DeploymentDirectory, PROVER_KEY, Platform, VALIDATOR_KEY};
+use crate::cli::admin::{Appointment, appoint, certifiers, configure_provers, configure_validators};
+use crate::cli::doctor::{self, ClusterState};
+use crate::cli::endpoints::{AdminConnection, Endpoints, QUIET_WAIT, failed};
+
+const CHANGE_FILE: &str = "appoint.txt";
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long the final checks may take to pass: enough for the first backup and attestations of a new ledger.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(
+    mut directory: DeploymentDirectory,
+    given: Endpoints,
+    timeout: Duration,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
+    let endpoints = directory.endpoints(given);
+    let setup = Setup { directory: &directory, endpoints: &endpoints, deadline: Instant::now() + timeout, as_json };
+    let state = setup.wait_for(|state| setup.missing_voters(state)).await?;
+    let appointment = if state.governance.settings.has_governors() {
+        setup.check_governors(&state)?;
+        Appointment::InEffect
+    } else {
+        setup.configure(&state.governance.settings).await?;
+        setup.harden().await?
+    };
+    if !directory.deployment.is_formed {
+        directory.deployment.is_formed = true;
+        directory.save()?;
+    }
+    let Appointment::Unsigned { missing, fingerprint } = appointment else {
+        return doctor::examine(&endpoints, Some(&directory), &[], timeout.min(CHECK_TIMEOUT), as_json).await;
+    };
+    let sign = format!("seriatim admin sign {} --key-file GOVERNOR.key", directory.quoted(CHANGE_FILE));
+    let repeat = format!("seriatim init {} --finish", directory.quoted(""));
+    if as_json {
+        let file = directory.path(CHANGE_FILE);
+        let waiting = json!({
+            "ready": false, "signatures_missing": missing, "file": file, "fingerprint": fingerprint, "next": [sign, repeat],
+        });
+        println!("{waiting:#}");
+    } else {
+        println!(
+            "The setup is waiting for the governors. Signatures still needed: {missing}.\n\
+             Until they have signed, one stolen key is enough to move anybody's funds.\n\n\
+             Send the file to each governor in turn. The governor confirms its line `Change: {fingerprint}` with you, \
+             and signs offline:\n  {sign}\n\
+             Put the signed file back in the same place, and run:\n  {repeat}"
+        );
+    }
+    Ok(ExitCode::FAILURE)
+}
+
+struct Setup<'a> {
+    directory: &'a DeploymentDirectory,
+    endpoints: &'a Endpoints,
+    deadline: Instant,
+    as_json: bool,
+}
+
+impl Setup<'_> {
+    /// Reads the cluster's state until `obstacle` finds nothing to wait for.
+    async fn wait_for(&self, obstacle: impl Fn(&ClusterState) -> Option<String>) -> anyhow::Result<ClusterState> {
+        let (started, mut reported) = (Instant::now(), String::new());
+        loop {
+            let why = match ClusterState::read(self.endpoints).await {
+                Ok(state) => match obstacle(&state) {
+                    None => return Ok(state),
+                    Some(why) => why,
+                },
+                Err(problem) if is_transient(&problem) => problem.to_string(),
+                Err(problem) => return Err(self.failed(&problem)),
+            };
+            if Instant::now() >= self.deadline {
+                let message = format!("the cluster is not ready for the setup: {why}");
+                if self.as_json {
+                    println!("{}", json::problem(&Problem::new(ProblemKind::Timeout, message.clone())));
+                }
+                bail!(
+                    "{message}\n  What to do: check that the cluster is running and reachable at {}, and read the \
+                     nodes' logs. Then repeat this command",
+                    self.endpoints.addresses.join(",")
+                );
+            }
+            if why != reported && started.elapsed() >= QUIET_WAIT {
+                eprintln!("waiting: {why}");
+                reported = why;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// The governors approve the voters, so all of them must have joined before the appointment.
+    fn missing_voters(&self, state: &ClusterState) -> Option<String> {
+        let settings = &state.governance.settings;
+        if settings.has_governors() {
+            return None;
+        }
+        let planned: BTreeSet<u64> = self.directory.deployment.node_ids.iter().copied().collect();
+        if let Some(node) = planned.iter().find(|node| !settings.voters.contains_key(node)) {
+            return Some(format!("node {node} has not joined the cluster"));
+        }
+        if let Some(node) = state.members.iter().map(|member| member.node).find(|node| !planned.contains(node)) {
+            return Some(format!(
+                "node {node} is a member, but is not in deployment.toml: remove it, or use --node-ids"
+            ));
+        }
+        state.members.iter().find_map(|member| Some(format!("node {} {}", member.node, member.fault()?)))
+    }
+
+    /// Fails if somebody else has appointed the first governors. Later changes are the governors' own decisions.
+    fn check_governors(&self, state: &ClusterState) -> anyhow::Result<()> {
+        let (governance, deployment) = (&state.governance, &self.directory.deployment);
+        ensure!(
+            governance.changes > 1 || deployment.governors()?.is_none_or(|it| it == governance.settings.governors),
+            "the ledger has other governors than deployment.toml lists. Compare them with `seriatim admin status`. If \
+             you did not appoint them, do not use this ledger. Otherwise, pass their keys to `seriatim init --governors`"
+        );
+        ensure!(
+            governance.settings.is_private || !deployment.private,
+            "the ledger is not private, and now needs its governors for that: prepare `seriatim admin make-private`"
+        );
+        Ok(())
+    }
+
+    /// Applies the settings that an operator can change alone until there are governors.
+    async fn configure(&self, settings: &GovernedSettings) -> anyhow::Result<()> {
+        let (deployment, endpoints) = (&self.directory.deployment, self.endpoints);
+        let key = |file| Key::load(&self.directory.path(file)).map(|key| key.party());
+        let wire_keys = |key: Party| vec![key.as_bytes().to_vec().into()];
+        let (validator, prover) = (key(VALIDATOR_KEY)?, key(PROVER_KEY)?);
+        // hosts with the package run no separate validators
+        if deployment.platform != Platform::Package && !settings.validators.keys.contains(&validator) {
+            let request = wire::ConfigureValidatorsRequest { add: wire_keys(validator), ..Default::default() };
+            self.report(configure_validators(endpoints, request).await)?;
+        }
+        if deployment.prover && !settings.provers.keys.contains(&prover) {
+            let request = wire::ConfigureProversRequest { add: wire_keys(prover), ..Default::default() };
+            self.report(configure_provers(endpoints, request).await)?;
+        }
+        // a period that the operator has set directly stays
+        if let Some(keep) = deployment.keep_history()?.filter(|_| settings.keep_history_ms.is_none()) {
+            let request = wire::KeepHistoryRequest { keep_ms: Some(millis(keep)) };
+            let ask = |mut admin: AdminConnection| async move { admin.keep_history(request).await };
+            self.report(endpoints.ask(ask).await)?;
+        }
+        if deployment.private && !settings.is_private {
+            let request = wire::MakePrivateRequest { is_confirmed: true };
+            let ask = |mut admin: AdminConnection| async move { admin.make_private(request).await };
+            self.report(endpoints.ask(ask).await)?;
+        }
+        Ok(())
+    }
+
+    /// Requires the validator certificates and appoints the governors, once that cannot stop settlement.
+    async fn harden(&self) -> anyhow::Result<Appointment> {
+        let deployment = &self.directory.deployment;
+        let required = deployment.certificates_required;
+        let state = self.wait_for(|state| self.missing_voters(state).or_else(|| shortage(state, required))).await?;
+        let current = state.governance.settings.validators.required;
+        if let Some(governors) = deployment.governors()? {
+            let file = self.directory.path(CHANGE_FILE);
+            let appointed = appoint(self.endpoints, &state.governance, &file, &governors, required.max(current)).await;
+            let appointment = appointed.map_err(|problem| self.failed(&problem))?;
+            if appointment == Appointment::InEffect {
+                eprintln!("the governors are appointed");
+            }
+            return Ok(appointment);
+        }
+        if current < required {
+            let request = wire::ConfigureValidatorsRequest { required: required.into(), ..Default::default() };
+            self.report(configure_validators(self.endpoints, request).await)?;
+        }
+        Ok(Appointment::InEffect)
+    }
+
+    fn report(&self, response: Result<wire::AdminResponse, Problem>) -> anyhow::Result<()> {
+        eprintln!("{}", client::visible_text(&response.map_err(|problem| self.failed(&problem))?.message));
+        Ok(())
+    }
+
+    fn failed(&self, problem: &Problem) -> anyhow::Error {
+        let error = failed(problem, self.as_json);
+        // refusals of a change file state their own remedy
+        let has_remedy = [ProblemKind::BadRequest, ProblemKind::MembershipUnsafe].contains(&problem.kind);
+        if has_remedy { anyhow::anyhow!("{}", problem.message) } else { error }
+    }
+}
+
+/// Whether a cluster that is starting may cause this problem.
+fn is_transient(problem: &Problem) -> bool {
+    let is_refused = problem.kind == ProblemKind::CertificateRefused || client::LedgerMismatch::of(problem).is_some();
+    (problem.retry() != Retry::Never || problem.kind == ProblemKind::NotInitialized) && !is_refused
+}
+
+/// The first node that could not obtain this many validator certificates.
+fn shortage(state: &ClusterState, required: u16) -> Option<String> {
+    let settings = &state.governance.settings;
+    state.statuses().find_map(|status| {
+        let known = status.validators.as_ref().map_or(&[][..], |set| &set.known);
+        let found = certifiers(settings.voters.get(&status.node), known, &settings.validators);
+        (found < usize::from(required)).then(|| {
+            format!("node {} reaches only {found} of the {required} validator keys that it needs", status.node)
+        })
+    })
+}

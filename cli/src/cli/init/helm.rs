@@ -1,0 +1,109 @@
+//! The values for the chart in `deploy/kubernetes/chart`.
+
+use serde_json::{Map, Value, json};
+
+use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, Deployment, DeploymentDirectory, PROVER_KEY, VALIDATOR_KEY};
+use super::storage::StorageVariables;
+
+const VALUES: &str = "values.yaml";
+const SECRETS: &str = "secrets.yaml";
+const HEADER: &str = "# Written by `seriatim init`, which replaces this file. Put your own values in another file.\n";
+
+pub(super) fn write(directory: &DeploymentDirectory, storage: &StorageVariables) -> anyhow::Result<()> {
+    let values = values(&directory.deployment, storage);
+    directory.write(VALUES, &format!("{HEADER}{}", yaml(&values, 0)))?;
+    let secrets = json!({ "secrets": secrets(directory, storage)? });
+    directory.write(SECRETS, &format!("{HEADER}{}", yaml(&secrets, 0)))
+}
+
+fn values(deployment: &Deployment, storage: &StorageVariables) -> Value {
+    let ids = &deployment.node_ids;
+    let renumbered = (1..).zip(ids).filter(|(slot, id)| slot != *id);
+    let numbers: Map<_, _> = renumbered.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
+    let members: Vec<_> = ids.iter().take(deployment.founders).collect();
+    let mut values = json!({
+        "cluster": deployment.ledger,
+        "initialize": deployment.initialize_until.is_some(),
+        "initializeUntil": deployment.initialize_until.as_deref().unwrap_or_default(),
+        "nodes": { "count": ids.len(), "members": members, "numbers": numbers },
+        "tls": { "enabled": deployment.tls },
+    });
+    if let Some(image) = &deployment.image {
+        values["image"] = image_values(image);
+    }
+    if let Some(repository) = deployment.repository() {
+        values["backups"] = json!({ "repository": repository, "egressPorts": [storage_port(storage)] });
+    }
+    values
+}
+
+pub(super) fn image_values(image: &str) -> Value {
+    let (name, digest) = image.split_once('@').unwrap_or((image, ""));
+    // a colon before the last slash belongs to the registry's port
+    let (repository, tag) = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((name, ""));
+    json!({ "repository": repository, "tag": tag, "digest": digest })
+}
+
+/// The port that the network policy has to open.
+pub(super) fn storage_port(storage: &StorageVariables) -> u16 {
+    let names = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT"];
+    let endpoint = names.iter().find_map(|name| storage.get(*name)?.parse::<hyper::Uri>().ok());
+    endpoint.map_or(443, |uri| uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 }))
+}
+
+/// The files of each Secret.
+fn secrets(directory: &DeploymentDirectory, storage: &StorageVariables) -> anyhow::Result<Value> {
+    let deployment = &directory.deployment;
+    let mut secrets = json!({
+        "validator-key": { "validator.key": directory.read(VALIDATOR_KEY)? },
+        "prover-key": { "prover.key": directory.read(PROVER_KEY)? },
+    });
+    if deployment.backups.is_some() {
+        secrets["backup-key"] = json!({ "backup.key": directory.read(BACKUP_KEY)? });
+        secrets["backup-storage"] = json!(storage);
+    }
+    if !deployment.tls {
+        return Ok(secrets);
+    }
+    let authority = json!({ "ca.crt": directory.read(CA_CERTIFICATE)? });
+    let slots = 1..=deployment.node_ids.len();
+    let nodes = slots.map(|slot| ("node", format!("node-{slot}"), format!("seriatim-node-{slot}")));
+    let roles = ["validator", "prover", "desk", "operator", "backups"];
+    for (secret, source, file) in nodes.chain(roles.map(|role| (role, role.to_owned(), "tls".to_owned()))) {
+        let secret = &mut secrets[format!("{secret}-tls")];
+        secret["ca.crt"] = authority["ca.crt"].clone();
+        for extension in ["crt", "key"] {
+            secret[format!("{file}.{extension}")] =
+                directory.read(&format!("secrets/tls/{source}/tls.{extension}"))?.into();
+        }
+    }
+    secrets["authority-tls"] = authority;
+    Ok(secrets)
+}
+
+/// Maps in block style, and all other values as JSON, which is also YAML.
+fn yaml(map: &Value, depth: usize) -> String {
+    let entry = |(name, value): (&String, &Value)| match value.as_object().filter(|map| !map.is_empty()) {
+        Some(_) => format!("{}{name}:\n{}", "  ".repeat(depth), yaml(value, depth + 1)),
+        None => format!("{}{name}: {value}\n", "  ".repeat(depth)),
+    };
+    map.as_object().into_iter().flatten().map(entry).collect()
+}
+
+pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
+    let (namespace, is_formed) = (&directory.deployment.namespace, directory.deployment.is_formed);
+    let install = format!(
+        "helm upgrade --install seriatim deploy/kubernetes/chart --namespace {namespace} --create-namespace --values {} \
+         --values {}",
+        directory.quoted(VALUES),
+        directory.quoted(SECRETS)
+    );
+    // a node with a new id does not become ready until it has joined
+    if is_formed {
+        return vec![install];
+    }
+    vec![
+        format!("{install} --wait --timeout 15m"),
+        format!("kubectl --namespace {namespace} port-forward pod/seriatim-node-1 7400 &"),
+    ]
+}

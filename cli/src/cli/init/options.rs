@@ -1,0 +1,217 @@
+//! The options of `seriatim init`, and how they create or change a deployment.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use ledger::Party;
+
+use super::deployment::{Deployment, FORMAT, Platform};
+
+/// How long after `init` the nodes may form their cluster. Afterwards, nodes with empty disks cannot create a second ledger.
+const FORMATION_PERIOD: Duration = Duration::from_secs(48 * 3_600);
+
+#[derive(Debug, Default, Args)]
+pub(super) struct DeploymentOptions {
+    /// Where the cluster runs. Required for a new deployment
+    #[arg(long, value_enum, ignore_case = true)]
+    platform: Option<Platform>,
+    /// Number of nodes, 3 or 5 [default: the number of --hosts, or 3]
+    #[arg(long, value_name = "COUNT")]
+    nodes: Option<u8>,
+    /// For the package: the nodes' host names
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
+    hosts: Vec<String>,
+    /// Start of the ledger's name, to which a random suffix is added [default: venue]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Public keys of at least three governors, each printed by `seriatim key FILE` on the governor's own machine
+    #[arg(long, value_name = "KEY,…", value_delimiter = ',', value_parser = governor)]
+    governors: Vec<Party>,
+    /// Number of governors that must sign each change [default: 2]
+    #[arg(long, value_name = "COUNT", conflicts_with = "no_governors")]
+    required: Option<u16>,
+    /// Backup repository: s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. For a trial, `volume` (Compose and
+    /// Helm) or a directory on the first host (package)
+    #[arg(long, value_name = "LOCATION")]
+    backups: Option<String>,
+    /// File with the object storage's settings as NAME=VALUE lines, such as AWS_ACCESS_KEY_ID [default: use the identity
+    /// of the host or pod]
+    #[arg(long, value_name = "FILE", conflicts_with = "no_backups")]
+    pub(super) backup_env: Option<PathBuf>,
+    /// How long the nodes retain history, or `everything` [default: 12h]
+    #[arg(long, value_name = "TIME")]
+    keep_history: Option<String>,
+    /// Make the ledger private, so that a party can read only the data that involves it. This cannot be undone
+    #[arg(long)]
+    private: bool,
+    /// Another host name or IPv4 address for the nodes' TLS certificates, such as a load balancer's; repeat for several
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    extra_name: Vec<String>,
+    /// For Compose and Helm: the container image
+    #[arg(long, value_name = "REPOSITORY:TAG")]
+    image: Option<String>,
+    /// For Helm: the Kubernetes namespace [default: seriatim]
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// After a node replacement or a restore: the ids of all nodes, in the order of their containers, pods or hosts
+    #[arg(long, value_name = "ID,…", value_delimiter = ',', conflicts_with = "nodes")]
+    node_ids: Vec<u64>,
+    /// Do not use TLS. Anybody who can reach a node can then administer the cluster
+    #[arg(long, help_heading = DECLINE)]
+    no_tls: bool,
+    /// Do not appoint governors. One stolen key can then move anybody's funds
+    #[arg(long, conflicts_with = "governors", help_heading = DECLINE)]
+    no_governors: bool,
+    /// Require only one validator certificate. One stolen key can then move anybody's funds
+    #[arg(long, help_heading = DECLINE)]
+    no_second_certificate: bool,
+    /// For the package: do not run a prover
+    #[arg(long, help_heading = DECLINE)]
+    no_prover: bool,
+    /// Do not take continuous backups
+    #[arg(long, conflicts_with = "backups", help_heading = DECLINE)]
+    no_backups: bool,
+}
+
+const DECLINE: &str = "Decline a protection";
+
+fn governor(text: &str) -> Result<Party, String> {
+    text.trim().parse().map_err(|fault| format!("{fault}: expected the public key that `seriatim key FILE` prints"))
+}
+
+impl DeploymentOptions {
+    /// The deployment that results from these options. Options that are not given keep their earlier values.
+    pub(super) fn apply(&self, earlier: Option<Deployment>, now: SystemTime) -> anyhow::Result<Deployment> {
+        let mut deployment = match earlier {
+            Some(earlier) => self.check_unchangeable(earlier)?,
+            None => self.new_deployment()?,
+        };
+        self.apply_nodes(&mut deployment)?;
+        if self.no_governors || !self.governors.is_empty() {
+            deployment.governors = self.governors.iter().map(Party::to_string).collect();
+        }
+        if self.no_backups || self.backups.is_some() {
+            deployment.backups = self.backups.as_deref().map(trimmed);
+        }
+        deployment.governors_required = self.required.unwrap_or(deployment.governors_required);
+        deployment.certificates_required =
+            if self.no_second_certificate { 1 } else { deployment.certificates_required };
+        deployment.prover &= !self.no_prover;
+        deployment.private |= self.private;
+        deployment.keep_history = self.keep_history.as_deref().map_or(deployment.keep_history, trimmed);
+        deployment.namespace = self.namespace.as_deref().map_or(deployment.namespace, trimmed);
+        deployment.image = self.image.as_deref().map(trimmed).or(deployment.image);
+        for name in names(&self.extra_name) {
+            if !deployment.extra_names.contains(&name) {
+                deployment.extra_names.push(name);
+            }
+        }
+        // an unchanged time keeps the settings unchanged, so that applying them restarts no node
+        let until = deployment.initialize_until.as_deref().and_then(|until| humantime::parse_rfc3339(until).ok());
+        if !deployment.is_formed && until.is_none_or(|until| until <= now) {
+            deployment.initialize_until = Some(humantime::format_rfc3339_seconds(now + FORMATION_PERIOD).to_string());
+        }
+        deployment.validate()?;
+        Ok(deployment)
+    }
+
+    fn new_deployment(&self) -> anyhow::Result<Deployment> {
+        let platform = self.platform.context("a new deployment needs --platform compose, helm or package")?;
+        ensure!(
+            self.no_governors || !self.governors.is_empty(),
+            "specify --governors KEY,KEY,KEY. Each governor runs `seriatim key FILE` on their own machine, and sends \
+             you the public key. To accept that one stolen key can move anybody's funds, pass --no-governors"
+        );
+        ensure!(
+            self.no_backups || self.backups.is_some(),
+            "specify where to store backups, as in --backups s3://BUCKET/PATH. To run without backups, pass --no-backups"
+        );
+        ensure!(
+            self.node_ids.is_empty(),
+            "--node-ids changes an existing deployment: omit it, or correct the directory"
+        );
+        let suffix = seams::next_u64(&seams::OsEntropy) >> 16;
+        Ok(Deployment {
+            format: FORMAT,
+            ledger: format!("{}-{suffix:012x}", self.name.as_deref().map_or("venue", str::trim)),
+            platform,
+            node_ids: vec![1, 2, 3],
+            founders: 3,
+            hosts: Vec::new(),
+            extra_names: Vec::new(),
+            namespace: "seriatim".to_owned(),
+            image: None,
+            tls: !self.no_tls,
+            governors: Vec::new(),
+            governors_required: 2,
+            certificates_required: 2,
+            prover: true,
+            backups: None,
+            private: false,
+            keep_history: "12h".to_owned(),
+            initialize_until: None,
+            is_formed: false,
+            endpoints: Vec::new(),
+            accept: Vec::new(),
+        })
+    }
+
+    fn check_unchangeable(&self, earlier: Deployment) -> anyhow::Result<Deployment> {
+        let prefix = earlier.ledger.rsplit_once('-').map(|(prefix, _)| prefix);
+        for (option, differs) in [
+            ("--platform", self.platform.is_some_and(|platform| platform != earlier.platform)),
+            ("--name", self.name.as_deref().is_some_and(|name| Some(name.trim()) != prefix)),
+            ("--no-tls", self.no_tls && earlier.tls),
+        ] {
+            ensure!(
+                !differs,
+                "the directory holds the ledger {}, for which {option} cannot change: omit the option, or specify a new \
+                 directory for a new ledger",
+                earlier.ledger
+            );
+        }
+        Ok(earlier)
+    }
+
+    fn apply_nodes(&self, deployment: &mut Deployment) -> anyhow::Result<()> {
+        let hosts = names(&self.hosts);
+        let count = self.nodes.map(usize::from).or((!hosts.is_empty()).then_some(hosts.len()));
+        if !hosts.is_empty() {
+            deployment.hosts = hosts;
+        }
+        let (before, highest) = (deployment.node_ids.len(), deployment.node_ids.iter().copied().max().unwrap_or(0));
+        if !self.node_ids.is_empty() && self.node_ids != deployment.node_ids {
+            for (slot, id) in self.node_ids.iter().enumerate() {
+                ensure!(
+                    deployment.node_ids.get(slot) == Some(id) || *id > highest,
+                    "node ids must never be reused: keep each id in its position, or replace it with one above {highest}"
+                );
+            }
+            deployment.node_ids.clone_from(&self.node_ids);
+            (deployment.is_formed, deployment.initialize_until) = (true, None);
+        } else if let Some(count) = count {
+            deployment.node_ids.extend((highest + 1..).take(count.saturating_sub(before)));
+            deployment.node_ids.truncate(count);
+        }
+        let after = deployment.node_ids.len();
+        if !deployment.is_formed {
+            deployment.founders = after;
+        }
+        ensure!(
+            after >= before || !deployment.is_formed,
+            "the cluster has {before} nodes, and this command does not remove any. See docs/runbooks/members.md"
+        );
+        Ok(())
+    }
+}
+
+fn trimmed(text: &str) -> String {
+    text.trim().to_owned()
+}
+
+/// Host names as people type them in a list.
+fn names(given: &[String]) -> Vec<String> {
+    given.iter().map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty()).collect()
+}

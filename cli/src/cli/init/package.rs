@@ -1,0 +1,122 @@
+//! The files for `/etc/seriatim` on each host that runs the Debian package.
+
+use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, DeploymentDirectory, PROVER_KEY};
+use super::settings_file::{Settings, quoted, settings, update};
+use super::storage::StorageVariables;
+
+/// The files of one host.
+struct Host<'a> {
+    directory: &'a DeploymentDirectory,
+    name: &'a str,
+    /// The gRPC addresses of all nodes.
+    nodes: &'a str,
+}
+
+pub(super) fn write(directory: &DeploymentDirectory, storage: &StorageVariables) -> anyhow::Result<()> {
+    let deployment = &directory.deployment;
+    let nodes = &deployment.hosts.iter().map(|host| format!("{host}:7400")).collect::<Vec<_>>().join(",");
+    for (slot, (name, id)) in (1..).zip(deployment.hosts.iter().zip(&deployment.node_ids)) {
+        let (host, mut units) = (Host { directory, name, nodes }, "seriatim-node\n".to_owned());
+        host.write_node(slot, *id)?;
+        // the prover and the backups go on different hosts, so that neither host carries both loads
+        if deployment.prover && slot == deployment.hosts.len() {
+            host.write_prover()?;
+            units.push_str("seriatim-prover\n");
+        }
+        if let Some(repository) = deployment.repository().filter(|_| slot == 1) {
+            host.write_backups(repository, storage)?;
+            units.push_str("seriatim-backups\n");
+        }
+        directory.write(&host.file("units"), &units)?;
+    }
+    Ok(())
+}
+
+impl Host<'_> {
+    fn write_node(&self, slot: usize, id: u64) -> anyhow::Result<()> {
+        let deployment = &self.directory.deployment;
+        let members = deployment.node_ids.iter().zip(&deployment.hosts).take(deployment.founders);
+        let members: Vec<String> = members.map(|(id, host)| format!("{id}={host}:7400")).collect();
+        let mut settings = settings([
+            ("id", Some(id.to_string())),
+            ("cluster", text(&deployment.ledger)),
+            ("members", text(&members.join(","))),
+            // the nodes supply each other's second validator certificate
+            ("validators", text(self.nodes)),
+            ("initialize", Some(deployment.initialize_until.is_some().to_string())),
+            ("initialize-until", deployment.initialize_until.as_deref().and_then(text)),
+            ("data-dir", text("/var/lib/seriatim/node")),
+            ("listen", text("0.0.0.0:7400")),
+            ("advertise", text(&format!("{}:7400", self.name))),
+            ("http-listen", text("0.0.0.0:7480")),
+            ("http-advertise", text(&format!("{}:7480", self.name))),
+        ]);
+        settings.extend(self.tls(&format!("node-{slot}"), "node", TLS_SETTINGS)?);
+        update(self.directory, &self.file("node.toml"), " = ", &settings)
+    }
+
+    fn write_prover(&self) -> anyhow::Result<()> {
+        self.copy(PROVER_KEY, "prover-signing.key")?;
+        let mut settings = settings([
+            ("cluster", text(&self.directory.deployment.ledger)),
+            ("nodes", text(self.nodes)),
+            ("data-dir", text("/var/lib/seriatim/prover")),
+            ("key-file", text("/etc/seriatim/prover-signing.key")),
+        ]);
+        settings.extend(self.tls("prover", "prover", TLS_SETTINGS)?);
+        update(self.directory, &self.file("prover.toml"), " = ", &settings)
+    }
+
+    fn write_backups(&self, repository: String, storage: &StorageVariables) -> anyhow::Result<()> {
+        self.copy(BACKUP_KEY, "backup.key")?;
+        let mut settings = settings([
+            ("SERIATIM_BACKUP_REPOSITORY", Some(repository)),
+            ("SERIATIM_BACKUP_STATE_DIR", Some("/var/lib/seriatim".to_owned())),
+            ("SERIATIM_BACKUP_KEY_FILE", Some("/etc/seriatim/backup.key".to_owned())),
+            ("SERIATIM_ENDPOINTS", Some(self.nodes.to_owned())),
+        ]);
+        settings.extend(self.tls("backups", "backups", TLS_VARIABLES)?);
+        settings.extend(storage.iter().map(|(name, value)| (name.clone(), Some(quoted(value)))));
+        let file = self.file("backups.env");
+        if !self.directory.path(&file).exists() {
+            // only a default, which the operator may change
+            settings.push(("SERIATIM_BACKUP_KEEP".to_owned(), Some("30days".to_owned())));
+        }
+        update(self.directory, &file, "=", &settings)
+    }
+
+    /// Copies a certificate to the host's files, and returns the settings that name them.
+    fn tls(&self, source: &str, stem: &str, names: [&str; 3]) -> anyhow::Result<Settings> {
+        if !self.directory.deployment.tls {
+            return Ok(Settings::new());
+        }
+        let files = [
+            (CA_CERTIFICATE.to_owned(), "ca.crt".to_owned()),
+            (format!("secrets/tls/{source}/tls.crt"), format!("{stem}.crt")),
+            (format!("secrets/tls/{source}/tls.key"), format!("{stem}.key")),
+        ];
+        files.iter().try_for_each(|(from, to)| self.copy(from, to))?;
+        let setting = |(name, (_, file)): (&str, _)| (name.to_owned(), text(&format!("/etc/seriatim/{file}")));
+        Ok(names.into_iter().zip::<[(String, String); 3]>(files).map(setting).collect())
+    }
+
+    fn copy(&self, from: &str, to: &str) -> anyhow::Result<()> {
+        self.directory.write(&self.file(to), &self.directory.read(from)?)
+    }
+
+    fn file(&self, name: &str) -> String {
+        format!("hosts/{}/{name}", self.name)
+    }
+}
+
+const TLS_SETTINGS: [&str; 3] = ["tls-ca", "tls-certificate", "tls-key"];
+const TLS_VARIABLES: [&str; 3] = ["SERIATIM_TLS_CA", "SERIATIM_TLS_CERTIFICATE", "SERIATIM_TLS_KEY"];
+
+/// A string that TOML and systemd both read. Validation has ruled out characters that would need escaping.
+fn text(value: &str) -> Option<String> {
+    Some(format!("\"{value}\""))
+}
+
+pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
+    vec![format!("deploy/package/install {} target/package/seriatim_*.deb", directory.quoted(""))]
+}

@@ -1,0 +1,149 @@
+//! The keys and TLS certificates of a deployment.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, ensure};
+use client::Key;
+use tls::{Authority, Identity, OwnFiles, Role};
+
+use super::deployment::{
+    AUTHORITY, BACKUP_KEY, CA_CERTIFICATE, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY, PROVER_KEY, Platform,
+    VALIDATOR_KEY,
+};
+use crate::cli::doctor::RENEWAL_PERIOD;
+
+/// As for `seriatim cert issue`.
+const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
+
+/// Creates the signing keys and the backup key of a new deployment. Later, a missing key is an error, because the ledger or the
+/// repository may depend on it.
+pub(super) fn ensure_keys(directory: &DeploymentDirectory, is_new: bool) -> anyhow::Result<()> {
+    for name in [VALIDATOR_KEY, PROVER_KEY, BACKUP_KEY] {
+        let path = directory.path(name);
+        if !path.exists() {
+            ensure!(
+                is_new,
+                "{0} is missing: restore it. To replace the key on purpose, run `seriatim key {0}` first",
+                path.display()
+            );
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            Key::generate(&seams::OsEntropy).save(&path)?;
+        }
+        Key::load(&path)?;
+    }
+    if is_new && !directory.path(OFFLINE_BACKUP_KEY).exists() {
+        directory.write(OFFLINE_BACKUP_KEY, &directory.read(BACKUP_KEY)?)?;
+    }
+    Ok(())
+}
+
+/// A TLS certificate that a deployment needs.
+struct Certificate {
+    /// The name of its directory.
+    name: String,
+    role: Role,
+    hosts: Vec<String>,
+}
+
+fn needed(deployment: &Deployment) -> Vec<Certificate> {
+    if !deployment.tls {
+        return Vec::new();
+    }
+    // within Kubernetes, a Service is also reached by its qualified name
+    let with_qualified = |names: &[&str]| -> Vec<String> {
+        names.iter().flat_map(|name| [(*name).to_owned(), format!("{name}.{}.svc", deployment.namespace)]).collect()
+    };
+    let is_helm = deployment.platform == Platform::Helm;
+    let mut needed = Vec::new();
+    for (slot, (id, host)) in (1..).zip(deployment.node_ids.iter().zip(deployment.node_hosts())) {
+        let mut hosts = if is_helm { with_qualified(&[&host, "seriatim"]) } else { vec![host] };
+        hosts.extend(deployment.extra_names.clone());
+        needed.push(Certificate { name: format!("node-{slot}"), role: Role::Node(*id), hosts });
+    }
+    let desk = if is_helm { with_qualified(&["seriatim-desk"]) } else { vec!["desk".to_owned()] };
+    let others = [
+        ("validator", Role::Validator, Vec::new()),
+        ("prover", Role::Prover, Vec::new()),
+        ("desk", Role::Desk, desk),
+        ("backups", Role::Operator, Vec::new()),
+        ("operator", Role::Operator, Vec::new()),
+        ("client", Role::Client, Vec::new()),
+    ];
+    needed.extend(others.map(|(name, role, hosts)| Certificate { name: name.to_owned(), role, hosts }));
+    needed
+}
+
+impl Certificate {
+    /// When the certificate expires. `None` if it is missing, unusable, or for another role or other hosts.
+    fn expiry(&self, directory: &DeploymentDirectory) -> Option<SystemTime> {
+        let files = directory.tls_files(&self.name);
+        let has_names = tls::is_valid_for_names(&files.own.as_ref()?.certificate, &self.hosts);
+        let identity = Identity::calling(files).ok().filter(|identity| identity.role() == Some(self.role))?;
+        identity.expires().filter(|_| has_names)
+    }
+
+    /// Issues the certificate with a new key, after moving the previous files aside.
+    fn issue(&self, directory: &DeploymentDirectory, authority: &Authority) -> anyhow::Result<()> {
+        let target = directory.path(&format!("secrets/tls/{}", self.name));
+        let previous = directory.tls_files(&self.name).own.into_iter();
+        let previous = previous.flat_map(|OwnFiles { certificate, key }| [certificate, key]).filter(|it| it.exists());
+        let unused = (1_u32..).map(|number| directory.path(&format!("replaced/{}-{number}", self.name)));
+        let aside = unused.into_iter().find(|path| !path.exists()).context("every directory name is in use")?;
+        for file in previous {
+            fs::create_dir_all(&aside)?;
+            fs::rename(&file, aside.join(file.file_name().unwrap_or_default()))
+                .with_context(|| format!("moving {} to {}", file.display(), aside.display()))?;
+        }
+        authority.issue(self.role, &self.hosts, VALIDITY, &target, "tls")?;
+        Ok(())
+    }
+}
+
+/// Issues the certificates that are missing, outdated or about to expire, and returns their names.
+pub(super) fn ensure_certificates(
+    directory: &DeploymentDirectory,
+    is_new: bool,
+    now: SystemTime,
+) -> anyhow::Result<Vec<String>> {
+    let mut due = needed(&directory.deployment);
+    if due.is_empty() {
+        return Ok(Vec::new());
+    }
+    let path = directory.path(AUTHORITY);
+    if is_new && !directory.path(CA_CERTIFICATE).exists() {
+        Authority::open_or_make(&path)?.copy_to(&directory.path(""))?;
+    }
+    // while the CA is being replaced, the operator lists both CAs in this file
+    let trusted = directory.read(CA_CERTIFICATE)?;
+    due.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted))?;
+    due.retain(|certificate| certificate.expiry(directory).is_none_or(|expiry| expiry < now + RENEWAL_PERIOD));
+    let names: Vec<String> = due.iter().map(|certificate| certificate.name.clone()).collect();
+    if due.is_empty() {
+        return Ok(names);
+    }
+    ensure!(
+        path.join("ca.key").exists(),
+        "new TLS certificates are needed for {}, but the CA's key is offline: copy the CA back to {}, and repeat the \
+         command",
+        names.join(", "),
+        path.display()
+    );
+    let compact = |text: &str| text.split_whitespace().collect::<String>();
+    ensure!(
+        compact(&trusted).contains(&compact(&directory.read(&format!("{AUTHORITY}/ca.crt"))?)),
+        "{} is not this deployment's CA: replace it with a CA whose certificate is in {}",
+        path.display(),
+        directory.path(CA_CERTIFICATE).display()
+    );
+    let authority = Authority::open(&path)?;
+    due.iter().try_for_each(|certificate| certificate.issue(directory, &authority))?;
+    Ok(names)
+}
+
+impl DeploymentDirectory {
+    /// The expiry of each TLS certificate in the directory; `None` for one that has to be issued again.
+    pub(in crate::cli) fn certificate_expiries(&self) -> Vec<(String, Option<SystemTime>)> {
+        needed(&self.deployment).into_iter().map(|it| (it.name.clone(), it.expiry(self))).collect()
+    }
+}

@@ -1,0 +1,52 @@
+//! Files of `NAME=VALUE` lines that `seriatim init` shares with the operator, who may add lines of their own.
+
+use super::deployment::DeploymentDirectory;
+
+const HEADER: &str = "# Written by `seriatim init`, which updates its own settings and keeps any that you add.";
+
+/// The settings that `init` owns. `None` removes a setting.
+pub(super) type Settings = Vec<(String, Option<String>)>;
+
+pub(super) fn settings<const N: usize>(settings: [(&str, Option<String>); N]) -> Settings {
+    settings.map(|(name, value)| (name.to_owned(), value)).into()
+}
+
+/// Sets the settings in a file, in which `separator` stands between a name and its value.
+pub(super) fn update(
+    directory: &DeploymentDirectory,
+    file: &str,
+    separator: &str,
+    settings: &Settings,
+) -> anyhow::Result<()> {
+    let text = if directory.path(file).exists() { directory.read(file)? } else { HEADER.to_owned() };
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    for (name, value) in settings {
+        let sets_it = |line: &String| line.split_once('=').is_some_and(|(found, _)| found.trim() == name);
+        let position = lines.iter().position(sets_it).unwrap_or(lines.len());
+        lines.retain(|line| !sets_it(line));
+        if let Some(value) = value {
+            lines.insert(position, format!("{name}{separator}{value}"));
+        }
+    }
+    directory.write(file, &(lines.join("\n") + "\n"))
+}
+
+/// A value without single quotes, in the form that shells, Compose and systemd all read literally.
+pub(super) fn quoted(value: &str) -> String {
+    let is_plain = value.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:,+=@".contains(it));
+    if is_plain { value.to_owned() } else { format!("'{value}'") }
+}
+
+/// Writes the variables with which the operator's commands reach the cluster.
+pub(super) fn write_operator_env(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+    let deployment = &directory.deployment;
+    let tls = |file| deployment.tls.then(|| directory.quoted(&format!("secrets/tls/operator/{file}")));
+    let settings = settings([
+        ("export SERIATIM_LEDGER", Some(deployment.ledger.clone())),
+        ("export SERIATIM_ENDPOINTS", Some(quoted(&deployment.operator_endpoints().join(",")))),
+        ("export SERIATIM_TLS_CA", tls("ca.crt")),
+        ("export SERIATIM_TLS_CERTIFICATE", tls("tls.crt")),
+        ("export SERIATIM_TLS_KEY", tls("tls.key")),
+    ]);
+    update(directory, "operator.env", "=", &settings)
+}

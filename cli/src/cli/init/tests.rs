@@ -1,0 +1,240 @@
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use ::node::config::{NodeConfig, NodeSettings};
+use clap::Parser;
+use client::Key;
+use tempfile::TempDir;
+
+use super::*;
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[derive(Parser)]
+struct CommandLine {
+    #[command(flatten)]
+    options: DeploymentOptions,
+}
+
+struct Operator(TempDir);
+
+impl Operator {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join("my venue").join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    /// `A`, `B` and `C` in the list of governors stand for keys.
+    fn init_at(&self, line: &str, now: SystemTime) -> anyhow::Result<Written> {
+        let key = |seed| Key::from_seed([seed; 32]).party().to_string();
+        let line = line.replace("A,", &format!("{},", key(1))).replace(",B", &format!(",{}", key(2)));
+        let line = format!("init {}", line.replace(",C", &format!(",{}", key(3))));
+        write(&self.path(""), &CommandLine::try_parse_from(line.split_whitespace())?.options, now)
+    }
+
+    fn init(&self, line: &str) -> Written {
+        self.init_at(line, SystemTime::now()).unwrap()
+    }
+
+    fn refusal(&self, line: &str) -> String {
+        format!("{:#}", self.init_at(line, SystemTime::now()).err().unwrap_or_else(|| panic!("accepted: {line}")))
+    }
+
+    fn files(&self) -> BTreeMap<PathBuf, String> {
+        let (mut files, mut pending) = (BTreeMap::new(), vec![self.path("")]);
+        while let Some(path) = pending.pop() {
+            match fs::read_dir(&path) {
+                Ok(entries) => pending.extend(entries.map(|entry| entry.unwrap().path())),
+                Err(_) => drop(files.insert(path.clone(), fs::read_to_string(&path).unwrap())),
+            }
+        }
+        files
+    }
+}
+
+const COMPOSE: &str = "--platform compose --governors A,B,C --backups s3://bucket/venue";
+const HELM: &str = "--platform helm --nodes 5 --governors A,B,C --backups volume";
+const PACKAGE: &str = "--platform package --hosts a,b,c --governors A,B,C --backups /var/lib/seriatim/backups";
+
+#[test]
+fn repeating_init_changes_no_file_even_after_the_offline_files_have_left() {
+    for line in [COMPOSE, HELM, PACKAGE] {
+        let operator = Operator::new();
+        assert_eq!(operator.init(line).directory.offline_files().len(), 2);
+        let authority = operator.read("offline/authority/ca.key");
+        fs::remove_dir_all(operator.path("offline")).unwrap();
+        let files = operator.files();
+        for again in [line, ""] {
+            assert!(operator.init_at(again, SystemTime::now() + DAY).unwrap().issued.is_empty());
+            assert!(operator.files() == files, "{again}");
+        }
+        let secret = authority.lines().nth(1).unwrap();
+        for (path, content) in files {
+            assert!(!content.contains(secret), "{} has the CA's key", path.display());
+            let is_private = fs::metadata(&path).unwrap().permissions().mode() & 0o777 == 0o600;
+            assert!(is_private || path.extension().is_some_and(|it| it == "crt"), "{}", path.display());
+        }
+    }
+}
+
+#[test]
+fn two_deployments_never_share_a_ledger_name() {
+    let [one, other] = [(); 2].map(|()| Operator::new().init(COMPOSE).directory.deployment.ledger);
+    assert!(one.starts_with("venue-") && one != other);
+}
+
+#[test]
+fn unsafe_or_contradictory_options_are_refused_before_anything_is_written() {
+    for (line, advice) in [
+        ("--governors A,B,C --backups volume", "needs --platform"),
+        ("--platform compose --backups volume", "pass --no-governors"),
+        ("--platform compose --governors A,B,C", "pass --no-backups"),
+        ("--platform compose --governors A,B --no-backups", "at least 3 keys"),
+        ("--platform compose --governors A,B,B --no-backups", "a key twice"),
+        ("--platform compose --governors A,B,C --required 1 --no-backups", "at least 2"),
+        ("--platform compose --no-governors --no-backups --nodes 4", "3 or 5 nodes"),
+        ("--platform compose --no-governors --no-backups --no-tls --private", "needs TLS"),
+        ("--platform compose --no-governors --no-backups --name Venue", "a-z"),
+        ("--platform compose --no-governors --no-backups --keep-history 12m", "12h or 30days"),
+        ("--platform compose --no-governors --no-backups --keep-history 30", "12h or 30days"),
+        ("--platform compose --no-governors --backups /backups", "`volume`"),
+        ("--platform helm --no-governors --backups s3://key:secret@bucket", "credentials"),
+        ("--platform helm --no-governors --no-backups --no-prover", "always run a prover"),
+        ("--platform package --no-governors --no-backups", "one host for each"),
+        ("--platform package --no-governors --no-backups --hosts a,b,a", "a host twice"),
+        ("--platform package --no-governors --no-backups --hosts a,b,root@c", "without a user or port"),
+        ("--platform package --no-governors --no-backups --hosts a,b,../c", "not a host name"),
+    ] {
+        let operator = Operator::new();
+        let refusal = operator.refusal(line);
+        assert!(refusal.contains(advice) && !operator.path("").exists(), "{line}: {refusal}");
+    }
+}
+
+#[test]
+fn a_directory_with_other_files_or_another_ledger_is_left_alone() {
+    let operator = Operator::new();
+    fs::create_dir(operator.path("")).unwrap();
+    fs::write(operator.path("notes.txt"), "mine").unwrap();
+    assert!(operator.refusal(COMPOSE).contains("new or empty directory"));
+    fs::remove_file(operator.path("notes.txt")).unwrap();
+    operator.init(COMPOSE);
+    let files = operator.files();
+    for line in [HELM, "--name other", "--no-tls"] {
+        assert!(operator.refusal(line).contains("cannot change"), "{line}");
+    }
+    assert!(operator.files() == files);
+}
+
+#[test]
+fn an_interrupted_first_run_keeps_its_keys_but_a_key_that_is_lost_later_is_not_replaced() {
+    let operator = Operator::new();
+    operator.init(COMPOSE);
+    let keys =
+        |operator: &Operator| operator.files().into_iter().filter(|(path, _)| path.extension() == Some("key".as_ref()));
+    let before: Vec<_> = keys(&operator).collect();
+    for file in ["deployment.toml", "compose.env", "operator.env"] {
+        fs::remove_file(operator.path(file)).unwrap();
+    }
+    operator.init(COMPOSE);
+    assert!(keys(&operator).eq(before));
+    fs::remove_file(operator.path(deployment::BACKUP_KEY)).unwrap();
+    assert!(operator.refusal("").contains("backup.key is missing"));
+}
+
+#[test]
+fn renewal_needs_the_same_ca_and_keeps_the_previous_keys() {
+    let (operator, other) = (Operator::new(), Operator::new());
+    operator.init(COMPOSE);
+    other.init(COMPOSE);
+    let (old_key, late) = (operator.read("secrets/tls/node-1/tls.key"), SystemTime::now() + 340 * DAY);
+    let refusal = || operator.init_at("", late).err().unwrap().to_string();
+    let safe = operator.0.path().join("safe");
+    fs::rename(operator.path("offline"), &safe).unwrap();
+    assert!(refusal().contains("the CA's key is offline"));
+    fs::rename(other.path("offline"), operator.path("offline")).unwrap();
+    assert!(refusal().contains("not this deployment's CA"));
+    fs::remove_dir_all(operator.path("offline")).unwrap();
+    fs::rename(safe, operator.path("offline")).unwrap();
+    assert_eq!(operator.init_at("", late).unwrap().issued.len(), 9);
+    assert_eq!(operator.read("replaced/node-1-1/tls.key"), old_key);
+    assert_ne!(operator.read("secrets/tls/node-1/tls.key"), old_key);
+    assert_eq!(operator.init("--extra-name Ledger.example.com").issued, ["node-1", "node-2", "node-3"]);
+    assert!(operator.init("--extra-name ledger.example.com").issued.is_empty());
+}
+
+#[test]
+fn the_ca_can_be_replaced_while_both_are_trusted() {
+    let (operator, other) = (Operator::new(), Operator::new());
+    operator.init(PACKAGE);
+    other.init(PACKAGE);
+    let (old, new) = (operator.read("ca.crt"), other.read("ca.crt"));
+    fs::write(operator.path("ca.crt"), format!("{old}{new}")).unwrap();
+    assert!(operator.init("").issued.is_empty());
+    assert!(operator.read("hosts/c/ca.crt").contains(&new));
+    fs::remove_dir_all(operator.path("offline")).unwrap();
+    fs::rename(other.path("offline"), operator.path("offline")).unwrap();
+    fs::remove_dir_all(operator.path("secrets/tls")).unwrap();
+    assert_eq!(operator.init("").issued.len(), 9);
+    fs::write(operator.path("ca.crt"), &new).unwrap();
+    assert!(operator.init("").issued.is_empty());
+    assert_eq!(operator.read("secrets/tls/prover/ca.crt"), new);
+}
+
+#[test]
+fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
+    let operator = Operator::new();
+    operator.init(PACKAGE);
+    let node = || {
+        let settings: NodeSettings = toml::from_str(&operator.read("hosts/b/node.toml")).unwrap();
+        NodeConfig::try_from(settings).unwrap()
+    };
+    assert_eq!((node().id, node().initialize), (2, true));
+    let own_setting = operator.read("hosts/b/node.toml") + "max-rtt-ms = 80\n";
+    fs::write(operator.path("hosts/b/node.toml"), own_setting).unwrap();
+    assert_eq!(operator.init("--node-ids 1,4,3").issued, ["node-2"]);
+    operator.init_at("", SystemTime::now() + 3 * DAY).unwrap();
+    assert_eq!((node().id, node().initialize, node().rtt_max), (4, false, Some(Duration::from_millis(80))));
+    assert_eq!(node().members.to_string(), "1=a:7400,4=b:7400,3=c:7400");
+    assert!(operator.refusal("--node-ids 1,2,3").contains("never be reused"));
+    assert_eq!(operator.init("--hosts a,b,c,d,e").directory.deployment.node_ids, [1, 4, 3, 5, 6]);
+    assert!(operator.refusal("--hosts a,b,c").contains("does not remove"));
+}
+
+#[test]
+fn only_declined_protections_count_as_accepted() {
+    let accepted = |line| Operator::new().init(line).directory.deployment.accepted().count();
+    assert_eq!(accepted(COMPOSE), 0);
+    assert_eq!(accepted("--platform package --hosts a,b,c --no-tls --no-governors --no-prover --no-backups"), 4);
+}
+
+#[test]
+fn storage_variables_are_read_as_people_write_them_and_never_quoted_in_errors() {
+    let variables =
+        storage::parse("# keys\r\nexport AWS_A = \"x$y\"\r\n\r\nAWS_B='a b'\r\nAWS_C=p/q+r=\r\nAWS_D=\r\n").unwrap();
+    assert_eq!(variables.into_values().collect::<Vec<_>>(), ["x$y", "a b", "p/q+r="]);
+    for text in
+        ["hunter2", "aws_secret = hunter2", "AWS_A=hunter2 # new", "AWS_A=hunter2\nAWS_A=hunter2", "AWS_A=hunter2's"]
+    {
+        let refusal = storage::parse(text).unwrap_err().to_string();
+        assert!(refusal.contains("line ") && !refusal.contains("hunter2"), "{text}: {refusal}");
+    }
+}
+
+#[test]
+fn the_chart_gets_the_image_and_the_port_of_the_storage() {
+    let image = helm::image_values("registry:5000/seriatim");
+    assert_eq!((&image["repository"], &image["tag"]), (&json!("registry:5000/seriatim"), &json!("")));
+    assert_eq!(helm::image_values("registry:5000/seriatim:0.4.0")["tag"], "0.4.0");
+    for (text, port) in [("", 443), ("AWS_ENDPOINT_URL=http://s3", 80), ("AWS_ENDPOINT_URL=https://s3:9000/", 9000)] {
+        assert_eq!(helm::storage_port(&storage::parse(text).unwrap()), port);
+    }
+}

@@ -1,0 +1,180 @@
+//! `seriatim init`, `init --finish` and `doctor` with real processes, which run from the files that `init` writes for the package.
+//! Only addresses and paths are replaced. The tests in `deploy/` run the guides themselves.
+
+use std::fs;
+use std::process::Output;
+
+use serde_json::Value;
+
+use super::clients::eventually;
+use super::stage::{Running, Stage, errors, run};
+
+struct Site {
+    stage: Stage,
+    directory: String,
+    endpoints: String,
+}
+
+impl Site {
+    async fn new(options: &[&str]) -> Self {
+        let stage = Stage::new("");
+        let directory = stage.path("venue").display().to_string();
+        let endpoints = ['a', 'b', 'c'].map(|host| stage.grpc(host)).join(",");
+        let init = ["init", &directory, "--platform", "package", "--hosts", "a,b,c"];
+        succeeded(run(&[&init, options].concat()).await);
+        Self { stage, directory, endpoints }
+    }
+
+    /// Starts a process with the certificate of this name among a host's files.
+    fn spawn(&self, name: &str, host: char, certificate: &str, arguments: &[&str]) -> Running {
+        let file = |name: &str| format!("{}/hosts/{host}/{name}", self.directory);
+        let tls = [
+            format!("--tls-ca={}", file("ca.crt")),
+            format!("--tls-certificate={}", file(&format!("{certificate}.crt"))),
+            format!("--tls-key={}", file(&format!("{certificate}.key"))),
+        ];
+        let arguments = arguments.iter().map(|it| it.replace("/etc/seriatim/", &file("")));
+        self.stage.spawn(name, arguments.chain(tls).collect())
+    }
+
+    fn spawn_node(&self, host: char) -> Running {
+        let own = &self.stage.hosts[&host];
+        let members: Vec<String> = (1..).zip(self.endpoints.split(',')).map(|(id, it)| format!("{id}={it}")).collect();
+        let (members, data) = (members.join(","), own.data.display().to_string());
+        let arguments = [
+            &["node", "--config", "/etc/seriatim/node.toml", "--data-dir", &data, "--members", &members][..],
+            &["--listen", &own.grpc, "--advertise", &own.grpc, "--http-listen", &own.http],
+            &["--validators", &self.endpoints],
+        ];
+        self.spawn(&format!("node-{host}"), host, "node", &arguments.concat())
+    }
+
+    fn spawn_prover(&self) -> Running {
+        let data = self.stage.path("prover").display().to_string();
+        let arguments = [
+            &["prover", "--config", "/etc/seriatim/prover.toml", "--key-file", "/etc/seriatim/prover-signing.key"][..],
+            &["--data-dir", &data, "--nodes", &self.endpoints, "--http-listen", "127.0.0.1:0"],
+        ];
+        self.spawn("prover", 'c', "prover", &arguments.concat())
+    }
+
+    fn spawn_backups(&self) -> Running {
+        let repository = self.stage.path("repository").display().to_string();
+        let arguments = [
+            &["backups", "run", &repository, "--key-file", "/etc/seriatim/backup.key"][..],
+            &["--endpoint", &self.endpoints, "--http-listen", "127.0.0.1:0"],
+        ];
+        self.spawn("backups", 'a', "backups", &arguments.concat())
+    }
+
+    /// Runs a command through one node only, as with a forwarded port.
+    async fn command(&self, command: &str, options: &[&str]) -> Output {
+        run(&[&[command, &self.directory, "--endpoint", self.stage.grpc('a'), "--json"], options].concat()).await
+    }
+
+    /// The checks that fail, or `None` if the cluster could not be checked.
+    async fn failing(&self, options: &[&str]) -> Option<String> {
+        let output = self.command("doctor", options).await;
+        let report = json(&output);
+        let checks = report["checks"].as_array()?.iter().filter(|check| check["verdict"] == "failed");
+        let names: Vec<&str> = checks.map(|check| check["check"].as_str().unwrap()).collect();
+        assert_eq!(output.status.success(), names.is_empty(), "{report:#}");
+        Some(names.join(" "))
+    }
+
+    async fn wait_until_failing(&self, expected: &str) {
+        eventually(|| async { self.failing(&[]).await.filter(|found| found == expected) }).await;
+    }
+
+    async fn sign(&self, governor: &str) {
+        let (file, key) = (format!("{}/appoint.txt", self.directory), self.stage.path(governor));
+        succeeded(run(&["admin", "sign", &file, "--key-file", key.to_str().unwrap(), "--yes"]).await);
+    }
+
+    async fn signatures_missing(&self) -> Value {
+        let output = self.command("init", &["--finish"]).await;
+        assert_eq!(output.status.code(), Some(1), "{}", errors(&output));
+        json(&output)["signatures_missing"].clone()
+    }
+
+    /// Names three new keys as the governors.
+    async fn choose_governors(&self, names: [&str; 3]) {
+        let mut keys = Vec::new();
+        for name in names {
+            keys.push(succeeded(run(&["key", self.stage.path(name).to_str().unwrap()]).await));
+        }
+        succeeded(run(&["init", &self.directory, "--governors", &keys.join(",")]).await);
+    }
+}
+
+fn succeeded(output: Output) -> String {
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{printed}{}", errors(&output));
+    printed
+}
+
+fn json(output: &Output) -> Value {
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|fault| panic!("{fault}: {}", errors(output)))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_node() {
+    let site = Site::new(&["--no-governors", "--backups", "/var/lib/seriatim/backups", "--private"]).await;
+    site.choose_governors(["x", "y", "z"]).await;
+    let early = site.command("init", &["--finish", "--timeout", "0s"]).await;
+    assert!(!early.status.success() && errors(&early).contains("check that the cluster is running"));
+    assert_eq!(site.failing(&[]).await, None);
+
+    let [_a, _b, c] = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
+    site.wait_until_failing("stolen-key backup attestation retention").await;
+    assert_eq!(site.signatures_missing().await, 2);
+    let _prover = site.spawn_prover();
+    site.wait_until_failing("stolen-key backup").await;
+
+    // signatures for other governors are neither submitted nor discarded
+    site.sign("x").await;
+    site.sign("y").await;
+    site.choose_governors(["ann", "bob", "cat"]).await;
+    let refused = site.command("init", &["--finish"]).await;
+    assert!(errors(&refused).contains("does not match the ledger or deployment.toml"), "{}", errors(&refused));
+    fs::remove_file(format!("{}/appoint.txt", site.directory)).unwrap();
+    assert_eq!(site.signatures_missing().await, 2);
+    site.sign("ann").await;
+    assert_eq!(site.signatures_missing().await, 1);
+    site.sign("cat").await;
+
+    let _backups = site.spawn_backups();
+    site.wait_until_failing("stolen-key").await;
+    for _ in 0..2 {
+        succeeded(site.command("init", &["--finish"]).await);
+    }
+    let operator = |file| format!("{}/secrets/tls/operator/{file}", site.directory);
+    let (ca, certificate, key) = (operator("ca.crt"), operator("tls.crt"), operator("tls.key"));
+    let tls = ["--tls-ca", &ca, "--tls-certificate", &certificate, "--tls-key", &key];
+    let status = json(&run(&[&["admin", "status", "--json", "--endpoint", &site.endpoints], &tls[..]].concat()).await);
+    assert_eq!(
+        (&status["stolen_keys_needed"], &status["nodes"][0]["private"]),
+        (&2.into(), &true.into()),
+        "{status:#}"
+    );
+
+    drop(c);
+    site.wait_until_failing("fault-tolerance health").await;
+    let accepting = ["--accept", "fault-tolerance,health"];
+    eventually(|| async { site.failing(&accepting).await.filter(String::is_empty) }).await;
+
+    site.choose_governors(["x", "y", "z"]).await;
+    assert!(errors(&site.command("init", &["--finish"]).await).contains("the ledger has other governors"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn declined_protections_are_reported_as_accepted() {
+    let site = Site::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
+    let _nodes = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
+    let report: Value = serde_json::from_str(&succeeded(site.command("init", &["--finish"]).await)).unwrap();
+    let accepted = report["checks"].as_array().unwrap().iter().filter(|check| check["verdict"] == "accepted");
+    let accepted: Vec<_> =
+        accepted.map(|check| (check["check"].as_str().unwrap(), check["findings"].as_array().unwrap().len())).collect();
+    // the second validator certificate is required even without governors
+    assert_eq!(accepted, [("stolen-key", 1), ("backup", 1), ("attestation", 1)]);
+}
