@@ -7,9 +7,17 @@ use super::storage::StorageVariables;
 
 const VALUES: &str = "values.yaml";
 const SECRETS: &str = "secrets.yaml";
-const HEADER: &str = "# Written by `seriatim init`, which replaces this file. Put your own values in another file.\n";
+const HEADER: &str = "# Written by `seriatim init`, which replaces this file. Put your own values in overrides.yaml.\n";
+const OVERRIDES: &str = "overrides.yaml";
+const OVERRIDES_HEADER: &str = "# Your own values for deploy/kubernetes/chart. They take precedence, and `seriatim init` never rewrites this file.\n";
+/// The time limit once the nodes may no longer form a cluster. Without a limit, the chart would restart every node when one
+/// of them gets a new id.
+const EXPIRED: &str = "1970-01-01T00:00:00Z";
 
 pub(super) fn write(directory: &DeploymentDirectory, storage: &StorageVariables) -> anyhow::Result<()> {
+    if !directory.path(OVERRIDES).exists() {
+        directory.write(OVERRIDES, OVERRIDES_HEADER)?;
+    }
     let values = values(&directory.deployment, storage);
     directory.write(VALUES, &format!("{HEADER}{}", yaml(&values, 0)))?;
     let secrets = json!({ "secrets": secrets(directory, storage)? });
@@ -21,18 +29,22 @@ fn values(deployment: &Deployment, storage: &StorageVariables) -> Value {
     let renumbered = (1..).zip(ids).filter(|(slot, id)| slot != *id);
     let numbers: Map<_, _> = renumbered.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
     let members: Vec<_> = ids.iter().take(deployment.founders).collect();
+    // a PriorityClass is cluster-scoped, and can belong to only one release
+    let priority_class = format!("seriatim-nodes-{}", deployment.namespace);
     let mut values = json!({
         "cluster": deployment.ledger,
-        "initialize": deployment.initialize_until.is_some(),
-        "initializeUntil": deployment.initialize_until.as_deref().unwrap_or_default(),
-        "nodes": { "count": ids.len(), "members": members, "numbers": numbers },
+        "initialize": !deployment.is_formed,
+        "initializeUntil": deployment.initialize_until.as_deref().unwrap_or(EXPIRED),
+        "rolloutGuard": true,
+        "nodes": { "count": ids.len(), "members": members, "numbers": numbers, "priorityClassName": priority_class },
         "tls": { "enabled": deployment.tls },
     });
     if let Some(image) = &deployment.image {
         values["image"] = image_values(image);
     }
     if let Some(repository) = deployment.repository() {
-        values["backups"] = json!({ "repository": repository, "egressPorts": [storage_port(storage)] });
+        let ports = Vec::from_iter(repository.contains("://").then(|| storage_port(storage)));
+        values["backups"] = json!({ "repository": repository, "egressPorts": ports });
     }
     values
 }
@@ -94,9 +106,10 @@ pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
     let (namespace, is_formed) = (&directory.deployment.namespace, directory.deployment.is_formed);
     let install = format!(
         "helm upgrade --install seriatim deploy/kubernetes/chart --namespace {namespace} --create-namespace --values {} \
-         --values {}",
+         --values {} --values {}",
         directory.quoted(VALUES),
-        directory.quoted(SECRETS)
+        directory.quoted(SECRETS),
+        directory.quoted(OVERRIDES)
     );
     // a node with a new id does not become ready until it has joined
     if is_formed {

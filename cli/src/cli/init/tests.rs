@@ -238,3 +238,34 @@ fn the_chart_gets_the_image_and_the_port_of_the_storage() {
         assert_eq!(helm::storage_port(&storage::parse(text).unwrap()), port);
     }
 }
+
+#[test]
+fn new_node_ids_end_the_formation_period_and_keep_the_operators_helm_values() {
+    let operator = Operator::new();
+    operator.init(HELM);
+    let values = operator.read("values.yaml");
+    assert!(values.contains("initialize: true\n") && values.contains("egressPorts: []\n"), "{values}");
+    fs::write(operator.path("overrides.yaml"), "ipv6: true\n").unwrap();
+    let written = operator.init("--node-ids 1,6,3,4,5");
+    let values = operator.read("values.yaml");
+    for line in ["initialize: false\n", "initializeUntil: \"1970-01-01T00:00:00Z\"\n", "seriatim-node-2: 6\n"] {
+        assert!(values.contains(line), "{line}: {values}");
+    }
+    assert_eq!(operator.read("overrides.yaml"), "ipv6: true\n");
+    assert!(written.next_commands().concat().contains("overrides.yaml"));
+}
+
+#[test]
+fn hosts_join_and_leave_without_moving_the_prover_or_forming_a_cluster() {
+    let operator = Operator::new();
+    let mut directory = operator.init(PACKAGE).directory;
+    directory.deployment.is_formed = true;
+    directory.save().unwrap();
+    operator.init("--hosts a,b,c,d,e");
+    assert_eq!(operator.read("hosts/c/units"), "seriatim-node\nseriatim-prover\n");
+    assert_eq!(operator.read("hosts/e/units"), "seriatim-node\n");
+    assert!(operator.read("hosts/e/node.toml").contains("initialize = false"));
+
+    operator.init("--hosts a,f,c,d,e --node-ids 1,6,3,4,5");
+    assert!(operator.path("hosts/f/units").exists() && !operator.path("hosts/b/units").exists());
+}
