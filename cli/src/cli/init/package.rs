@@ -1,5 +1,9 @@
 //! The files for `/etc/seriatim` on each host that runs the Debian package.
 
+use std::fs;
+
+use anyhow::Context;
+
 use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, DeploymentDirectory, PROVER_KEY};
 use super::settings_file::{Settings, quoted, settings, update};
 use super::storage::StorageVariables;
@@ -18,8 +22,8 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &StorageVariables)
     for (slot, (name, id)) in (1..).zip(deployment.hosts.iter().zip(&deployment.node_ids)) {
         let (host, mut units) = (Host { directory, name, nodes }, "seriatim-node\n".to_owned());
         host.write_node(slot, *id)?;
-        // the prover and the backups go on different hosts, so that neither host carries both loads
-        if deployment.prover && slot == deployment.hosts.len() {
+        // The prover and the backups go on different hosts. The prover stays with its data when the cluster grows.
+        if deployment.prover && slot == deployment.founders {
             host.write_prover()?;
             units.push_str("seriatim-prover\n");
         }
@@ -29,6 +33,18 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &StorageVariables)
         }
         directory.write(&host.file("units"), &units)?;
     }
+    retire_former_hosts(directory)
+}
+
+/// Removes the list of units of each host that has left the deployment, so that `deploy/package/install` skips the host.
+fn retire_former_hosts(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+    for entry in fs::read_dir(directory.path("hosts"))? {
+        let entry = entry?;
+        let units = entry.path().join("units");
+        if units.exists() && !directory.deployment.hosts.iter().any(|host| entry.file_name() == host.as_str()) {
+            fs::remove_file(&units).with_context(|| format!("removing {}", units.display()))?;
+        }
+    }
     Ok(())
 }
 
@@ -37,14 +53,15 @@ impl Host<'_> {
         let deployment = &self.directory.deployment;
         let members = deployment.node_ids.iter().zip(&deployment.hosts).take(deployment.founders);
         let members: Vec<String> = members.map(|(id, host)| format!("{id}={host}:7400")).collect();
+        let until = deployment.initialize_until.as_deref().filter(|_| slot <= deployment.founders);
         let mut settings = settings([
             ("id", Some(id.to_string())),
             ("cluster", text(&deployment.ledger)),
             ("members", text(&members.join(","))),
             // the nodes supply each other's second validator certificate
             ("validators", text(self.nodes)),
-            ("initialize", Some(deployment.initialize_until.is_some().to_string())),
-            ("initialize-until", deployment.initialize_until.as_deref().and_then(text)),
+            ("initialize", Some(until.is_some().to_string())),
+            ("initialize-until", until.and_then(text)),
             ("data-dir", text("/var/lib/seriatim/node")),
             ("listen", text("0.0.0.0:7400")),
             ("advertise", text(&format!("{}:7400", self.name))),
