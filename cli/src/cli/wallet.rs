@@ -125,7 +125,8 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
             progress: progress.clone(),
             warning: std::sync::OnceLock::new(),
             skips_prompts: yes,
-            confirms_minor_units: !(json || minor_units || yes) && stdin().is_terminal() && stderr().is_terminal(),
+            warns_of_minor_units: !minor_units,
+            confirms_minor_units: !(json || yes) && stdin().is_terminal() && stderr().is_terminal(),
         })
     };
     let reader = async || Box::pin(open_for_lookup(connect()?, files())).await;

@@ -42,8 +42,9 @@ SYMBOL@ISSUER, or as SYMBOL alone if it is in the address book or this party iss
 
 An amount with a decimal point, such as 1000.50, is in major units (such as dollars), and requires
 that the issuer has set the asset's decimals with `describe`. An amount without a decimal point is
-in minor units. In a terminal, the wallet asks you to confirm such an amount if the asset has
-decimals.
+in minor units: with two decimals, `1000 USD` is 10.00 USD, whereas a desk reads 1000.00 USD. If
+the asset has decimals, the wallet warns about such an amount, and in a terminal asks you to confirm
+it. To state that you mean minor units, write `1000 USD --minor-units`.
 
 Interrupting a command does not cancel a transaction that it has submitted. Use --reference, so that
 you can safely run the command again.")]
@@ -68,10 +69,10 @@ pub(crate) struct WalletArguments {
     /// Print JSON instead of text
     #[arg(long, global = true)]
     pub(super) json: bool,
-    /// Treat an amount without a decimal point as minor units without asking for confirmation
+    /// State that amounts without a decimal point are in minor units, so that the wallet neither warns nor asks
     #[arg(long, global = true)]
     pub(super) minor_units: bool,
-    /// Sign a request or reapply policy changes without asking for confirmation. Implies --minor-units
+    /// Do not ask for confirmation to sign a request, reapply policy changes or use an amount in minor units
     #[arg(long, global = true)]
     pub(super) yes: bool,
     #[command(subcommand)]

@@ -40,7 +40,9 @@ pub(super) struct WalletSession {
     pub(super) progress: WriteProgress,
     /// Set if the command's reference is taken as new, although the ledger may have forgotten it.
     pub(super) warning: OnceLock<String>,
-    /// Whether to ask before a number without a decimal point counts minor units of an asset with decimals.
+    /// Whether to warn if a number without a decimal point counts minor units of an asset with decimals.
+    pub(super) warns_of_minor_units: bool,
+    /// Whether that warning also asks for confirmation.
     pub(super) confirms_minor_units: bool,
 }
 
@@ -179,10 +181,12 @@ impl WalletSession {
         let quantity = amount
             .quantity(decimals.filter(|_| amount.has_point()))
             .with_context(|| format!("the amount of {}", asset.symbol))?;
-        if let Some(decimals @ 1..) = decimals.filter(|_| !amount.has_point()) {
+        if let Some(decimals @ 1..) = decimals.filter(|_| self.warns_of_minor_units && !amount.has_point()) {
             let (exact, symbol) = (with_decimals(&quantity, decimals), asset.symbol);
+            let whole = format!("{quantity}.{}", "0".repeat(usize::from(decimals)));
             eprintln!(
-                "{quantity} is read as minor units, which is {exact} {symbol}. For whole units, write {quantity}.0"
+                "warning: {quantity} {symbol} is read as minor units, which is {exact} {symbol}. At a desk, the same number \
+                 means {whole} {symbol}. Write {exact} or {whole}, or pass --minor-units"
             );
             if self.confirms_minor_units && !spawn_blocking(move || confirm(&format!("{exact} {symbol}"))).await?? {
                 bail!(

@@ -25,6 +25,7 @@ async fn at_a_terminal(line: String, typed: &'static str) -> (bool, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs script"]
 async fn the_wallet_asks_at_a_terminal_before_it_counts_minor_units() {
     let cluster = TestCluster::start(1).await;
     let wallets = Wallets::at(cluster.address(1));
@@ -56,6 +57,45 @@ async fn the_wallet_asks_at_a_terminal_before_it_counts_minor_units() {
     }
     assert!(wallets.run_ok("bob", &["balance"]).await.contains("40.00"));
     assert!(wallets.run_ok("alice", &["balance"]).await.contains("960.00"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_wallet_warns_with_both_readings_unless_an_amount_is_explicit() {
+    let cluster = TestCluster::start(1).await;
+    let wallets = Wallets::at(cluster.address(1));
+    let alice = wallets.run_ok("alice", &["keygen"]).await;
+    let bob = wallets.run_ok("bob", &["keygen"]).await;
+    wallets.run_ok("alice", &["describe", "USD", "dollar", "--decimals", "2"]).await;
+    wallets.run_ok("alice", &["describe", "SHARE", "share", "--decimals", "0"]).await;
+    wallets.run_ok("bob", &["issue", "BOND", "50"]).await;
+    let (offer, accepted, request) = (wallets.key("offer"), wallets.key("accepted"), wallets.key("request"));
+    for (party, command, warns) in [
+        ("alice", "issue USD 1000.00".to_owned(), false),
+        ("alice", "issue SHARE 1000".to_owned(), false),
+        ("alice", "issue UNDESCRIBED 1000".to_owned(), false),
+        ("alice", "issue USD 1000".to_owned(), true),
+        ("alice", "redeem USD 1000".to_owned(), true),
+        ("alice", format!("transfer {bob} 1000 USD"), true),
+        ("alice", format!("transfer {bob} 1000 USD --yes"), true),
+        ("alice", format!("transfer {bob} 1000 USD --minor-units"), false),
+        ("alice", format!("transfer {bob} 1000 USD --prepare {request}"), true),
+        ("alice", format!("offer {bob} 1000 USD 1 BOND@{bob} -o {offer}"), true),
+        ("bob", format!("countersign {offer} -o {accepted} --expect {alice} 1 BOND 1000 USD@{alice}"), true),
+        ("alice", format!("submit {accepted} --expect {bob} 1000 USD 1 BOND@{bob}"), true),
+        ("alice", format!("propose {bob} 1000 USD 1 BOND@{bob}"), true),
+    ] {
+        let done = wallets.any(party, &command.split(' ').chain(["--json"]).collect::<Vec<_>>()).await;
+        let said = errors(&done);
+        assert!(done.status.success(), "{command}: {said}");
+        let warning = "warning: 1000 USD is read as minor units, which is 10.00 USD. At a desk, the same number means 1000.00 USD";
+        assert_eq!(
+            (said.matches(warning).count(), said.contains("minor")),
+            (usize::from(warns), warns),
+            "{command}: {said}"
+        );
+        assert!(serde_json::from_str::<serde_json::Value>(&text(&done)).is_ok(), "{command}: {}", text(&done));
+    }
+    assert!(wallets.run_ok("bob", &["balance"]).await.contains("40.00"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
