@@ -4,18 +4,32 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::error::ErrorKind;
-use clap::{Arg, Command, Parser};
+use clap::{Arg, Command, CommandFactory, Parser};
 use proto::problem::{MESSAGE_BYTES_MAX, abridged};
 
+use crate::cli::{Cli, command_tree, help, shortcuts};
 use crate::environment::tidy_list;
 
 /// Parses the program's arguments, once they are tidied. Exits if they are invalid.
 #[must_use]
 pub fn parse_arguments<T: Parser>() -> T {
+    T::try_parse_from(tidy_arguments(T::command)).unwrap_or_else(|error| exit_with(&error))
+}
+
+/// Parses the arguments of `seriatim` itself, which also has shortcuts and grouped help. Exits if they are invalid.
+pub(crate) fn parse_product_arguments() -> Cli {
+    let arguments = help::delegated(Cli::command, tidy_arguments(command_tree));
+    Cli::try_parse_from(shortcuts::expanded(&arguments)).unwrap_or_else(|error| {
+        // The whole tree is built only for help and errors, which then name the command as it was typed.
+        let as_typed = help::with_headings(command_tree()).try_get_matches_from(arguments);
+        exit_with(&as_typed.err().unwrap_or(error))
+    })
+}
+
+fn tidy_arguments(program: fn() -> Command) -> Vec<OsString> {
     let given: Vec<OsString> = std::env::args_os().collect();
     let is_plain = |argument: &OsString| argument.to_str().is_none_or(|text| !text.contains([',', '\r', '\u{feff}']));
-    let arguments = if given.iter().all(is_plain) { given } else { tidied(&T::command(), given) };
-    T::try_parse_from(arguments).unwrap_or_else(|error| exit_with(&error))
+    if given.iter().all(is_plain) { given } else { tidied(&program(), given) }
 }
 
 /// Exits as clap does, but does not repeat an oversized argument in full.
@@ -84,8 +98,6 @@ impl<'a> Position<'a> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]
@@ -97,12 +109,13 @@ mod tests {
                 "wallet issue X 1 --reference a,,b, --endpoint a:1,",
                 "wallet issue X 1 --reference a,,b, --endpoint a:1",
             ),
+            ("status --endpoint a:1,", "status --endpoint a:1"),
             ("wallet find a,", "wallet find a,"),
             ("admin add-validator k,l,", "admin add-validator k,l"),
             ("verify receipt file, --node-key k,", "verify receipt file, --node-key k"),
         ] {
             let words = |line: &str| format!("seriatim {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
-            assert_eq!(tidied(&crate::cli::Cli::command(), words(given)), words(expected));
+            assert_eq!(tidied(&command_tree(), words(given)), words(expected));
         }
     }
 }

@@ -5,6 +5,8 @@ mod validator;
 mod prover;
 mod desk;
 mod dev;
+mod init;
+mod doctor;
 pub mod demo;
 pub mod bench;
 mod wallet;
@@ -20,6 +22,8 @@ mod trust;
 mod verify;
 mod proof;
 pub mod completions;
+pub(crate) mod help;
+pub(crate) mod shortcuts;
 mod role;
 mod settings;
 mod limits;
@@ -37,7 +41,7 @@ pub mod output;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{Command, CommandFactory, Parser, Subcommand};
 
 use crate::laboratory::{self, LaboratoryArguments};
 
@@ -45,7 +49,7 @@ pub use signals::{end_by_signals, until_stopped};
 
 /// A settlement ledger: parties swap assets atomically over a replicated UTXO ledger.
 #[derive(Debug, Parser)]
-#[command(name = "seriatim", version = crate::version::version(), propagate_version = true, disable_help_subcommand = true)]
+#[command(name = "seriatim", version = crate::version::version(), propagate_version = true)]
 pub struct Cli {
     /// Print output as JSON
     // every command has this option as well; the global one only passes it on
@@ -55,8 +59,15 @@ pub struct Cli {
     command: CliCommand,
 }
 
+// The help lists the commands under the headings in help.rs.
 #[derive(Debug, Subcommand)]
 enum CliCommand {
+    /// Write the keys, certificates and settings of a hardened cluster, and finish its setup
+    Init(Box<init::InitArguments>),
+    /// Check that a cluster is ready for production, and print the remedy for each finding
+    Doctor(Box<doctor::DoctorArguments>),
+    #[command(hide = true)]
+    CopySecrets(init::CopySecretsArguments),
     /// Run a node: a Raft member that stores the ledger and serves clients
     Node(Box<node::NodeArgs>),
     /// Run a validator, which performs stateless transaction validation for the nodes
@@ -71,13 +82,13 @@ enum CliCommand {
     /// Measure the performance of a cluster
     #[command(subcommand)]
     Bench(bench::BenchCommand),
-    /// Submit the transaction graph of a Bitcoin block to the ledger
+    /// Benchmark the ledger with the transaction graph of a Bitcoin block
     Replay(LaboratoryArguments),
     /// Issue, transfer and swap assets with one party's key
     Wallet(Box<wallet::WalletArguments>),
     /// Inspect and administer a cluster
     Admin(admin::AdminArguments),
-    /// Back up continuously to a directory or object storage
+    /// Back up continuously: the same as `backup run` and `backup list`
     #[command(subcommand)]
     Backups(backups::BackupsCommand),
     Restore(restore::RestoreArguments),
@@ -150,6 +161,9 @@ impl Cli {
             end_by_signals();
         }
         match self.command {
+            CliCommand::Init(arguments) => Box::pin(init::run(*arguments)).await,
+            CliCommand::Doctor(arguments) => Box::pin(doctor::run(*arguments)).await,
+            CliCommand::CopySecrets(arguments) => init::copy_secrets(&arguments),
             CliCommand::Node(args) => args.run().await,
             CliCommand::Validator(args) => args.run().await,
             CliCommand::Prover(args) => args.run().await,
@@ -173,6 +187,12 @@ impl Cli {
             CliCommand::Completions(arguments) => completions::run(&arguments),
         }
     }
+}
+
+/// The whole command tree, including the shortcuts `status` and `backup`.
+#[must_use]
+pub fn command_tree() -> Command {
+    shortcuts::added_to(Cli::command())
 }
 
 /// A random number that distinguishes this run's parties from those of other runs.

@@ -33,8 +33,8 @@ pub fn run_there() -> anyhow::Result<ExitCode> {
              the PATH\n  \
              What to do: install the package {LABORATORY}, or use the image target `harness`. Or, in a checkout \
              of Seriatim, run\n    \
-             . scripts/prepare.sh && prepare && cargo build --release --locked -p {LABORATORY}\n  \
-             and put target/release/{LABORATORY} beside {PRODUCT}"
+             . scripts/prepare.sh && prepare --quick && build_quickly {LABORATORY}\n  \
+             and use target/debug/{PRODUCT}. For measurements, build both binaries with `cargo build --release`"
         );
     };
     let own = env::current_exe().context("locating this binary")?;

@@ -17,7 +17,7 @@ pub use arguments::parse_arguments;
 #[must_use]
 pub fn main() -> ExitCode {
     environment::tidy_settings();
-    let cli: cli::Cli = parse_arguments();
+    let cli = arguments::parse_product_arguments();
     let mut runtime = cli.runtime();
     run(&mut runtime, Box::pin(cli.run()))
 }

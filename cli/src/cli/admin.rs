@@ -29,6 +29,7 @@ use super::text::CommandOutput;
 use governors::{Preparation, SettingsEdit};
 use status::{members, status};
 
+pub(super) use governors::{Appointment, appoint, certifiers, member_steps};
 pub(super) use status::status_json;
 
 /// Inspect and administer a cluster.
@@ -102,7 +103,13 @@ enum AdminCommand {
         #[arg(value_name = "HOST:PORT")]
         address: String,
         /// How long to wait for the node to catch up
-        #[arg(long, value_name = "TIME", value_parser = super::typed::duration, default_value = "10min")]
+        #[arg(
+            long,
+            visible_alias = "timeout",
+            value_name = "TIME",
+            value_parser = super::typed::duration,
+            default_value = "10min"
+        )]
         patience: Duration,
         /// With --prepare: the node's public key, needed if this machine cannot reach the node
         #[arg(long, value_name = "KEY", requires = "prepare")]
@@ -368,7 +375,13 @@ struct PublicKeys {
     #[command(flatten)]
     list: KeyList,
     /// How long to retry while the cluster has no leader or cannot be reached
-    #[arg(long, value_name = "TIME", value_parser = super::typed::duration, default_value = "0s")]
+    #[arg(
+        long,
+        visible_alias = "timeout",
+        value_name = "TIME",
+        value_parser = super::typed::duration,
+        default_value = "0s"
+    )]
     patience: Duration,
     #[command(flatten)]
     preparation: Preparation,
@@ -694,7 +707,7 @@ fn may_recover(problem: &Problem) -> bool {
     problem.retry() != Retry::Never
 }
 
-async fn configure_validators(
+pub(super) async fn configure_validators(
     endpoints: &Endpoints,
     request: wire::ConfigureValidatorsRequest,
 ) -> Result<wire::AdminResponse, Problem> {
@@ -705,7 +718,7 @@ async fn configure_validators(
     endpoints.ask(ask).await
 }
 
-async fn configure_provers(
+pub(super) async fn configure_provers(
     endpoints: &Endpoints,
     request: wire::ConfigureProversRequest,
 ) -> Result<wire::AdminResponse, Problem> {

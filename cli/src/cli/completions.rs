@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use clap::{Args, Command, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 
-use super::Cli;
+use super::command_tree;
 use crate::laboratory;
 
 /// Print the completion script for a shell.
@@ -34,6 +34,6 @@ pub(crate) fn run(arguments: &CompletionsArguments) -> anyhow::Result<ExitCode> 
         // the laboratory knows the options of its own commands
         return laboratory::run_there();
     }
-    arguments.print(Cli::command());
+    arguments.print(command_tree());
     Ok(ExitCode::SUCCESS)
 }

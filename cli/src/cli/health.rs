@@ -26,7 +26,7 @@ Examples:
   # is the node on this machine ready for clients?
   seriatim health
   # the same, waiting for up to two minutes
-  seriatim health ready --within 2min
+  seriatim health ready --timeout 2min
   # is the validator running?
   seriatim health live --http 127.0.0.1:7580")]
 pub(crate) struct HealthArguments {
@@ -37,7 +37,7 @@ pub(crate) struct HealthArguments {
     #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS", default_value = "127.0.0.1:7480")]
     http: SocketAddr,
     /// Repeat the check until it succeeds, for at most this long; useful after a restart
-    #[arg(long, value_name = "TIME", value_parser = super::typed::duration, default_value = "0s")]
+    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = super::typed::duration, default_value = "0s")]
     within: Duration,
     #[command(flatten)]
     tls: TlsArgs,

@@ -5,6 +5,7 @@ use test_cluster::{cluster as support, provers};
 mod amounts;
 mod basics;
 mod first_day;
+mod help;
 mod hsm;
 mod interrupts;
 mod languages;

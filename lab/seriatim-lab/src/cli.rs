@@ -13,13 +13,7 @@ use seriatim::cli::until_stopped;
 
 /// Seriatim's test harness: benchmarks, simulation and fault injection.
 #[derive(Debug, Parser)]
-#[command(
-    name = "seriatim-lab",
-    bin_name = "seriatim",
-    version = seriatim::version::version(),
-    propagate_version = true,
-    disable_help_subcommand = true
-)]
+#[command(name = "seriatim-lab", bin_name = "seriatim", version = seriatim::version::version(), propagate_version = true)]
 pub struct LabCli {
     #[command(subcommand)]
     command: LabCommand,

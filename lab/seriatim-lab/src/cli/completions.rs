@@ -9,7 +9,7 @@ use super::LabCli;
 
 /// The product's command line, with the laboratory's commands and all their options.
 fn full_command() -> Command {
-    let product = seriatim::cli::Cli::command();
+    let product = seriatim::cli::command_tree();
     let of_laboratory = LabCli::command();
     ["bench", "replay", "chaos"].into_iter().fold(product, |product, name| {
         let own = of_laboratory.find_subcommand(name).expect("the laboratory has the command").clone();

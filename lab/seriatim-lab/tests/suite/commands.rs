@@ -7,3 +7,4 @@ mod bench;
 mod chaos;
 mod check;
 mod drivers;
+mod help;

@@ -1,0 +1,133 @@
+//! Groups long lists of commands under headings, and passes `seriatim help chaos` on to the test harness.
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// Headings, each with the names of its commands, separated by spaces.
+type Groups = &'static [(&'static str, &'static str)];
+
+const PROGRAM: Groups = &[
+    ("SET UP A CLUSTER", "init doctor key cert"),
+    ("TRY IT LOCALLY", "demo dev"),
+    ("RUN A SERVER", "node validator prover desk"),
+    ("USE A LEDGER", "wallet"),
+    ("OPERATE A CLUSTER", "status health admin support-bundle"),
+    ("BACK UP AND RESTORE", "backup backups restore"),
+    ("AUDIT", "verify trust proof"),
+    ("TEST AND MEASURE", "bench chaos replay"),
+    ("GET HELP", "explain completions"),
+];
+
+const ADMIN: Groups = &[
+    ("INSPECT", "status members log-level"),
+    ("MEMBERSHIP", "init join add-learner promote remove replace-node transfer-leader undo-removal"),
+    (
+        "VALIDATORS AND PROVERS",
+        "add-validator remove-validator require-certificates add-prover remove-prover require-provers",
+    ),
+    ("LEDGER SETTINGS", "keep-history keep-references prune-unattested make-private raise-protocol"),
+    ("GOVERNORS", "appoint-governors replace-governor show-change sign submit void-changes"),
+    ("STORAGE AND RECOVERY", "backup snapshot scrub approve-restore reapply resume"),
+    ("GET HELP", ""),
+];
+
+const WALLET: Groups = &[
+    ("KEYS AND NAMES", "keygen party name rotate policy request pass"),
+    ("ASSETS AND PAYMENTS", "balance describe issue redeem transfer settle"),
+    ("SWAP BY PROPOSAL", "propose proposals accept reject withdraw expire"),
+    ("SWAP IN ONE TRANSACTION", "offer countersign submit outcome"),
+    ("HISTORY AND EVIDENCE", "history find terms transaction proof receipt"),
+    ("GET HELP", ""),
+];
+
+/// Adds the headings to the help of the program, of `admin` and of `wallet`.
+pub(crate) fn with_headings(program: Command) -> Command {
+    let program = program.mut_subcommand("admin", |admin| grouped(admin, ADMIN));
+    grouped(program.mut_subcommand("wallet", |wallet| grouped(wallet, WALLET)), PROGRAM)
+}
+
+/// The visible subcommands that no group names.
+fn ungrouped(command: &Command, groups: Groups) -> Vec<&str> {
+    let is_grouped = |name: &str| groups.iter().any(|(_, names)| names.split(' ').any(|listed| listed == name));
+    let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    visible.map(Command::get_name).filter(|name| !is_grouped(name)).collect()
+}
+
+/// The last group also lists `help` and any ungrouped command, so that the help is always complete.
+///
+/// Scripts read the list as the indented lines after `Commands:`, so headings and separating lines are indented too.
+fn grouped(command: Command, groups: Groups) -> Command {
+    let header = *command.get_styles().get_header();
+    let mut lists = Vec::new();
+    for (index, (heading, names)) in groups.iter().enumerate() {
+        let is_last = index + 1 == groups.len();
+        let mut names: Vec<&str> = names.split(' ').collect();
+        if is_last {
+            names.extend(ungrouped(&command, groups));
+        }
+        let mut list = Command::new("group").help_template("{subcommands}").disable_help_subcommand(!is_last);
+        for (order, subcommand) in names.into_iter().filter_map(|name| command.find_subcommand(name)).enumerate() {
+            list = list.subcommand(subcommand.clone().display_order(order));
+        }
+        if !list.has_subcommands() {
+            // clap adds `help` only to a command that has subcommands
+            list = list.subcommand(Command::new("hidden").hide(true));
+        }
+        lists.push(format!("  {header}{heading}{header:#}\n{}", list.render_help().ansi()));
+    }
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
+    write!(template, "{header}Commands:{header:#}\n{}\n{header}Options:{header:#}\n", lists.join("  \n"))
+        .expect("writing to a String cannot fail");
+    command.help_template(template + "{options}{after-help}")
+}
+
+/// Removes `help` from a command line that asks about a command of the test harness. The command then starts the harness,
+/// which receives the original command line and prints the help.
+pub(crate) fn delegated(program: fn() -> Command, arguments: Vec<OsString>) -> Vec<OsString> {
+    if !arguments.iter().any(|word| word == "help") {
+        return arguments;
+    }
+    let others: Vec<OsString> = arguments.iter().filter(|word| *word != "help").cloned().collect();
+    let program = program();
+    let mut command = &program;
+    for word in others.iter().skip(1) {
+        match command.find_subcommand(word) {
+            // only the commands of the test harness have no --help of their own
+            Some(subcommand) if subcommand.is_disable_help_flag_set() => return others,
+            Some(subcommand) => command = subcommand,
+            None => break,
+        }
+    }
+    arguments
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+    use crate::cli::command_tree;
+
+    #[test]
+    fn every_command_is_under_exactly_one_heading() {
+        let program = command_tree();
+        let subcommand = |name: &str| program.find_subcommand(name).unwrap();
+        for (command, groups) in [(&program, PROGRAM), (subcommand("admin"), ADMIN), (subcommand("wallet"), WALLET)] {
+            let mut listed: Vec<&str> = groups.iter().flat_map(|(_, names)| names.split_whitespace()).collect();
+            let mut visible: Vec<&str> =
+                command.get_subcommands().filter(|each| !each.is_hide_set()).map(Command::get_name).collect();
+            listed.sort_unstable();
+            visible.sort_unstable();
+            assert_eq!(listed, visible, "update the groups of `{}` in help.rs", command.get_name());
+        }
+    }
+
+    #[test]
+    fn a_command_without_a_heading_is_still_listed() {
+        let program = command_tree().subcommand(Command::new("novelty").about("A new command"));
+        let help = with_headings(program).render_help().to_string();
+        assert!(help.lines().any(|line| line.starts_with("  novelty ") && line.ends_with("A new command")), "{help}");
+    }
+}

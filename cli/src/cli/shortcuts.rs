@@ -1,0 +1,89 @@
+//! `seriatim status` and `seriatim backup …`, which are other names for existing commands.
+//!
+//! A shortcut is replaced by its target before the command line is parsed, so the two cannot behave differently.
+
+use std::ffi::OsString;
+
+use clap::Command;
+
+/// The words that name a command, such as `["admin", "status"]`.
+type CommandPath = &'static [&'static str];
+
+const STATUS: CommandPath = &["admin", "status"];
+/// The subcommands of `seriatim backup`, each with its target.
+const BACKUP: [(&str, CommandPath); 5] = [
+    ("create", &["admin", "backup"]),
+    ("run", &["backups", "run"]),
+    ("list", &["backups", "list"]),
+    ("verify", &["verify", "backup"]),
+    ("restore", &["restore"]),
+];
+
+/// Adds the shortcuts to the command tree, for help, error messages and completions.
+pub(super) fn added_to(program: Command) -> Command {
+    let mut backup = Command::new("backup")
+        .about("Create, list, verify and restore backups")
+        .subcommand_required(true)
+        .arg_required_else_help(true);
+    for (order, (name, target)) in BACKUP.into_iter().enumerate() {
+        backup = backup.subcommand(copy_of(&program, target).name(name).display_order(order));
+    }
+    let status = copy_of(&program, STATUS);
+    program.subcommand(status).subcommand(backup)
+}
+
+/// Copies a command, with the options that it inherits from its parent.
+fn copy_of(program: &Command, path: CommandPath) -> Command {
+    let (mut command, mut inherited) = (program, Vec::new());
+    for (depth, name) in path.iter().enumerate() {
+        if depth > 0 {
+            inherited.extend(command.get_arguments().filter(|option| option.is_global_set()).cloned());
+        }
+        command = command.find_subcommand(name).expect("the target of a shortcut exists");
+    }
+    command.clone().args(inherited)
+}
+
+/// Replaces a shortcut in a command line by its target.
+pub(crate) fn expanded(arguments: &[OsString]) -> Vec<OsString> {
+    // --json is the only option that can precede a command's name
+    let mut words = arguments.iter().enumerate().skip(1).filter(|(_, word)| *word != "--json");
+    let shortcut = match (words.next(), words.next()) {
+        (Some((first, word)), _) if word == "status" => Some((first, first, STATUS)),
+        (Some((first, word)), Some((last, action))) if word == "backup" => {
+            BACKUP.into_iter().find(|(name, _)| action == name).map(|(_, target)| (first, last, target))
+        }
+        _ => None,
+    };
+    let Some((first, last, target)) = shortcut else { return arguments.to_vec() };
+    let mut expanded = arguments[..first].to_vec();
+    expanded.extend(target.iter().map(OsString::from));
+    expanded.extend_from_slice(&arguments[first + 1..last.max(first + 1)]);
+    expanded.extend_from_slice(&arguments[last + 1..]);
+    expanded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_name_of_a_command_is_expanded() {
+        for (given, expected) in [
+            ("status", "admin status"),
+            ("--json status --endpoint a:1", "--json admin status --endpoint a:1"),
+            ("backup create status", "admin backup status"),
+            ("backup --json list /backups", "backups list --json /backups"),
+            ("backup run /backups --once", "backups run /backups --once"),
+            ("backup verify /backups", "verify backup /backups"),
+            ("backup restore /backups", "restore /backups"),
+            ("backup", "backup"),
+            ("backup /backups", "backup /backups"),
+            ("admin backup create", "admin backup create"),
+            ("key status", "key status"),
+        ] {
+            let words = |line: &str| format!("seriatim {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
+            assert_eq!(expanded(&words(given)), words(expected), "{given}");
+        }
+    }
+}

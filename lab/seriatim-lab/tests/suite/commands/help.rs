@@ -1,0 +1,23 @@
+//! `seriatim help` reaches the commands of the test harness.
+
+use super::program::seriatim;
+
+#[test]
+fn the_help_command_shows_the_options_of_the_test_harness() {
+    for (line, command) in [
+        ("help chaos", "chaos"),
+        ("help chaos run", "chaos run"),
+        ("chaos help run", "chaos run"),
+        ("help replay", "replay"),
+        ("help bench scale", "bench scale"),
+        ("bench help scale", "bench scale"),
+    ] {
+        let [by_command, by_option] = [line, &format!("{command} --help")].map(|line| {
+            let done = seriatim(&line.split(' ').collect::<Vec<_>>());
+            assert!(done.status.success(), "{line}: {done:?}");
+            String::from_utf8(done.stdout).unwrap()
+        });
+        assert!(by_command.contains(&format!("Usage: seriatim {command} ")), "{by_command}");
+        assert_eq!(by_command, by_option, "{line}");
+    }
+}
