@@ -1,4 +1,4 @@
-# Shared definitions for docker-compose.yml and five.yml. Not usable alone.
+# Shared definitions for the other Compose files. Not usable alone.
 
 services:
   # One binary, no shell, a read-only root file system.
@@ -45,6 +45,9 @@ services:
       SERIATIM_MAX_RTT_MS: ${SERIATIM_MAX_RTT_MS:-100}
       SERIATIM_PREFERRED_LEADERS: ${SERIATIM_PREFERRED_LEADERS:-}
       # Passed to the container only if set.
+      SERIATIM_INITIALIZE_UNTIL:
+      SERIATIM_GOVERNED:
+      SERIATIM_ACCEPT_STATE:
       SERIATIM_CACHE_BYTES:
       SERIATIM_BACKGROUND_THREADS:
       SERIATIM_WRITE_BYTES_PER_SECOND:

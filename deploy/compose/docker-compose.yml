@@ -75,7 +75,10 @@ services:
     extends: *role
     command: [prover]
     mem_limit: ${SERIATIM_PROVER_MEMORY:-2g}
-    environment: {SERIATIM_NODES: *nodes}
+    environment:
+      SERIATIM_NODES: *nodes
+      # Passed to the container only if set.
+      SERIATIM_REPLAY_COPY:
     volumes: ["prover:/var/lib/seriatim"]
     depends_on:
       admit-prover: {condition: service_completed_successfully}

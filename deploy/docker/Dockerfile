@@ -33,6 +33,7 @@ LABEL org.opencontainers.image.title="seriatim" \
 COPY --from=tools --chown=65532:65532 /empty /var/lib/seriatim
 COPY --from=tools --chown=65532:65532 /empty /keys
 COPY --from=tools --chown=65532:65532 /empty /tls
+COPY --from=tools --chown=65532:65532 /empty /restore
 USER 65532:65532
 WORKDIR /var/lib/seriatim
 # Listen on all interfaces. SERIATIM_ADVERTISE sets the address that other processes connect to.

@@ -35,3 +35,10 @@ scrape_configs:
     relabel_configs:
       - {target_label: component, replacement: desk}
       - {target_label: cluster, replacement: local}
+  # The process of backups.yml, if it runs. It never serves TLS.
+  - job_name: seriatim-backups
+    dns_sd_configs:
+      - {names: [backups], type: A, port: 7480, refresh_interval: 10s}
+    relabel_configs:
+      - {target_label: component, replacement: backups}
+      - {target_label: cluster, replacement: local}
