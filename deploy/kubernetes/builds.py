@@ -13,12 +13,13 @@ import sys
 
 import yaml
 
-# An overlay and its further components. `renumbered` is the guide's patch for a node with a new number, and `desk` is a
-# resource.
+# An overlay and its further components. `renumbered` is the guide's patch for a node with a new number, `desk` is a
+# resource, and `without-backups` is a copy of the overlay from a release that had none.
 BUILDS = [
     "dev",
     "chaos",
     "production",
+    "production+without-backups",
     "production+flux",
     "production+desk+desk-token+desk-keys",
     "production+desk+ipv6+external-cluster-label+pull-secret+load-balancer+ingress+gateway",
@@ -48,6 +49,9 @@ def build(deploy, name):
         if component == "renumbered":
             edited = yaml.safe_load(json.dumps(edited).replace("id = 2", "id = 6").replace(",2=", ",6="))
             edited["patches"] += yaml.safe_load(re.search(r"```yaml\n(- target[^`]*)", (deploy / "kubernetes/README.md").read_text())[1])
+        elif component == "without-backups":
+            edited["resources"].remove("../../backups")
+            edited["configMapGenerator"] = [it for it in edited["configMapGenerator"] if it["name"] != "backups"]
         elif component == "desk":
             edited["resources"].append("../../desk")
         else:

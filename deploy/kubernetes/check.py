@@ -31,6 +31,7 @@ CONNECTIONS = [
     ("validator", "node", 7400),
     ("prover", "node", 7400),
     ("desk", "node", 7400),
+    ("backups", "node", 7400),
     ("admission", "node", 7400),
     ("workload", "node", 7400),
 ]
@@ -54,7 +55,8 @@ def references(pod):
     """Names of the ConfigMaps and Secrets that a pod needs, and the keys it takes of them."""
     for container in pod.get("initContainers", []) + pod["containers"]:
         for source in container.get("envFrom", []):
-            yield "ConfigMap", source["configMapRef"]["name"], None
+            kind, reference = ("Secret", "secretRef") if "secretRef" in source else ("ConfigMap", "configMapRef")
+            yield kind, source[reference]["name"], None
         for variable in container.get("env", []):
             taken = variable.get("valueFrom", {}).get("configMapKeyRef")
             if taken:
@@ -77,7 +79,7 @@ def check_removal(objects):
     """Removing a ledger leaves its disks."""
     kinds = {it["kind"] for it in objects}
     require("Namespace" not in kinds, "`kubectl delete -k` deletes the namespace, and every disk with it")
-    made, used = (GUIDE.find(f"\nkubectl apply {it}") for it in (f"-f {PRODUCTION}/namespace.yaml", f"-k {PRODUCTION}"))
+    made, used = (GUIDE.find(f"kubectl apply {it}") for it in (f"-f {PRODUCTION}/namespace.yaml", f"-k {PRODUCTION}"))
     require(0 < made < used, "the guide needs the namespace before it makes it")
     label = "app.kubernetes.io/name=seriatim"
     lists = re.findall(rf"delete (\S+,\S+) --selector {label}$", commands(f"--selector {label}")[0], re.MULTILINE)
@@ -114,10 +116,10 @@ def check_desk(template, settings, monitors):
 
 def check_changes(overlay, jobs):
     """The guide applies a change only while all nodes are ready, and makes room for the Jobs, which cannot change."""
-    block = next((it for it in commands(f"apply -k deploy/kubernetes/overlays/{overlay}") if "condition=Ready" in it), "")
-    waits = r"wait pod --selector app.kubernetes.io/component=node .* &&\n"
-    chained = re.search(waits + r".* delete job (.*) --ignore-not-found &&\n.* apply -k", block)
-    require(chained, f"the guide applies a changed {overlay} without waiting for all nodes, or without deleting its Jobs")
+    commands("wait pod --selector app.kubernetes.io/component=node --for=condition=Ready --timeout=10m && deploy")
+    block = commands(f"apply -k deploy/kubernetes/overlays/{overlay}")[0]
+    chained = re.search(r"deploy\(\) \{\n.* delete job (.*) --ignore-not-found &&\n.* apply -k", block)
+    require(chained, f"the guide applies a changed {overlay} without deleting its Jobs")
     require(not chained or set(chained[1].split()) == jobs, f"{overlay} has the Jobs {jobs}, and the guide deletes others")
 
 
@@ -135,7 +137,8 @@ def allowed(policies, direction, pod, peer, namespace, port):
     side = {"ingress": "from", "egress": "to"}[direction]
     chosen = [it["spec"] for it in policies if matches(it["spec"]["podSelector"], pod)]
     chosen = [it for it in chosen if direction.capitalize() in it["policyTypes"]]
-    rules = [rule for it in chosen for rule in it.get(direction, []) if port in {it["port"] for it in rule["ports"]}]
+    rules = [rule for it in chosen for rule in it.get(direction, [])]
+    rules = [rule for rule in rules if not rule.get("ports") or port in {it["port"] for it in rule["ports"]}]
     return not chosen or any(side not in rule or any(meets(it, peer, namespace) for it in rule[side]) for rule in rules)
 
 
@@ -161,6 +164,30 @@ def check_connections(policies, templates):
             strangers += [(it, None) for it in labels.values()]
         kept_out = not any(allowed(policies, "ingress", labels[called], *it, port) for it in strangers)
         require(kept_out, f"pods that are no clients reach port {port} of {called}")
+
+
+def reaches_storage(policies, labels, port):
+    """Whether a pod may connect to an address outside the Kubernetes cluster."""
+    return allowed(policies, "egress", labels, {"address": ipaddress.ip_address("198.51.100.1")}, {}, port)
+
+
+def check_backups(deployment, policies, pods, monitors):
+    """One process writes encrypted backups. It alone reaches object storage, and Prometheus scrapes it without TLS."""
+    spec, labels = deployment["spec"], deployment["spec"]["template"]["metadata"]["labels"]
+    container = spec["template"]["spec"]["containers"][0]
+    require(spec["replicas"] == 1 and spec["strategy"] == {"type": "Recreate"}, "a repository may get two writers")
+    variables = {it["name"] for it in container["env"]}
+    require({"SERIATIM_BACKUP_KEY_FILE", "SERIATIM_BACKUP_STATE_DIR"} <= variables, "backups have no key or no state")
+    reaching = {name for name, it in pods.items() if reaches_storage(policies, it["metadata"]["labels"], 443)}
+    require(reaching == {"seriatim-backups"}, f"the pods that reach object storage are {reaching}")
+    require(not reaches_storage(policies, labels, 80), "backups reach other ports than that of their storage")
+    accounts = [it["spec"]["serviceAccountName"] for it in pods.values()]
+    require(accounts.count(spec["template"]["spec"]["serviceAccountName"]) == 1, "other pods share the identity of backups")
+    require(allowed(policies, "ingress", labels, {}, in_namespace("observability"), 7480), "Prometheus does not reach backups")
+    endpoints = [it for one in monitors if matches(one["spec"]["selector"], labels) for it in one["spec"]["podMetricsEndpoints"]]
+    require(len(endpoints) == 1, f"backups are scraped {len(endpoints)} times")
+    probes = [container[it]["httpGet"] for it in ("startupProbe", "livenessProbe", "readinessProbe")]
+    require(not any("scheme" in it for it in endpoints + probes), "the backup process does not serve TLS")
 
 
 def quantity(text):
@@ -227,7 +254,7 @@ def check_routes(named, policies, node):
     ports = {it["name"]: it["containerPort"] for it in node["spec"]["containers"][0]["ports"]}
     requested = [it["csi"]["volumeAttributes"] for it in node["spec"]["volumes"] if "csi" in it]
     certificates = [it["csi.cert-manager.io/dns-names"].split(",") for it in requested]
-    certificates = certificates or [re.findall(r"--name ([\w.-]+)", commands("outside=")[0])]
+    certificates = certificates or [re.findall(r"--name ([\w.-]+)", commands("issue node/")[0])]
     for host, service, port, peer, namespace in routes(named.values()):
         targets = {it["port"]: ports[it["targetPort"]] for it in named["Service", service]["spec"]["ports"]}
         reached = allowed(policies, "ingress", node["metadata"]["labels"], peer, namespace, targets.get(port))
@@ -357,13 +384,20 @@ def main(path):
         secured.update(container[it]["httpGet"].get("scheme") == "HTTPS" for it in probes)
     monitors = of_kind("PodMonitor") + of_kind("ServiceMonitor")
     endpoints = [it for one in monitors for it in one["spec"].get("endpoints") or one["spec"]["podMetricsEndpoints"]]
-    secured.update(it.get("scheme") == "https" and "ca" in it["tlsConfig"] for it in endpoints)
+    plain = named.get(("PodMonitor", "seriatim-backups"), {}).get("spec", {}).get("podMetricsEndpoints", [])
+    with_tls = [it for it in endpoints if not any(it is other for other in plain)]
+    secured.update(it.get("scheme") == "https" and "ca" in it["tlsConfig"] for it in with_tls)
     labels = {tuple(it["targetLabel"] for it in endpoint["relabelings"]) for endpoint in endpoints}
     require(len(labels) <= 1, f"series of nodes and workers have different labels: {labels}")
     job = named["Job", "seriatim-admission"]["spec"]["template"]["spec"]
     for container in job["initContainers"] + job["containers"]:
         require("--patience" in container["args"], "admission does not wait for a slow first start")
         secured.add("SERIATIM_TLS_CERTIFICATE" in {it["name"] for it in container["env"]})
+    has_backups = "seriatim-backups" in pods
+    require(has_backups == ("production" in components and "without-backups" not in components), "only `production` has backups")
+    if has_backups:
+        check_backups(named["Deployment", "seriatim-backups"], of_kind("NetworkPolicy"), pods, of_kind("PodMonitor"))
+        secured.add("SERIATIM_TLS_CERTIFICATE" in {it["name"] for it in pods["seriatim-backups"]["spec"]["containers"][0]["env"]})
     require(len(secured) == 1, "some connections are secured, and others are not")
 
     has_desk = "seriatim-desk" in pods
@@ -400,4 +434,5 @@ def main(path):
         sys.exit(1)
 
 
-main(*sys.argv[1:])
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,4 +1,4 @@
-# A pod from which to copy the reports of fault tests, because Seriatim's images have no `tar`. See README.md.
+# A pod with access to a volume, because Seriatim's images have no `tar` or `rm`. README.md uses it for reports and checkpoints.
 # For a private registry or OpenShift, adapt it like restore.yaml.
 apiVersion: v1
 kind: Pod

@@ -5,17 +5,21 @@ that a kubelet would give them, and nodes and the desk have the names of their S
 
     stand_in.py control            runs the pods until it is stopped, then removes them
     stand_in.py kubectl ARGUMENT…  a user's command; there is only one namespace
+    stand_in.py helm ARGUMENT…     `helm upgrade --install`, which applies the output of `helm template`
+    stand_in.py gateway            prints this machine's address in the pods' network
     stand_in.py lose-disk POD      kills the pod's process and empties its disk
     stand_in.py address POD        prints the pod's address
 
-STAND_IN is its working folder, STAND_IN_IMAGE and STAND_IN_HARNESS_IMAGE the images, STAND_IN_KUSTOMIZE the command that builds an overlay. Unknown
-commands fail. There is no scheduler, and network policies, limits and `preStop` are ignored. Needs root to set owners.
+STAND_IN is its working folder, STAND_IN_IMAGE and STAND_IN_HARNESS_IMAGE the images, STAND_IN_KUSTOMIZE the command that builds an overlay,
+and STAND_IN_HELM the real helm. Unknown commands fail. There is no scheduler, and network policies, limits and `preStop` are ignored. Needs root to set owners.
 """
 
+import asyncio
 import base64
 import contextlib
 import fcntl
 import hashlib
+import http.client
 import itertools
 import json
 import os
@@ -23,6 +27,7 @@ import pathlib
 import re
 import shutil
 import signal
+import ssl
 import string
 import subprocess
 import sys
@@ -40,9 +45,11 @@ RUN = f"stand-in-{hashlib.sha256(str(FOLDER).encode()).hexdigest()[:8]}"
 SUBNET = f"10.213.{int(RUN[-2:], 16)}"
 # The identity that OpenShift might assign to a pod that names none.
 ASSIGNED = {"runAsUser": 1000680000, "runAsGroup": 0, "fsGroup": 1000680000}
-FILES_IMAGE = "stand-in-files"
+FILES_IMAGE = "stand-in-files:2"
 LIMIT_S = 300
-ADDRESSES = (f"{SUBNET}.{last}" for last in itertools.count(10))
+ADDRESSES = itertools.cycle(f"{SUBNET}.{last}" for last in range(10, 255))
+# Each `kubectl port-forward` runs for as long as its file here exists.
+FORWARDS = FOLDER / "forwards"
 
 
 def fail(words):
@@ -102,8 +109,23 @@ def containers():
 def is_ready(pod, spec):
     if containers().get(pod, ("",))[0] != "running":
         return False
-    probed = any("readinessProbe" in container for container in spec["containers"])
-    return not probed or docker("exec", f"{RUN}-{pod}", "/usr/bin/seriatim", "health", "ready", check=False).returncode == 0
+    container = spec["containers"][0]
+    if "readinessProbe" not in container:
+        return True
+    probe = container["readinessProbe"]["httpGet"]
+    port = next(it["containerPort"] for it in container["ports"] if it["name"] == probe["port"])
+    address = address_of(pod, check=False)
+    if not address:
+        return False
+    if probe.get("scheme") == "HTTPS":
+        # a kubelet does not verify the certificate either
+        connection = http.client.HTTPSConnection(address, port, timeout=5, context=ssl._create_unverified_context())
+    else:
+        connection = http.client.HTTPConnection(address, port, timeout=5)
+    with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):
+        connection.request("GET", probe["path"])
+        return connection.getresponse().status == 200
+    return False
 
 
 def is_current(pod, template):
@@ -111,11 +133,11 @@ def is_current(pod, template):
 
 
 def files_image():
-    """Builds an image from this machine's `tar` and `sleep`, so that no registry is needed."""
+    """Builds an image from this machine's `tar`, `rm` and `sleep`, so that no registry is needed."""
     if docker("image", "inspect", FILES_IMAGE, check=False).returncode == 0:
         return
     with tempfile.TemporaryDirectory() as root:
-        for program in ("tar", "sleep"):
+        for program in ("tar", "rm", "sleep"):
             path = shutil.which(program)
             for file in [path, *re.findall(r"/\S+", subprocess.run(["ldd", path], capture_output=True, text=True).stdout)]:
                 to = pathlib.Path(root + file)
@@ -141,7 +163,8 @@ class Kubelet:
         fields = {"metadata.name": pod, "status.podIP": address}
         variables = {}
         for source in container.get("envFrom", []):
-            variables.update(self.data("ConfigMap", source["configMapRef"]["name"]))
+            kind, reference = ("Secret", "secretRef") if "secretRef" in source else ("ConfigMap", "configMapRef")
+            variables.update(self.data(kind, source[reference]["name"]))
         for variable in container.get("env", []):
             source = variable.get("valueFrom", {})
             if "fieldRef" in source:
@@ -219,7 +242,7 @@ class Kubelet:
         options += ["--label", f"claims={','.join([*claims.values(), *own])}"]
         options += [option for name in names for option in ("--network-alias", name)]
         options += ["--user", f"{user['runAsUser']}:{user['runAsGroup']}", "--security-opt", "no-new-privileges"]
-        options += ["--group-add", str(group)]
+        options += ["--group-add", str(group), "--no-healthcheck"]
         options += [f"--cap-drop={capability}" for capability in security["capabilities"]["drop"]]
         options += ["--read-only"] if security["readOnlyRootFilesystem"] else []
         options += list(self.mounts(spec, container, pod, claims, group))
@@ -247,6 +270,12 @@ def end_pod(pod, spec):
         with open(FOLDER / "faults", "a") as faults:
             faults.write(f"{pod} ended with {code} instead of in order\n{docker('logs', '--tail', '20', f'{RUN}-{pod}').stderr}\n")
     docker("rm", "--volumes", f"{RUN}-{pod}", check=False)
+    end_forwards(pod)
+
+
+def end_forwards(pod="*"):
+    for file in FORWARDS.glob(f"{pod}.*"):
+        file.unlink(missing_ok=True)
 
 
 def version_of(template):
@@ -331,7 +360,9 @@ class Control:
             return
         for container in spec.get("initContainers", []) + spec["containers"]:
             for _ in range(job["spec"]["backoffLimit"]):
-                done = Kubelet(read()).run(spec, container, f"job-{container['name']}", wait=True)
+                if read().get(key(job), {}).get("metadata") != job["metadata"]:
+                    return
+                done = Kubelet(read()).run(spec, container, f"job-{container['name']}-{job['metadata']['uid']}", wait=True)
                 if done.returncode == 0:
                     break
                 time.sleep(1)
@@ -339,6 +370,7 @@ class Control:
                 with open(FOLDER / "faults", "a") as faults:
                     faults.write(f"{key(job)}, {container['name']}: {done.stdout}{done.stderr}\n")
                 return
+        (FOLDER / f"complete-{job['metadata']['uid']}").touch()
 
     def run(self):
         docker("network", "create", "--subnet", f"{SUBNET}.0/24", RUN)
@@ -354,6 +386,7 @@ class Control:
                     (FOLDER / "last-fault").write_text(str(fault.code))
                 time.sleep(0.5)
         finally:
+            end_forwards()
             if (FOLDER / "keep-logs").exists():
                 for pod in containers():
                     logs = docker("logs", "--tail", "8", f"{RUN}-{pod}", check=False)
@@ -385,6 +418,9 @@ def secret(arguments):
         if given.startswith("--from-file="):
             path = pathlib.Path(given.removeprefix("--from-file="))
             files |= {file.name: file.read_bytes() for file in (path.iterdir() if path.is_dir() else [path])}
+        if given.startswith("--from-env-file="):
+            lines = pathlib.Path(given.removeprefix("--from-env-file=")).read_text().splitlines()
+            files |= {variable: value.encode() for variable, _, value in (line.partition("=") for line in lines)}
         for option, file in {"--cert=": "tls.crt", "--key=": "tls.key"}.items():
             if given.startswith(option):
                 files[file] = pathlib.Path(given.removeprefix(option)).read_bytes()
@@ -418,7 +454,7 @@ KINDS = {
 def selected(arguments, candidates):
     """Names that are given, or that carry the label of `--selector`."""
     if "--selector" not in arguments:
-        return [arguments[0]]
+        return [it for it in arguments if not it.startswith("--")]
     label, value = arguments[arguments.index("--selector") + 1].split("=")
     return [name for name, labels in candidates.items() if labels.get(label) == value]
 
@@ -461,22 +497,58 @@ def resize(claim, change):
         found[f"PersistentVolumeClaim/{claim}"].setdefault("spec", {}).update(json.loads(change)["spec"])
 
 
-def address_of(pod):
-    return docker("inspect", "--format", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", f"{RUN}-{pod}").stdout.strip()
+def address_of(pod, check=True):
+    form = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
+    return docker("inspect", "--format", form, f"{RUN}-{pod}", check=check).stdout.strip()
 
 
-def forward(pod, port):
-    relay = (
-        "import asyncio,sys\n"
-        "async def pipe(r,w):\n"
-        "    while data := await r.read(65536): w.write(data); await w.drain()\n"
-        "    w.close()\n"
-        "async def serve(r,w):\n"
-        "    a,b = await asyncio.open_connection(sys.argv[1],sys.argv[2]); await asyncio.gather(pipe(r,b),pipe(a,w))\n"
-        "async def main(): await (await asyncio.start_server(serve,'127.0.0.1',sys.argv[2])).serve_forever()\n"
-        "asyncio.run(main())\n"
-    )
-    os.execv(sys.executable, [sys.executable, "-c", relay, address_of(pod), port])
+async def forward(pod, ports):
+    local, remote, address = int(ports.split(":")[0]), int(ports.split(":")[-1]), address_of(pod)
+
+    async def pipe(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data)
+                await writer.drain()
+
+    async def serve(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            from_pod, to_pod = await asyncio.open_connection(address, remote)
+            await asyncio.gather(pipe(reader, to_pod), pipe(from_pod, writer))
+
+    await asyncio.start_server(serve, "127.0.0.1", local)
+    FORWARDS.mkdir(exist_ok=True)
+    file = FORWARDS / f"{pod}.{os.getpid()}"
+    file.touch()
+    while file.exists():
+        await asyncio.sleep(0.2)
+
+
+def container_of(target):
+    """The container of a pod, of `job/NAME`, or of the first pod of `deployment/NAME`."""
+    kind, _, name = target.rpartition("/")
+    return {"": name, "pod": name, "job": f"job-{name}", "deployment": f"{name}-0"}[kind]
+
+
+def helm(arguments):
+    """Replaces the objects of the previous revision. With `--wait`, it also waits for the Jobs, which helm does not."""
+    if arguments[:2] != ["upgrade", "--install"]:
+        fail(f"the stand-in does not know: helm {' '.join(arguments)}")
+    command = [os.environ["STAND_IN_HELM"], "template", "--kube-version=1.30.0", *arguments[2:]]
+    manifests = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+    # `helm template` always renders the first revision
+    manifests = manifests.replace("name: seriatim-admission-1\n", f"name: seriatim-admission-{time.time_ns()}\n")
+    release = {key(it): it for it in yaml.load_all(manifests, yaml.CSafeLoader) if it}
+    put(release.values())
+    for name, thing in read().items():
+        is_kept = thing["metadata"].get("annotations", {}).get("helm.sh/resource-policy") == "keep"
+        if "helm.sh/chart" in labels_of(thing) and name not in release and not is_kept:
+            delete(thing["kind"], [thing["metadata"]["name"], "--wait=false"])
+    if "--wait" in arguments:
+        for pod, template, *_ in wanted(release):
+            await_that(f"{pod} ready", lambda: is_current(pod, template))
+        for job in (it for it in release.values() if it["kind"] == "Job"):
+            await_that(f"{key(job)} complete", (FOLDER / f"complete-{job['metadata']['uid']}").exists)
 
 
 def kubectl(arguments):
@@ -508,9 +580,9 @@ def kubectl(arguments):
                 found[f"StatefulSet/{name}"]["spec"]["template"]["spec"]["containers"][0].update(container)
         case ["patch", claim, "--patch", change]:
             resize(claim.removeprefix("persistentvolumeclaim/"), change)
-        case ["scale", "statefulset", name, replicas]:
+        case ["scale", kind, name, replicas]:
             with objects() as found:
-                found[f"StatefulSet/{name}"]["spec"]["replicas"] = int(replicas.removeprefix("--replicas="))
+                found[f"{KINDS[kind]}/{name}"]["spec"]["replicas"] = int(replicas.removeprefix("--replicas="))
         case ["rollout", "status", "statefulset", name, _]:
             pods = {pod: template for pod, template, *_ in wanted(read()) if pod.startswith(name)}
             await_that(f"{name} rolled out", lambda: all(is_current(*it) for it in pods.items()))
@@ -523,18 +595,20 @@ def kubectl(arguments):
         case ["wait", "pod", "--selector", _, "--for=delete", _]:
             # the block of the page selects nodes, and has scaled them to none
             await_that("nodes gone", lambda: not docker("ps", "--quiet", "--filter", f"name={RUN}-seriatim-node").stdout)
-        case ["logs", *options, job]:
+        case ["logs", *options, target]:
+            if containers().get(container_of(target), ("created",))[0] == "created":
+                fail(f"{target} is waiting to start")
             os.dup2(1, 2)
-            os.execvp("docker", ["docker", "logs", *options, f"{RUN}-{job.replace('/', '-')}"])
+            os.execvp("docker", ["docker", "logs", *options, f"{RUN}-{container_of(target)}"])
         case ["wait", "job", name, "--for=condition=Complete", _]:
             if docker("wait", f"{RUN}-job-{name}").stdout.strip() != "0":
                 fail(f"the Job {name} failed")
         case ["exec", "-i", pod, "--", *command]:
             os.execvp("docker", ["docker", "exec", "-i", f"{RUN}-{pod}", *command])
-        case ["exec", pod, "--", *command]:
-            os.execvp("docker", ["docker", "exec", f"{RUN}-{pod}", *command])
-        case ["port-forward", pod, port]:
-            forward(pod.removeprefix("pod/"), port)
+        case ["exec", target, "--", *command]:
+            os.execvp("docker", ["docker", "exec", f"{RUN}-{container_of(target)}", *command])
+        case ["port-forward", pod, ports]:
+            asyncio.run(forward(container_of(pod), ports))
         case _:
             fail(f"the stand-in does not know: kubectl {' '.join(arguments)}")
 
@@ -544,10 +618,17 @@ match sys.argv[1:]:
         Control().run()
     case ["kubectl", *given]:
         kubectl(given)
+    case ["helm", *given]:
+        helm(given)
+    case ["gateway"]:
+        await_that("the network", lambda: docker("network", "inspect", RUN, check=False).returncode == 0)
+        print(f"{SUBNET}.1")
     case ["address", pod]:
         print(address_of(pod))
     case ["lose-disk", pod]:
         disk = FOLDER / "disks" / f"data-{pod}"
-        docker("kill", f"{RUN}-{pod}")
-        for part in disk.iterdir():
-            shutil.rmtree(part) if part.is_dir() else part.unlink()
+        # the lock keeps the controller from seeing the killed pod, and restarting it, before the disk is empty
+        with objects():
+            docker("kill", f"{RUN}-{pod}")
+            for part in disk.iterdir():
+                shutil.rmtree(part) if part.is_dir() else part.unlink()
