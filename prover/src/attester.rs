@@ -13,6 +13,8 @@
 //! 3. Refuted evidence is stored in a file, and the ledger is reported as wrong only if a second node serves it, too.
 //! 4. Nothing is judged from a copy of the replay until a node has confirmed the copy's last batch: a ledger that was
 //!    restored from a backup is not a wrong one.
+//! 5. Attesting a batch lets the ledger prune the history that had expired at that batch. A batch is therefore attested only
+//!    if a durable checkpoint, at or before it, needs none of that history. The checkpoint is kept until a later one is attested.
 //!
 //! Deliberately absent: the rules (crate `checker`), Z3 (the rest of this crate), Raft, storage.
 

@@ -209,6 +209,9 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::PreparedUnderOldValidators
         | Flaw::StalePrefetchUsed
         | Flaw::UnattestedPruned
+        | Flaw::NeededCheckpointDeleted
+        | Flaw::AttestedWithoutCheckpoint
+        | Flaw::LateAttestationIgnored
         | Flaw::AttestationLinkUnchecked => None,
     }
 }

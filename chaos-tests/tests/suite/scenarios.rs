@@ -2,6 +2,7 @@
 //!
 //! Each scenario returns what went wrong. In a build with injected bugs, every guard is removed in turn, and its scenario has to fail.
 
+mod checkpoints;
 mod exclusion;
 mod leadership;
 mod paths;

@@ -94,6 +94,12 @@ flaws! {
     AttestationLinkUnchecked;
     /// Pruning deletes batches that the required provers have not attested.
     UnattestedPruned;
+    /// A prover deletes a checkpoint from which it would resume after an attestation that is still in flight.
+    NeededCheckpointDeleted;
+    /// A prover attests a batch although the ledger may then prune the batches after its newest checkpoint.
+    AttestedWithoutCheckpoint;
+    /// A prover stops at a pruned batch without checking whether an attestation has committed since it started.
+    LateAttestationIgnored;
     /// A learner takes the place of another voter in one step, without the majorities of both.
     MembersInOneStep;
     /// A restarted node takes all of its log into its state, and writes it out, whatever a majority has synced.

@@ -21,7 +21,7 @@ use ledger::{ClusterId, Hash};
 use seams::files::remove;
 use tokio::sync::Semaphore;
 
-/// How many copies of the replay are kept. The newest may be ahead of the last attestation that was ordered.
+/// The minimum number of checkpoints that are kept. The newest may be ahead of the last attestation that was ordered.
 const COPIES: usize = 2;
 const COPY: &str = "replay-";
 const COPY_EXTENSION: &str = "copy";
@@ -77,11 +77,14 @@ impl ProverDirectory {
         Ok(replay.with_archive(self.open_archive(archiving, None)?, archiving.recent_rows))
     }
 
-    /// Writes a checkpoint, if the replay is between two batches. Deletes older checkpoints, except those needed to resume
-    /// after the batches in `resume_after`.
-    pub(crate) fn save_replay(&self, replay: &Replay, resume_after: &[u64]) -> io::Result<()> {
-        let Some(copy) = MemoryCopy::of(replay) else { return Ok(()) };
-        let path = self.copy_path(copy.frontier().batch);
+    /// Writes a checkpoint, which is durable when this returns. Fails if the replay is inside a batch.
+    pub(crate) fn save_replay(&self, replay: &Replay) -> io::Result<()> {
+        let path = self.copy_path(replay.frontier().batch);
+        // a checkpoint with an archive cannot be replaced atomically, and the next start may depend on this one
+        if replay.archive().is_some() && self.read_replay(&path, 0).is_ok_and(|it| it.frontier() == replay.frontier()) {
+            return seams::files::sync_directory_of(&path);
+        }
+        let copy = MemoryCopy::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
         if let Some(archive) = replay.archive() {
             // an earlier copy of this batch must never be paired with the new archive
             remove(&path)?;
@@ -89,13 +92,15 @@ impl ProverDirectory {
             remove(&path.with_extension(ARCHIVE_EXTENSION))?;
             archive.save(&path.with_extension(ARCHIVE_EXTENSION))?;
         }
-        seams::files::replace(&path, &copy.to_bytes())?;
+        seams::files::replace(&path, &copy.to_bytes())
+    }
+
+    /// Deletes the checkpoints up to a batch, except the newest [`COPIES`] and the needed ones.
+    pub(crate) fn remove_checkpoints(&self, up_to: u64, is_needed: impl Fn(u64) -> bool) -> io::Result<()> {
         let mut copies = self.copies()?;
         // after a return to an unproved batch, later checkpoints must not displace the new ones
-        copies.retain(|(batch, _)| *batch <= copy.frontier().batch);
-        let needed: Vec<_> =
-            resume_after.iter().filter_map(|last| copies.iter().rfind(|(batch, _)| batch <= last)).collect();
-        for (_, old) in copies.iter().rev().skip(COPIES).filter(|old| !needed.contains(old)) {
+        copies.retain(|(batch, _)| *batch <= up_to);
+        for (_, old) in copies.iter().rev().skip(COPIES).filter(|(batch, _)| !is_needed(*batch)) {
             fs::remove_file(old)?;
         }
         self.remove_orphans()
@@ -133,7 +138,7 @@ impl ProverDirectory {
             }
             None => self.read_replay(file, 0)?,
         };
-        self.save_replay(&replay, &[])?;
+        self.save_replay(&replay)?;
         Ok(true)
     }
 
@@ -167,7 +172,8 @@ impl ProverDirectory {
     pub(crate) fn newest_replay(&self, at_most: u64, seed: u64) -> io::Result<Option<Replay>> {
         for (batch, path) in self.copies()?.into_iter().rev().filter(|(batch, _)| *batch <= at_most) {
             match self.read_replay(&path, seed) {
-                Ok(replay) => return Ok(Some(replay)),
+                // the process that wrote the checkpoint may have crashed before it synced the directory
+                Ok(replay) => return seams::files::sync_directory_of(&path).map(|()| Some(replay)),
                 Err(fault) => {
                     tracing::warn!(%fault, batch, path = %path.display(), "a saved prover checkpoint cannot be used");
                 }
@@ -231,7 +237,49 @@ fn read_copy(path: &Path) -> io::Result<MemoryCopy> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
+    use checker::archive::{Fact, FactKey, HistoryHorizon};
+
     use super::*;
+
+    /// An archive with one fact.
+    #[derive(Debug)]
+    struct FixedArchive {
+        is_disk_full: bool,
+    }
+
+    impl Archive for FixedArchive {
+        fn get(&self, _key: &FactKey) -> io::Result<Option<Fact>> {
+            Ok(None)
+        }
+
+        fn add(&self, _facts: &[Fact], _horizon: HistoryHorizon) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn facts(&self) -> Box<dyn Iterator<Item = io::Result<Fact>> + '_> {
+            Box::new(std::iter::once(Ok(Fact::Root(ledger::Sequence::new(1), Hash::from_bytes([1; 32]), 1))))
+        }
+
+        fn save(&self, directory: &Path) -> io::Result<()> {
+            if self.is_disk_full { Err(io::ErrorKind::StorageFull.into()) } else { fs::create_dir(directory) }
+        }
+    }
+
+    #[test]
+    fn saving_a_checkpoint_again_on_a_full_disk_does_not_destroy_it() {
+        let (directory, cluster) = (tempfile::tempdir().unwrap(), ClusterId::of_name("files"));
+        let archiving = Archiving { open: |_, _| Ok(Arc::new(FixedArchive { is_disk_full: true })), recent_rows: 1 };
+        let files = ProverDirectory::new(directory.path().to_owned(), cluster).with_archiving(Some(archiving));
+        let (archive, mut bytes) = (FixedArchive { is_disk_full: false }, Vec::new());
+        MemoryCopy::of(&Replay::genesis(cluster, 0, 1)).unwrap().write_with(&archive, &mut bytes).unwrap();
+        let copy = copy::read(bytes.as_slice(), &archive).unwrap();
+        files.save_replay(&copy.replay(cluster, 1, Arc::new(archive), 1).unwrap()).unwrap();
+
+        let restarted = files.newest_replay(0, 1).unwrap().unwrap();
+        assert!(restarted.archive().is_some());
+        files.save_replay(&restarted).unwrap();
+        assert!(files.newest_replay(0, 1).unwrap().is_some());
+    }
 
     #[test]
     fn a_copy_is_used_only_if_it_is_intact_and_of_this_ledger() {
@@ -240,7 +288,7 @@ mod tests {
         let files = ProverDirectory::new(directory.path().to_owned(), cluster);
         assert!(files.newest_replay(u64::MAX, 1).unwrap().is_none());
         let replay = Replay::genesis(cluster, 0, 1);
-        files.save_replay(&replay, &[]).unwrap();
+        files.save_replay(&replay).unwrap();
         let read = files.newest_replay(0, 2).unwrap().unwrap();
         assert_eq!((read.frontier(), read.log()), (replay.frontier(), replay.log()));
         let other = ProverDirectory::new(directory.path().to_owned(), ClusterId::of_name("other"));

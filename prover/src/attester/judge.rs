@@ -17,6 +17,7 @@ use checker::collect::{Collected, Testimony, TestimonyFault};
 use checker::frontier::Standing;
 use checker::signatures::{Screened, screen};
 use checker::{Chunk, Frontier, Replay, Verdict};
+use flaws::{Flaw, is_planted};
 use futures::executor::block_on;
 use ledger::batch::BatchRecord;
 use ledger::{Hash, Head, LogTime};
@@ -44,12 +45,15 @@ const COPY_TRANSACTIONS_MIN: u64 = 1_000_000;
 /// forgets for the first time: the first copy ends with batches that are not attested yet, and a prover that then has to
 /// start again after the last attestation needs an older copy.
 const COPIES_PER_HISTORY: u64 = 3;
+/// The limit of checkpoints after the last attested batch. None of them can be deleted, because an attestation may end at any batch.
+const CHECKPOINTS_AHEAD_MAX: usize = 8;
 
 /// A job for the thread.
 #[derive(Debug)]
 pub(crate) enum JudgeRequest {
     /// Moves the replay to batch `at_most` or an earlier one, or leaves it where it is if everything judged since `at_most` is
-    /// known. With `from_scratch`, what was judged since then does not count. Replies go to `reply_to` from now on.
+    /// known. With `from_scratch`, what was judged since then does not count, and a checkpoint that is closer to `at_most`
+    /// replaces the replay. Replies go to `reply_to` from now on.
     Restore { at_most: u64, from_scratch: bool, reply_to: mpsc::Sender<JudgeReply> },
     /// Processes batches of `bytes` bytes in total, in order. Those up to `attested` were attested before, and are only
     /// replayed.
@@ -67,6 +71,8 @@ pub(crate) enum JudgeReply {
         found: Vec<Frontier>,
         /// The batches judged after the batch `at_most`, up to `start`.
         since: Vec<Judged>,
+        /// Why the batch that ends at `start` cannot be attested yet. That batch is then missing from `since`.
+        held: Option<String>,
     },
     /// The replay could not be restored, or its archive failed.
     Failed(String),
@@ -81,6 +87,8 @@ pub(crate) enum BatchJudgement {
     Replayed(Result<Frontier, (Verdict, Box<BatchRecord>)>),
     /// It was judged.
     Judged(Box<Judged>),
+    /// It was judged, but cannot be attested yet, for this reason. The next restore tries again.
+    Held(String),
 }
 
 impl BatchJudgement {
@@ -88,6 +96,7 @@ impl BatchJudgement {
         match self {
             Self::Replayed(replayed) => replayed.is_ok(),
             Self::Judged(judged) => judged.refused.is_none(),
+            Self::Held(_) => true,
         }
     }
 }
@@ -128,7 +137,7 @@ struct Judge {
     entropy: Arc<dyn Entropy>,
     /// Whether statistics include durations.
     timed: bool,
-    /// Whether the replay could not pass a batch. Later jobs are then not processed until the next restore.
+    /// Whether the replay could not pass a batch, or a batch is held. Later jobs are then skipped until the next restore.
     refused: bool,
     /// The run judged after the last attestation that the thread knows of. A new session need not have it judged again.
     unattested: VecDeque<Judged>,
@@ -141,6 +150,10 @@ struct Judge {
     copied_moves: u64,
     /// The last attested batch that the thread knows of.
     attested: u64,
+    /// The checkpoints that the replay was loaded from or has written, in ascending order. Batch 0 stands for the empty ledger.
+    saved: Vec<u64>,
+    /// The bug that was injected into the thread that started this one.
+    flaw: Option<Flaw>,
 }
 
 /// Starts the thread. It ends once all senders of jobs are dropped, and then writes its files.
@@ -155,6 +168,7 @@ pub(crate) fn start(
     let (entropy, timed) = (Arc::clone(&dependencies.entropy), !dependencies.judged_at_once);
     let (ended, end) = std_mpsc::channel();
     let workers = Workers::start(options.workers)?;
+    let flaw = [Flaw::NeededCheckpointDeleted, Flaw::AttestedWithoutCheckpoint].into_iter().find(|it| is_planted(*it));
     let work = move |requests| {
         let mut judge = Judge {
             prover: Prover::new(settings),
@@ -172,6 +186,8 @@ pub(crate) fn start(
             copied_at: LogTime::ZERO,
             copied_moves: 0,
             attested: 0,
+            saved: Vec::new(),
+            flaw,
         };
         judge.work(requests);
         drop(ended);
@@ -282,8 +298,11 @@ impl Judge {
     fn restore(&mut self, at_most: u64, from_scratch: bool) -> JudgeReply {
         self.forget_attested(at_most);
         let known = !from_scratch && self.unattested.front().is_some_and(|first| first.before.batch == at_most);
+        // if the directory cannot be read, `read_copies` reports that
+        let earliest = if from_scratch { self.files.checkpoint_up_to(at_most).unwrap_or(u64::MAX) } else { 0 };
         let is_usable = |replay: &Replay| {
-            replay.frontier().standing == Standing::BetweenBatches && (known || replay.frontier().batch <= at_most)
+            let Frontier { standing, batch, .. } = *replay.frontier();
+            standing == Standing::BetweenBatches && (known || (earliest..=at_most).contains(&batch))
         };
         let mut found = Vec::new();
         if !self.replay.as_ref().is_some_and(is_usable) {
@@ -294,13 +313,19 @@ impl Judge {
             };
         }
         self.checkpoint_before_gap();
+        let mut since: Vec<Judged> = self.unattested.iter().cloned().collect();
+        let mut held = None;
+        if !since.is_empty() {
+            self.attested = at_most;
+            held = self.ensure_resumable().err();
+        }
+        if held.is_some() {
+            self.refused = true;
+            since.pop();
+        }
         self.replay.as_ref().map_or_else(
             || JudgeReply::Failed("there is no replay".to_owned()),
-            |it| JudgeReply::Restored {
-                start: *it.frontier(),
-                found,
-                since: self.unattested.iter().cloned().collect(),
-            },
+            |it| JudgeReply::Restored { start: *it.frontier(), found, since, held },
         )
     }
 
@@ -318,6 +343,7 @@ impl Judge {
         let replay = copy.map_or_else(|| self.files.genesis(seed), Ok)?;
         self.copied_moves = replay.archive_moves();
         (self.copied_batch, self.copied_at) = (replay.frontier().batch, replay.frontier().log_time);
+        self.saved = vec![replay.frontier().batch];
         self.replay = Some(replay);
         Ok(found)
     }
@@ -328,7 +354,7 @@ impl Judge {
         }
         self.attested = attested;
         self.forget_attested(attested);
-        let mut followed = Vec::new();
+        let (mut followed, mut held) = (Vec::new(), None);
         for (record, screened) in screened.into_iter().flat_map(PendingWork::wait) {
             let (judgement, solving) = Stage::Apply.measure(|| {
                 if record.head.batch <= attested {
@@ -337,7 +363,10 @@ impl Judge {
                 let (judged, solving) = self.judge(Box::new(record), screened);
                 (BatchJudgement::Judged(Box::new(judged)), solving)
             });
-            self.refused = !judgement.advanced();
+            if judgement.advanced() {
+                held = self.ensure_resumable().err();
+            }
+            self.refused = !judgement.advanced() || held.is_some();
             followed.push((judgement, solving));
             if self.refused {
                 break;
@@ -352,6 +381,9 @@ impl Judge {
             if judged.refused.is_none() {
                 self.unattested.push_back(Judged::clone(judged));
             }
+        }
+        if let Some((why, (last, _))) = held.zip(followed.last_mut()) {
+            *last = BatchJudgement::Held(why);
         }
         followed.into_iter().map(|(judgement, _)| judgement).collect()
     }
@@ -479,21 +511,93 @@ impl Judge {
         }
     }
 
+    /// Writes a checkpoint if possible. After a failure, the next attempt is when one is due again or [`Self::ensure_resumable`]
+    /// requires it.
     fn checkpoint(&mut self) {
+        self.reset_checkpoint_schedule();
+        if self.may_checkpoint()
+            && let Err(fault) = self.save_checkpoint()
+        {
+            tracing::warn!(%fault, "the prover checkpoint cannot be saved; the next start resumes from the previous checkpoint");
+        }
+    }
+
+    fn reset_checkpoint_schedule(&mut self) {
         self.transactions_since_copy = 0;
-        // count the copy as done even if none is written: if it fails or comes too early, the next one is tried when due
-        // before the first attestation, write none: the ledger does not say yet where to continue, so the next start has to
-        // begin where this one did
         if let Some(frontier) = self.replay.as_ref().map(Replay::frontier) {
             (self.copied_batch, self.copied_at) = (frontier.batch, frontier.log_time);
         }
-        let replay =
-            self.replay.as_ref().filter(|replay| self.shared.has_attested() && replay.archive_fault().is_none());
-        let needed = [self.attested, self.shared.batch_before_gap().unwrap_or(self.attested)];
-        let saved = replay.map_or(Ok(()), |replay| self.files.save_replay(replay, &needed));
-        if let Err(fault) = saved {
-            tracing::warn!(%fault, "the prover checkpoint cannot be saved; the next start resumes from the previous checkpoint");
+    }
+
+    /// Before the key's first attestation, the ledger does not say where to continue, so the next start has to begin where this
+    /// one did.
+    fn may_checkpoint(&self) -> bool {
+        let is_intact =
+            |it: &Replay| it.frontier().standing == Standing::BetweenBatches && it.archive_fault().is_none();
+        self.replay.as_ref().is_some_and(is_intact)
+            && self.shared.has_attested()
+            && self.saved.iter().filter(|batch| **batch > self.attested).count() < CHECKPOINTS_AHEAD_MAX
+    }
+
+    /// Makes sure that the prover can resume from its disk once the replay's last batch is attested. The ledger then prunes the
+    /// evidence before that batch's beginning of history. Returns the reason if the batch must not be attested yet.
+    fn ensure_resumable(&mut self) -> Result<(), String> {
+        let Some(replay) = &self.replay else { return Ok(()) };
+        let (batch, newest) = (replay.frontier().batch, self.saved.last().copied().unwrap_or(0));
+        if batch <= self.attested
+            || replay.first_kept_batch() <= newest + 1
+            || self.has_flaw(Flaw::AttestedWithoutCheckpoint)
+        {
+            return Ok(());
         }
+        // a successor's first batch can need a checkpoint, and has no earlier attestation to wait for
+        if batch > self.attested + 1 && !self.may_checkpoint() {
+            return Err(format!("the checkpoint at batch {batch} has to wait until the earlier batches are attested"));
+        }
+        self.reset_checkpoint_schedule();
+        Stage::Snapshot.measure(|| self.save_checkpoint()).map_err(|fault| {
+            tracing::error!(
+                %fault,
+                batch,
+                "attestations are paused, because the prover checkpoint cannot be saved. Check the prover's disk and its free space"
+            );
+            format!("the checkpoint at batch {batch} cannot be saved: {fault}")
+        })
+    }
+
+    fn save_checkpoint(&mut self) -> io::Result<()> {
+        let replay = self.replay.as_ref().filter(|replay| replay.archive_fault().is_none());
+        let replay = replay.ok_or_else(|| io::Error::other("the replay's archive has failed"))?;
+        let batch = replay.frontier().batch;
+        if self.saved.last() == Some(&batch) && self.files.copy_path(batch).exists() {
+            return Ok(());
+        }
+        let resume_from = self.saved.iter().copied().rfind(|saved| *saved <= self.attested).unwrap_or(0);
+        // a full disk may need the space first
+        self.remove_checkpoints(batch, resume_from);
+        self.files.save_replay(replay)?;
+        self.saved.retain(|saved| (resume_from..batch).contains(saved));
+        self.saved.push(batch);
+        self.remove_checkpoints(batch, resume_from);
+        Ok(())
+    }
+
+    /// Deletes checkpoints that no restart can need. Those after `resume_from` stay, because the ledger may already contain an
+    /// attestation that this thread does not know of.
+    fn remove_checkpoints(&self, up_to: u64, resume_from: u64) {
+        let last_needed = if self.has_flaw(Flaw::NeededCheckpointDeleted) { resume_from } else { up_to };
+        let before_gap = self.shared.batch_before_gap().map(|batch| self.files.checkpoint_up_to(batch)).transpose();
+        let removed = before_gap.and_then(|before_gap| {
+            let is_needed = |batch| (resume_from..=last_needed).contains(&batch) || Some(batch) == before_gap;
+            self.files.remove_checkpoints(up_to, is_needed)
+        });
+        if let Err(fault) = removed {
+            tracing::warn!(%fault, "old prover checkpoints cannot be deleted. Check the prover's disk");
+        }
+    }
+
+    fn has_flaw(&self, flaw: Flaw) -> bool {
+        flaws::COMPILED && self.flaw == Some(flaw)
     }
 
     fn publish_metrics(&self) {

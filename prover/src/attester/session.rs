@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use checker::{Attestation, Frontier, Verdict};
 use client::{Client, LedgerMismatch};
+use flaws::{Flaw, is_planted};
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{self, BoxStream, StreamExt};
 use ledger::Hash;
@@ -54,6 +55,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 enum SessionEnd {
     /// A new session has to start, and ask the ledger where to continue.
     Retry(String),
+    /// A node has pruned a batch that the session needs.
+    Pruned(Problem),
     /// Nothing can be done until something outside the prover changes.
     Stuck(String),
     /// The prover was told to stop, and everything proved is attested.
@@ -62,14 +65,11 @@ enum SessionEnd {
 
 impl From<Problem> for SessionEnd {
     fn from(problem: Problem) -> Self {
-        if problem.kind != ProblemKind::PositionUnavailable {
-            return Self::Retry(problem.to_string());
+        if problem.kind == ProblemKind::PositionUnavailable {
+            Self::Pruned(problem)
+        } else {
+            Self::Retry(problem.to_string())
         }
-        Self::Stuck(format!(
-            "{problem}. A prover that starts after history was pruned needs a prover checkpoint. Download one \
-             from another prover of this ledger (GET /v1/replay-copy at its HTTP address), and restart with \
-             --replay-copy FILE"
-        ))
     }
 }
 
@@ -102,6 +102,10 @@ struct LedgerFollower {
     first_start_batch: Option<u64>,
     /// The frontiers of copies from disk whose batches no node has confirmed yet.
     unconfirmed: Vec<Frontier>,
+    /// The last attested batch at the time when a session last found a batch pruned.
+    attested_when_pruned: Option<u64>,
+    /// Whether the next session has to start from the best checkpoint, instead of the replay in memory.
+    must_reload: bool,
 }
 
 /// Follows the ledger until told to stop.
@@ -130,6 +134,8 @@ pub(crate) async fn follow(
         shared,
         first_start_batch,
         unconfirmed,
+        attested_when_pruned: None,
+        must_reload: false,
     };
     let stop_signal = stopped.clone();
     let stop_timeout = async {
@@ -159,6 +165,8 @@ struct RestoredJudge {
     start: Frontier,
     /// The run that has been judged already, but may not be attested.
     since: Vec<Judged>,
+    /// Why the batch after that run cannot be attested yet.
+    held: Option<String>,
     /// Receives the judge's answers.
     replies: mpsc::Receiver<JudgeReply>,
 }
@@ -189,7 +197,7 @@ struct Session {
 
 impl LedgerFollower {
     async fn run(&mut self, mut stopped: watch::Receiver<bool>) {
-        loop {
+        let why = loop {
             let next_due = Instant::now() + PAUSE;
             let begun = tokio::select! {
                 begun = self.begin() => begun,
@@ -199,23 +207,37 @@ impl LedgerFollower {
                 Ok(session) => self.run_session(session, &mut stopped).await,
                 Err(end) => end,
             };
-            match end {
+            let why = match end {
                 SessionEnd::Stopped => return,
-                SessionEnd::Retry(why) => {
-                    tracing::info!(why, "following the ledger was interrupted: retrying");
-                    self.switch_node();
-                    tokio::select! {
-                        () = sleep_until(next_due) => {}
-                        () = stop_requested(&mut stopped) => return,
-                    }
+                SessionEnd::Retry(why) => why,
+                SessionEnd::Pruned(problem) if self.prepare_reload() => problem.to_string(),
+                SessionEnd::Pruned(problem) => {
+                    break format!(
+                        "{problem}. A prover that starts after history was pruned needs a prover checkpoint. Download one \
+                         from another prover of this ledger (GET /v1/replay-copy at its HTTP address), and restart with \
+                         --replay-copy FILE"
+                    );
                 }
-                SessionEnd::Stuck(why) => {
-                    tracing::error!(why, "the prover is stuck");
-                    self.shared.update(|metrics| metrics.stuck = Some(why));
-                    return stop_requested(&mut stopped).await;
-                }
+                SessionEnd::Stuck(why) => break why,
+            };
+            tracing::info!(why, "following the ledger was interrupted: retrying");
+            self.switch_node();
+            tokio::select! {
+                () = sleep_until(next_due) => {}
+                () = stop_requested(&mut stopped) => return,
             }
-        }
+        };
+        tracing::error!(why, "the prover is stuck");
+        self.shared.update(|metrics| metrics.stuck = Some(why));
+        stop_requested(&mut stopped).await;
+    }
+
+    /// Prepares another attempt after a batch was found pruned, unless one has already failed after the same attestation. An
+    /// attestation from before a restart can commit late, and the prover then has to resume from a later checkpoint.
+    fn prepare_reload(&mut self) -> bool {
+        let attested = self.shared.metrics().attested_batch;
+        self.must_reload = self.attested_when_pruned.replace(attested) != Some(attested);
+        self.must_reload && !is_planted(Flaw::LateAttestationIgnored)
     }
 
     async fn begin(&mut self) -> Result<Session, SessionEnd> {
@@ -226,7 +248,8 @@ impl LedgerFollower {
             .cloned()
             .ok_or_else(|| SessionEnd::Stuck("no node is configured".to_owned()))?;
         let at_most = chain.rewind_to.or(chain.last_batch).or(self.first_start_batch).unwrap_or(u64::MAX);
-        let mut restored = self.restore(at_most, chain.rewind_to.is_some()).await?;
+        let from_scratch = std::mem::take(&mut self.must_reload) || chain.rewind_to.is_some();
+        let mut restored = self.restore(at_most, from_scratch).await?;
         if let Some(first) = restored.since.first() {
             // verdicts are only as good as the node that sent the evidence, so check that this node has the same batch
             let own = chain.after.is_none_or(|after| after == first.before);
@@ -250,7 +273,7 @@ impl LedgerFollower {
                 }
             }
         }
-        let RestoredJudge { start, since, replies } = restored;
+        let RestoredJudge { start, since, held, replies } = restored;
         self.confirm_copies().await?;
         // everything that was judged since then and is not in the ledger still has to be attested
         let first_start_batch = *self.first_start_batch.get_or_insert(start.batch);
@@ -284,7 +307,15 @@ impl LedgerFollower {
             }
             self.handle_judged(judged, &mut session).await?;
         }
-        Ok(session)
+        match held {
+            Some(why) => Err(self.end_before_held_batch(&mut session, why).await),
+            None => Ok(session),
+        }
+    }
+
+    /// Attests the batches before a held one. The next session tells the judge about that, and the judge tries again.
+    async fn end_before_held_batch(&self, session: &mut Session, why: String) -> SessionEnd {
+        self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(why))
     }
 
     /// Moves the judge to where it has to continue.
@@ -292,9 +323,9 @@ impl LedgerFollower {
         let (sender, mut replies) = mpsc::channel(REPLIES_MAX);
         self.send_job(JudgeRequest::Restore { at_most, from_scratch, reply_to: sender }).await?;
         match replies.recv().await {
-            Some(JudgeReply::Restored { start, found, since }) => {
+            Some(JudgeReply::Restored { start, found, since, held }) => {
                 self.unconfirmed.extend(found);
-                Ok(RestoredJudge { start, since, replies })
+                Ok(RestoredJudge { start, since, held, replies })
             }
             Some(JudgeReply::Failed(why)) => Err(SessionEnd::Stuck(why)),
             Some(JudgeReply::Followed { .. }) | None => Err(judge_gone()),
@@ -435,6 +466,7 @@ impl LedgerFollower {
             match followed {
                 BatchJudgement::Replayed(replayed) => self.handle_replayed(replayed, session).await?,
                 BatchJudgement::Judged(judged) => self.handle_judged(*judged, session).await?,
+                BatchJudgement::Held(why) => return Err(self.end_before_held_batch(session, why).await),
             }
         }
         Ok(())

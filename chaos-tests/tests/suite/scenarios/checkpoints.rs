@@ -1,0 +1,306 @@
+//! An attestation lets the ledger prune, so a prover must be able to resume after every attestation that it has sent.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use chaos_tests::sim::access::SimNodeApi;
+use chaos_tests::sim::clock::NodeClock;
+use checker::Attestation;
+use client::{BatchStream, EvidenceStream, LedgerApi, Problem, ProblemKind, UpdateStream};
+use futures::future::{BoxFuture, FutureExt};
+use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use ledger::signature::SigningKey;
+use proto::wire;
+use prover::attester::{Attester, AttesterDependencies, AttesterOptions};
+use seams::{Address, TaskGroup};
+use tempfile::TempDir;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{SECOND, Scenario, TICK, Verdict, require, scenarios, within};
+
+scenarios! {
+    a_prover_that_ran_ahead_of_its_attestations_resumes, NeededCheckpointDeleted => "PositionUnavailable";
+    a_prover_resumes_if_its_attestation_commits_during_the_restart, LateAttestationIgnored => "PositionUnavailable";
+    a_prover_that_could_not_write_checkpoints_resumes, AttestedWithoutCheckpoint => "PositionUnavailable";
+    a_prover_continues_without_a_restart_once_its_disk_recovers;
+    a_new_prover_attests_only_what_it_can_resume_after, AttestedWithoutCheckpoint => "without a checkpoint";
+    delayed_attestations_do_not_fill_the_disk_with_checkpoints;
+}
+
+/// The number of batches in a retention period.
+const PERIOD: u64 = KEEP_HISTORY_MS_MIN / 1_000;
+
+/// Delays that a test puts between a prover and all nodes.
+#[derive(Debug, Default)]
+struct Delays {
+    /// While set, attestations end up here instead of reaching a node, and their calls fail.
+    attestations: Mutex<Option<Vec<Bytes>>>,
+    /// While set, requests for evidence wait.
+    evidence: watch::Sender<bool>,
+}
+
+#[derive(Debug)]
+struct DelayedNode {
+    node: SimNodeApi,
+    delays: Arc<Delays>,
+}
+
+macro_rules! forward {
+    ($($name:ident($request:ident) -> $response:ty;)+) => {
+        $(fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
+            self.node.$name(request)
+        })+
+    };
+}
+
+impl LedgerApi for DelayedNode {
+    forward! {
+        submit(SubmitRequest) -> wire::SubmitResponse;
+        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
+        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
+        get_head(GetHeadRequest) -> wire::GetHeadResponse;
+        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
+        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
+        watch_updates(WatchUpdatesRequest) -> UpdateStream;
+        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
+        get_attestation(GetAttestationRequest) -> wire::GetAttestationResponse;
+        list_attestations(ListAttestationsRequest) -> wire::ListAttestationsResponse;
+        get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
+    }
+
+    fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
+        self.node.submit_batches()
+    }
+
+    fn watch_evidence(
+        &self,
+        request: wire::WatchEvidenceRequest,
+    ) -> BoxFuture<'static, Result<EvidenceStream, Problem>> {
+        let (node, mut is_delayed) = (self.node.clone(), self.delays.evidence.subscribe());
+        async move {
+            is_delayed.wait_for(|is_delayed| !is_delayed).await.map(drop).unwrap();
+            node.watch_evidence(request).await
+        }
+        .boxed()
+    }
+
+    fn submit_attestation(
+        &self,
+        request: wire::SubmitAttestationRequest,
+    ) -> BoxFuture<'static, Result<wire::SubmitAttestationResponse, Problem>> {
+        match &mut *self.delays.attestations.lock().unwrap() {
+            Some(delayed) => delayed.push(request.attestation),
+            None => return self.node.submit_attestation(request),
+        }
+        sleep(SECOND / 2).map(|()| Err(Problem::new(ProblemKind::BadRequest, "delayed by the test"))).boxed()
+    }
+}
+
+/// A ledger with the shortest retention period, and its only prover.
+struct ProvedLedger {
+    scenario: Scenario,
+    delays: Arc<Delays>,
+    prover: Option<(TaskGroup, Attester)>,
+    directory: TempDir,
+}
+
+fn key() -> SigningKey {
+    SigningKey::from_seed([7; 32])
+}
+
+impl ProvedLedger {
+    /// The prover has not run yet.
+    async fn new(seed: u64) -> Self {
+        let scenario = Scenario::begin(seed, |_| {}).await;
+        let ledger = Self { scenario, delays: Arc::default(), prover: None, directory: tempfile::tempdir().unwrap() };
+        ledger.configure(ConfigurationChange::AddProvers(vec![key().party()])).await;
+        ledger
+    }
+
+    /// The prover is running, and pruning follows its attestations.
+    async fn pruning(seed: u64) -> Result<Self, String> {
+        let mut ledger = Self::new(seed).await;
+        ledger.start().await;
+        ledger.add_batches(PERIOD + 5).await;
+        ledger.catches_up().await?;
+        Ok(ledger)
+    }
+
+    fn state(&self) -> Arc<state::LedgerState> {
+        Arc::clone(self.scenario.replica(1).state())
+    }
+
+    fn attester(&self) -> &Attester {
+        &self.prover.as_ref().unwrap().1
+    }
+
+    async fn configure(&self, change: ConfigurationChange) {
+        self.scenario.on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await).await.unwrap();
+    }
+
+    /// Adds one batch per second.
+    async fn add_batches(&self, count: u64) {
+        for _ in 0..count {
+            let keep_ms = KEEP_HISTORY_MS_MIN + self.state().head().batch;
+            self.configure(ConfigurationChange::KeepHistory(Some(keep_ms))).await;
+            sleep(SECOND).await;
+        }
+    }
+
+    async fn start(&mut self) {
+        let Scenario { parts, cluster, .. } = &self.scenario;
+        let node = |id| -> (String, Arc<dyn LedgerApi>) {
+            let node = SimNodeApi::new(&parts.network, cluster, &Address::new("prover:7600"), id);
+            (format!("node-{id}"), Arc::new(DelayedNode { node, delays: Arc::clone(&self.delays) }))
+        };
+        let dependencies = AttesterDependencies {
+            nodes: cluster.nodes().into_iter().map(node).collect(),
+            clock: Arc::new(NodeClock::exact(&parts.world)),
+            entropy: Arc::new(parts.world.branch()),
+            judged_at_once: true,
+        };
+        let options = AttesterOptions::new(cluster.identity().cluster, key(), self.directory.path().to_owned());
+        let group = TaskGroup::new();
+        let attester = group.spawn(async move { Attester::start(options, dependencies) }).await.unwrap().unwrap();
+        self.prover = Some((group, attester));
+    }
+
+    async fn crash(&mut self) {
+        let (group, _attester) = self.prover.take().unwrap();
+        group.abort_all();
+        sleep(TICK).await;
+    }
+
+    fn delay_attestations(&self, is_delayed: bool) {
+        *self.delays.attestations.lock().unwrap() = is_delayed.then(Vec::new);
+    }
+
+    fn last_delayed_attestation(&self) -> Vec<u8> {
+        self.delays.attestations.lock().unwrap().as_ref().unwrap().last().unwrap().to_vec()
+    }
+
+    /// Crashes the prover while an attestation of more than one period is in flight, after it has judged another period.
+    async fn crash_ahead_of_attestation(&mut self) -> Vec<u8> {
+        self.delay_attestations(true);
+        self.add_batches(PERIOD + 5).await;
+        let attestation = self.last_delayed_attestation();
+        self.add_batches(PERIOD).await;
+        self.crash().await;
+        self.delay_attestations(false);
+        attestation
+    }
+
+    /// Commits an attestation that lets the ledger prune everything that was attested before.
+    async fn commit(&self, attestation: Vec<u8>) -> Verdict {
+        let attested = self.state().proof_status().attested_batch;
+        self.scenario.on(1, async move |it| it.attest(attestation, Instant::now() + SECOND * 10).await).await.unwrap();
+        sleep(SECOND).await;
+        require(
+            self.state().earliest_evidence_batch() > attested + 1,
+            "the attestation releases too little evidence",
+        )
+    }
+
+    /// Makes the next checkpoints fail, by occupying the names of their temporary files. Returns the obstacles.
+    fn break_disk(&self) -> Vec<PathBuf> {
+        let path = |batch: u64| self.directory.path().join(format!("replay-{batch:020}.copy.partial"));
+        let obstacles: Vec<_> = (1..=self.state().head().batch + 4 * PERIOD).map(path).collect();
+        obstacles.iter().for_each(|path| fs::create_dir(path).unwrap());
+        obstacles
+    }
+
+    fn checkpoints(&self) -> usize {
+        let paths = fs::read_dir(self.directory.path()).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|it| it == "copy")).count()
+    }
+
+    /// Waits until every batch is attested and pruning has followed.
+    async fn catches_up(&self) -> Verdict {
+        let (state, stuck) = (self.state(), || self.attester().metrics().stuck);
+        let has_ended = || state.proof_status().attested_batch == state.head().batch || stuck().is_some();
+        self.scenario.eventually("the prover does not catch up", has_ended).await?;
+        stuck().map_or(Ok(()), Err)?;
+        require(state.earliest_evidence_batch() > 1, "nothing is pruned")
+    }
+}
+
+async fn a_prover_that_ran_ahead_of_its_attestations_resumes(seed: u64) -> Verdict {
+    let mut ledger = ProvedLedger::pruning(seed).await?;
+    let attestation = ledger.crash_ahead_of_attestation().await;
+    ledger.commit(attestation).await?;
+    ledger.start().await;
+    ledger.catches_up().await
+}
+
+async fn a_prover_resumes_if_its_attestation_commits_during_the_restart(seed: u64) -> Verdict {
+    let mut ledger = ProvedLedger::pruning(seed).await?;
+    let attestation = ledger.crash_ahead_of_attestation().await;
+    ledger.delays.evidence.send_replace(true);
+    ledger.start().await;
+    require(within(SECOND, || ledger.attester().metrics().configured).await, "the prover reads no status")?;
+    ledger.commit(attestation).await?;
+    ledger.delays.evidence.send_replace(false);
+    ledger.catches_up().await
+}
+
+async fn a_prover_that_could_not_write_checkpoints_resumes(seed: u64) -> Verdict {
+    let mut ledger = ProvedLedger::pruning(seed).await?;
+    let obstacles = ledger.break_disk();
+    ledger.add_batches(2 * PERIOD).await;
+    ledger.crash().await;
+    obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
+    ledger.add_batches(1).await;
+    ledger.start().await;
+    ledger.catches_up().await
+}
+
+async fn a_prover_continues_without_a_restart_once_its_disk_recovers(seed: u64) -> Verdict {
+    let ledger = ProvedLedger::pruning(seed).await?;
+    let obstacles = ledger.break_disk();
+    ledger.add_batches(3 * PERIOD).await;
+    require(ledger.state().held_back_batches() > 0, "pruning does not wait for the disk")?;
+    obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
+    ledger.catches_up().await
+}
+
+/// A key writes no checkpoint before its first attestation, because a restart would skip the batches before that checkpoint.
+async fn a_new_prover_attests_only_what_it_can_resume_after(seed: u64) -> Verdict {
+    let mut ledger = ProvedLedger::new(seed).await;
+    ledger.delay_attestations(true);
+    ledger.start().await;
+    let mut last_unpruned = 0;
+    for _ in 0..2 * PERIOD {
+        ledger.add_batches(1).await;
+        if ledger.state().earliest_batch() == 1 {
+            last_unpruned = ledger.state().head().batch;
+        }
+    }
+    let attestation: Attestation = borsh::from_slice(&ledger.last_delayed_attestation()).unwrap();
+    require(ledger.checkpoints() == 0, "a checkpoint precedes the first attestation")?;
+    require(
+        attestation.findings.statement.last_batch == last_unpruned,
+        "pruning is allowed without a checkpoint",
+    )?;
+    ledger.delay_attestations(false);
+    // the ledger retains a new key's starting point for one more period
+    ledger.add_batches(2 * PERIOD).await;
+    ledger.catches_up().await?;
+    ledger.crash().await;
+    ledger.add_batches(1).await;
+    ledger.start().await;
+    ledger.catches_up().await
+}
+
+async fn delayed_attestations_do_not_fill_the_disk_with_checkpoints(seed: u64) -> Verdict {
+    let ledger = ProvedLedger::pruning(seed).await?;
+    ledger.delay_attestations(true);
+    ledger.add_batches(6 * PERIOD).await;
+    require(ledger.checkpoints() == 9, &format!("there are {} checkpoints", ledger.checkpoints()))?;
+    ledger.delay_attestations(false);
+    ledger.catches_up().await?;
+    ledger.add_batches(PERIOD).await;
+    require(ledger.checkpoints() == 2, &format!("{} checkpoints remain", ledger.checkpoints()))
+}
