@@ -29,7 +29,7 @@ use ledger::{Head, Rejection, Sequence};
 use proto::convert::Decision;
 use seams::stages::Stage;
 use seams::traces::Span;
-use seams::{Compute, Transport};
+use seams::{Compute, OpaqueArc, Transport};
 use sequencer::Sequencer;
 use state::LedgerState;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -218,7 +218,7 @@ pub struct GatewayDependencies {
 
 /// One node's gateway. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Gateway(Arc<GatewayInner>);
+pub struct Gateway(OpaqueArc<GatewayInner>);
 
 #[derive(Debug)]
 struct GatewayInner {
@@ -279,7 +279,7 @@ impl Gateway {
         let (bulk, bulk_arrivals) = mpsc::unbounded_channel();
         let in_flight = [Arc::<InFlight>::default(), Arc::<InFlight>::default()];
         let lanes_in_flight = in_flight.clone();
-        let gateway = Self(Arc::new(GatewayInner {
+        let gateway = Self(OpaqueArc::new(GatewayInner {
             options,
             dependencies,
             waiting,

@@ -14,7 +14,7 @@ use ledger::change::DecodedChange;
 use ledger::entry::ConfigurationChange;
 use ledger::signature::SigningKey;
 use ledger::{Head, SignedHead};
-use seams::{Address, Compute, TaskGroup, compiled_once, offload};
+use seams::{Address, Compute, OpaqueArc, TaskGroup, compiled_once, offload};
 use sequencer::{EntryId, MemberFault, NodeId, Sequencer};
 use state::{HoldUpdate, LedgerState, StateFault};
 use storage::{LogEngine, LogMetrics, SnapshotSource, Table};
@@ -50,7 +50,7 @@ pub struct DiskUsage {
 
 /// A running replica. Clones share it. It ends with the task group in which it started.
 #[derive(Clone)]
-pub struct Replica(Arc<ReplicaInner>);
+pub struct Replica(OpaqueArc<ReplicaInner>);
 
 struct ReplicaInner {
     dependencies: GatewayDependencies,

@@ -13,7 +13,8 @@ use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, InitializeError
 use openraft_rt::deterministic_rng::DeterministicRng;
 use seams::meters::Distribution;
 use seams::{
-    Address, BoxFuture, CallError, Compute, Duplex, Entropy, Method, Service, Transport, compiled_once, next_u64,
+    Address, BoxFuture, CallError, Compute, Duplex, Entropy, Method, OpaqueArc, Service, Transport, compiled_once,
+    next_u64,
 };
 use storage::LogEngine;
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -71,7 +72,7 @@ pub struct SequencerMetrics {
 /// A node of the order. Clones refer to the same node. It runs until [`Sequencer::shutdown`], until the task group in
 /// which it was started ends, or until a fault stops it ([`Sequencer::fatal`]).
 #[derive(Clone)]
-pub struct Sequencer(Arc<SequencerInner>);
+pub struct Sequencer(OpaqueArc<SequencerInner>);
 
 struct SequencerInner {
     options: Arc<SequencerOptions>,
@@ -147,7 +148,7 @@ impl Sequencer {
             options: Arc::clone(&options),
         };
         drop(seams::tasks::spawn(compaction.run()));
-        Ok(Sequencer(Arc::new(SequencerInner {
+        Ok(Sequencer(OpaqueArc::new(SequencerInner {
             transport,
             receiver: Receiver::new(raft.clone(), state_machine.clone(), &options),
             raft,

@@ -5,6 +5,7 @@
 //! lock. The parts of a *parallel loop* only compute, and share one thread per core. If both used the threads of the cores,
 //! a job that waits for its loop could be made to run another job on the same stack while it holds locks.
 
+use std::any::Any;
 use std::fmt::{self, Debug};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -39,6 +40,14 @@ pub trait Compute: Send + Sync + Debug + 'static {
 /// # Panics
 /// When the job panics, with the same payload.
 pub async fn offload<T: Send + 'static>(compute: &dyn Compute, job: impl FnOnce() -> T + Send + 'static) -> T {
+    let result = offload_erased(compute, Box::new(move || Box::new(job()))).await;
+    *result.downcast().unwrap_or_else(|_| unreachable!("the job returns a value of this type"))
+}
+
+type AnyResult = Box<dyn Any + Send>;
+
+/// The body of [`offload`]. It is not generic, so the channel and the panic handling are not compiled for every job.
+async fn offload_erased(compute: &dyn Compute, job: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
     let (sender, receiver) = oneshot::channel();
     compute.execute(Box::new(move || {
         let result = catch_unwind(AssertUnwindSafe(job));

@@ -7,7 +7,7 @@ use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use ledger::{Hash, Limits};
 use seams::stages::Stage;
-use seams::{Clock, Compute, Entropy, TaskGroup, Transport, compiled_once};
+use seams::{Clock, Compute, Entropy, OpaqueArc, TaskGroup, Transport, compiled_once};
 use sequencer::{Machine, NodeId, Sequencer, SequencerDependencies, StartFault};
 use state::{FlushSize, StateFault};
 use storage::LogEngine;
@@ -200,7 +200,7 @@ impl Replica {
         let scrubber =
             Scrubber { options: scrub, integrity: integrity.clone(), log: supplied.log, kv, compute: supplied.compute };
         drop(tasks.spawn(scrubber.run()));
-        let replica = Self(Arc::new(ReplicaInner {
+        let replica = Self(OpaqueArc::new(ReplicaInner {
             dependencies,
             log,
             integrity,
