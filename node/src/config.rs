@@ -534,7 +534,8 @@ mod tests {
         for (until, expected) in
             [("", (true, false)), ("9999-01-01T00:00:00Z", (true, false)), ("2020-01-01T00:00:00Z", (false, true))]
         {
-            let config = NodeConfig::try_from(file(&format!("initialize = true\ninitialize-until = {until:?}"))).unwrap();
+            let config =
+                NodeConfig::try_from(file(&format!("initialize = true\ninitialize-until = {until:?}"))).unwrap();
             assert_eq!((config.initialize, config.has_initialize_expired), expected, "{until}");
         }
     }

@@ -102,9 +102,8 @@ impl Api {
 /// The active conditions of a process, and the expiry of its TLS certificate.
 #[must_use]
 pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -> wire::HealthDetails {
-    let conditions = report
-        .active()
-        .map(|it| wire::HealthCondition { name: it.name.to_owned(), message: it.message.to_owned() });
+    let conditions =
+        report.active().map(|it| wire::HealthCondition { name: it.name.to_owned(), message: it.message.to_owned() });
     let expires = identity.and_then(tls::Identity::expires);
     wire::HealthDetails {
         conditions: conditions.collect(),

@@ -453,3 +453,19 @@ async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
         in_time(node.stop()).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_backup_of_this_cluster_is_recorded_and_any_node_shows_it() {
+    let cluster = TestCluster::start(3).await;
+    let mut admin = cluster.admin_stub(2).await;
+    let incarnation = admin.get_status(wire::GetStatusRequest {}).await.unwrap().into_inner().incarnation;
+    let own = wire::BackupReport { incarnation, complete_until_ms: 1_000, ..Default::default() };
+    admin.report_backup(own).await.unwrap();
+    let other = wire::BackupReport { incarnation: vec![7; 16].into(), complete_until_ms: 2_000, ..Default::default() };
+    assert_eq!(kind(admin.report_backup(other).await.unwrap_err()), ProblemKind::BadRequest);
+
+    let collected = cluster.admin_stub(3).await.get_cluster_status(wire::GetStatusRequest {}).await.unwrap();
+    let statuses = collected.into_inner().members.into_iter().map(|member| member.status.unwrap());
+    let reported: Vec<_> = statuses.map(|it| (it.node, it.backup.map(|report| report.complete_until_ms))).collect();
+    assert_eq!(reported, [(1, None), (2, Some(1_000)), (3, None)]);
+}

@@ -203,7 +203,7 @@ fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
     assert_eq!(operator.init("--node-ids 1,4,3").issued, ["node-2"]);
     operator.init_at("", SystemTime::now() + 3 * DAY).unwrap();
     assert_eq!((node().id, node().initialize, node().rtt_max), (4, false, Some(Duration::from_millis(80))));
-    assert_eq!(node().members.to_string(), "1=a:7400,4=b:7400,3=c:7400");
+    assert_eq!(node().members.to_string(), "1=a:7400,3=c:7400,4=b:7400");
     assert!(operator.refusal("--node-ids 1,2,3").contains("never be reused"));
     assert_eq!(operator.init("--hosts a,b,c,d,e").directory.deployment.node_ids, [1, 4, 3, 5, 6]);
     assert!(operator.refusal("--hosts a,b,c").contains("does not remove"));
