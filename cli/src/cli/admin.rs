@@ -570,7 +570,10 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         AdminCommand::AddLearner { node, address, .. } => add_learner(endpoints, node, &address).await,
         AdminCommand::Promote(MemberArguments { node, .. }) => promote(endpoints, node).await,
         AdminCommand::Join { node, address, patience, .. } => {
-            let added = add_learner(endpoints, node, &address).await?;
+            // other problems, such as a wrong address, are reported at once
+            let is_electing = |problem: &Problem| problem.kind == ProblemKind::NoLeader;
+            let added =
+                with_retries(patience, is_electing, async || add_learner(endpoints, node, &address).await).await?;
             eprintln!("{}", added.message);
             with_retries(patience, may_catch_up, async || promote(endpoints, node).await).await
         }
