@@ -462,7 +462,8 @@ async fn only_a_backup_of_this_cluster_is_recorded_and_any_node_shows_it() {
     let own = wire::BackupReport { incarnation, complete_until_ms: 1_000, ..Default::default() };
     admin.report_backup(own).await.unwrap();
     let other = wire::BackupReport { incarnation: vec![7; 16].into(), complete_until_ms: 2_000, ..Default::default() };
-    assert_eq!(kind(admin.report_backup(other).await.unwrap_err()), ProblemKind::BadRequest);
+    let refused = admin.report_backup(other).await.unwrap_err();
+    assert_eq!(Problem::from(refused).kind, ProblemKind::BadRequest);
 
     let collected = cluster.admin_stub(3).await.get_cluster_status(wire::GetStatusRequest {}).await.unwrap();
     let statuses = collected.into_inner().members.into_iter().map(|member| member.status.unwrap());
