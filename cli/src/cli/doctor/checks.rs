@@ -33,7 +33,7 @@ pub(in crate::cli) enum Check {
     FaultTolerance,
     /// History has a retention period
     Retention,
-    /// No node reports any other health condition
+    /// No node reports any other health condition, and the newest protocol version is active
     Health,
 }
 
@@ -295,6 +295,12 @@ fn health(state: &ClusterState) -> Outcome {
             Ok(_) => {}
             Err(_) => outcome.add(format!("node {} could not be checked", member.node), "start or remove the node"),
         }
+    }
+    if let Some(newest) = state.inactive_protocol() {
+        outcome.add(
+            format!("the ledger uses protocol {}, but every node supports {newest}", state.governance.settings.protocol),
+            "run `seriatim admin raise-protocol`, with --prepare if the ledger has governors (docs/runbooks/upgrades.md)",
+        );
     }
     outcome
 }

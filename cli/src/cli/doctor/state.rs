@@ -42,6 +42,12 @@ impl ClusterState {
         Ok(Self { members, governance: convert::canonical("status", &answer.await?.status)? })
     }
 
+    /// The newest protocol version that every member supports, if it is not active yet.
+    pub(in crate::cli) fn inactive_protocol(&self) -> Option<u32> {
+        let supported = self.members.iter().map(|member| member.status.as_ref().map_or(0, |it| it.protocol_newest));
+        supported.min().filter(|newest| *newest > u32::from(self.governance.settings.protocol.number()))
+    }
+
     /// The statuses of the members that have responded.
     pub(in crate::cli) fn statuses(&self) -> impl Iterator<Item = &wire::NodeStatus> {
         self.members.iter().filter_map(|member| member.status.as_ref().ok())

@@ -73,7 +73,7 @@ fn on_the_backup(state: &mut ClusterState, change: impl Fn(&mut wire::BackupRepo
 #[test]
 fn each_weakness_fails_exactly_the_checks_that_cover_it() {
     type Weakness = fn(&mut ClusterState);
-    let table: [(Weakness, &str); 23] = [
+    let table: [(Weakness, &str); 25] = [
         (|_| {}, ""),
         (|it| on_every_node(it, |node| node.health_details = health(&[], None)), "tls"),
         (|it| it.governance.settings.governors = Quorum::default(), "stolen-key"),
@@ -97,6 +97,8 @@ fn each_weakness_fails_exactly_the_checks_that_cover_it() {
         (|it| on_one_node(it).health_details = health(&["proof_refuted"], Some(300)), "health"),
         (|it| on_one_node(it).health_details = health(&["added_by_a_later_release"], Some(300)), "health"),
         (|it| on_one_node(it).health_details = None, "health"),
+        (|it| on_every_node(it, |node| node.protocol_newest = 11), "health"),
+        (|it| on_one_node(it).protocol_newest = 11, ""),
         (|it| on_one_node(it).health = "no leader".to_owned(), "fault-tolerance"),
         (|it| it.members[2].status = Err("connection refused".to_owned()), "fault-tolerance health"),
         (|it| it.members[2].is_voter = false, "fault-tolerance"),

@@ -39,6 +39,7 @@ pub(super) async fn run(
         setup.check_governors(&state)?;
         Appointment::InEffect
     } else {
+        setup.raise_protocol(&state).await?;
         setup.configure(&state.governance.settings).await?;
         setup.harden().await?
     };
@@ -139,6 +140,16 @@ impl Setup<'_> {
             "the ledger is not private, and now needs its governors for that: prepare `seriatim admin make-private`"
         );
         Ok(())
+    }
+
+    /// A new cluster activates the newest protocol version itself, but gives up if its formation stalls.
+    async fn raise_protocol(&self, state: &ClusterState) -> anyhow::Result<()> {
+        // later, raising the version is a step of an upgrade, and the operator decides when to take it
+        if self.directory.deployment.is_formed || state.inactive_protocol().is_none() {
+            return Ok(());
+        }
+        let ask = |mut admin: AdminConnection| async move { admin.raise_protocol(wire::RaiseProtocolRequest {}).await };
+        self.report(self.endpoints.ask(ask).await)
     }
 
     /// Applies the settings that an operator can change alone until there are governors.

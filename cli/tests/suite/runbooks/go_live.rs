@@ -178,3 +178,16 @@ async fn declined_protections_are_reported_as_accepted() {
     // the second validator certificate is required even without governors
     assert_eq!(accepted, [("stolen-key", 1), ("backup", 1), ("attestation", 1)]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_formed_with_an_old_protocol_is_raised_before_it_is_hardened() {
+    let mut site = Site::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
+    site.stage.limit_protocol(Some("4"));
+    let old = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
+    site.wait_until_failing("retention").await;
+    drop(old);
+    site.stage.limit_protocol(None);
+    let _nodes = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
+    site.wait_until_failing("retention health").await;
+    succeeded(site.command("init", &["--finish"]).await);
+}
