@@ -7,6 +7,8 @@ const FILE: &str = "compose.env";
 
 pub(super) fn write(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
+    // a node that joins after a replacement or a restore must not accept the ledger's state from a single member
+    let joins_governed_ledger = deployment.initialize_until.is_none() && !deployment.governors.is_empty();
     let mut settings = settings([
         ("COMPOSE_PROJECT_NAME", Some(deployment.ledger.clone())),
         ("COMPOSE_PATH_SEPARATOR", Some(":".to_owned())),
@@ -15,6 +17,7 @@ pub(super) fn write(directory: &DeploymentDirectory) -> anyhow::Result<()> {
         ("SERIATIM_CLUSTER", Some(deployment.ledger.clone())),
         ("SERIATIM_INITIALIZE", Some(deployment.initialize_until.is_some().to_string())),
         ("SERIATIM_INITIALIZE_UNTIL", deployment.initialize_until.clone()),
+        ("SERIATIM_GOVERNED", joins_governed_ledger.then(|| "true".to_owned())),
         ("SERIATIM_BACKUP_REPOSITORY", deployment.repository()),
     ]);
     let ids = (1..).zip(&deployment.node_ids);
