@@ -45,7 +45,8 @@ long_tests() { ./test --long; }
 # After ./test, plain Cargo must find the same libraries without the scripts' variables, and so compile nothing.
 plain_cargo() {
     local command compiled
-    for command in build "test --tests --no-run"; do
+    # ./test compiles `prerequisites` only for build scripts.
+    for command in "build --workspace --exclude prerequisites" "test --tests --no-run"; do
         # shellcheck disable=SC2086 # several words
         compiled=$(cargo $command --locked --message-format json-render-diagnostics | sed -n '/"fresh":false/s/.*"package_id":"\([^"]*\)".*/\1/p')
         [ -z "$compiled" ] || stop "cargo $command does not reuse the build of ./test. It compiled: $compiled"
