@@ -43,6 +43,7 @@ jobs:
         shell: bash
         run: |
           . scripts/prepare.sh
+          # shellcheck disable=SC2119 # its arguments are optional
           install_what_tests_use
           "$cache_dir-actionlint/bin/actionlint" --version
           "$cache_dir-rclone/bin/rclone" version

@@ -51,7 +51,8 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Probl
         }
         (member.clone(), member_status(access, &member.address, member, asked).await)
     });
-    let (found, governance) = tokio::join!(join_all(others), governance_report(endpoints, asked));
+    let (mut found, governance) = tokio::join!(join_all(others), governance_report(endpoints, asked));
+    fill_in_unreachable(endpoints, &mut found).await;
     // a node outside any cluster knows no members
     let found = if found.is_empty() { vec![(lone_member(&first), Ok(first.clone()))] } else { found };
     let nodes: Vec<Value> = found.iter().map(|(member, status)| node_json(member, status)).collect();
@@ -59,6 +60,24 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Probl
     json["nodes"] = nodes.into();
     json["validators"] = first.validators.as_ref().map(json::validators).into();
     Ok(CommandOutput { text: status_text(&found, &first, &governance.text), json })
+}
+
+/// Members' addresses are often internal to a container network. A node can still get the statuses from there.
+async fn fill_in_unreachable(endpoints: &Endpoints, found: &mut [(wire::Member, Result<wire::NodeStatus, Problem>)]) {
+    let is_unreachable =
+        |status: &Result<_, Problem>| status.as_ref().is_err_and(|problem| problem.kind == ProblemKind::Unreachable);
+    if !found.iter().any(|(_, status)| is_unreachable(status)) {
+        return;
+    }
+    let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
+    // if this fails too, as on older releases, the members are shown as unreachable
+    let Ok(collected) = endpoints.ask(ask).await else { return };
+    for relayed in collected.members.into_iter().filter_map(|member| member.status) {
+        let entry = found.iter_mut().find(|(member, status)| member.node == relayed.node && is_unreachable(status));
+        if let Some((_, status)) = entry {
+            *status = Ok(relayed);
+        }
+    }
 }
 
 /// The status of a member of the cluster of `asked`. Refuses that of another node that answers at the address.
