@@ -98,10 +98,15 @@ impl Dialler {
         }
     }
 
-    /// Whether the latest connection used a cached IP address, which the name has turned out not to have any more.
+    /// Whether the latest connection used a cached IP address, which the name has turned out not to have any more. If the
+    /// lookup has failed, it is repeated in the background: the address may now belong to another server, which would keep the
+    /// connection open.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
-        self.latest().as_ref().is_some_and(|latest| latest.is_cached && !latest.name.has_address(latest.address))
+        self.latest().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
+            latest.name.retry_failed_lookup();
+            !latest.name.has_address(latest.address)
+        })
     }
 
     fn connect(self, uri: Uri) -> BoxFuture<'static, Result<TokioIo<Box<dyn Socket>>, ConnectFault>> {
@@ -128,7 +133,7 @@ impl Dialler {
 pub(crate) struct DialledAddress {
     name: Arc<HostName>,
     address: SocketAddr,
-    /// Whether the lookup was still pending.
+    /// Whether the lookup was still pending, or had failed.
     is_cached: bool,
 }
 
@@ -203,6 +208,7 @@ async fn race<T, F: Future<Output = Result<T, ConnectFault>>>(
                 match result {
                     Ok(connection) if name.has_address(address) => {
                         name.restore(address);
+                        let is_cached = is_cached || name.has_failed();
                         return Some((connection, DialledAddress { name: Arc::clone(&name), address, is_cached }));
                     }
                     // the name has moved during the attempt

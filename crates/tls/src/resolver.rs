@@ -25,6 +25,8 @@ const THREADS_MAX: usize = 128;
 const NAMES_MAX: usize = 1_024;
 /// A result is reused for this long, so that retries do not flood the name server.
 const REUSED_FOR: Duration = Duration::from_millis(100);
+/// The pause between lookups of a name whose last lookup has failed, while a connection uses one of its old addresses.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a lookup may take before the previous addresses are used (the Resolution Delay of RFC 8305).
 const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
 /// A lookup that takes this long is reported. It is the shortest timeout that `resolv.conf` allows.
@@ -207,6 +209,20 @@ impl HostName {
 
     pub(crate) fn is_pending(&self) -> bool {
         self.state.borrow().pending_since.is_some()
+    }
+
+    /// Whether the last lookup has failed, so that the known addresses may be out of date.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.state.borrow().latest.as_ref().is_some_and(|latest| latest.error.is_some())
+    }
+
+    /// Starts another lookup if the last one has failed and the pause is over.
+    pub(crate) fn retry_failed_lookup(self: &Arc<Self>) {
+        let is_due = |latest: &FinishedLookup| latest.error.is_some() && latest.age() >= RETRY_PAUSE;
+        let must_retry = self.state.borrow().latest.as_ref().is_some_and(is_due);
+        if must_retry {
+            self.start_lookup();
+        }
     }
 
     pub(crate) async fn wait_for_lookup(&self) {

@@ -148,3 +148,23 @@ async fn a_connection_to_a_cached_address_is_outdated_when_the_name_moves() {
     test.name.wait_for_lookup().await;
     assert!(dialler.is_outdated());
 }
+
+#[tokio::test]
+async fn a_connection_made_while_lookups_fail_is_outdated_once_the_name_returns_elsewhere() {
+    let test = TestName::cached("returns.test", &[OLD]).await;
+    // the name of a stopped container has no address
+    test.answer(&[]);
+    test.name.wait_for_lookup().await;
+    let address = format!("http://returns.test:{}", test.port);
+    let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
+    assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
+    // the first answer is for a lookup that the connection may have started
+    test.answer(&[]);
+    test.answer(&[NEW]);
+    let outdated = async {
+        while !dialler.is_outdated() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), outdated).await.expect("the lookup is repeated");
+}
