@@ -174,9 +174,9 @@ impl Checklist {
             [] if has_accepted => "\nThe cluster is ready for production, with the accepted findings.".to_owned(),
             [] => "\nThe cluster is ready for production.".to_owned(),
             names => format!(
-                "\nThe cluster is NOT ready for production. Fix the findings, or accept them with `seriatim doctor \
-                 --accept {}`.",
-                names.join(",")
+                "\nThe cluster is NOT ready for production. Fix the findings of: {}.\n\
+                 To take a risk deliberately, add `--accept CHECK` to `seriatim doctor`.",
+                names.join(", ")
             ),
         });
         lines.join("\n")

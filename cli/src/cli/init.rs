@@ -92,14 +92,16 @@ struct Written {
     is_new: bool,
     /// The names of the certificates that were issued.
     issued: Vec<String>,
+    warnings: Vec<&'static str>,
 }
 
 fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::Result<Written> {
     let earlier = Deployment::read(path)?;
     let is_new = earlier.is_none();
-    let deployment = options.apply(earlier, now)?;
+    let deployment = options.apply(earlier.clone(), now)?;
     let storage = options.backup_env.as_deref().map(storage::read).transpose()?;
     let directory = DeploymentDirectory::create(path, deployment, is_new)?;
+    settings_file::check_ledger_name(&directory)?;
     secrets::ensure_keys(&directory, is_new)?;
     let issued = secrets::ensure_certificates(&directory, is_new, now)?;
     let storage = storage::save(&directory, storage)?;
@@ -111,7 +113,21 @@ fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::R
         Platform::Helm => helm::write(&directory, &storage)?,
         Platform::Package => package::write(&directory, &storage)?,
     }
-    Ok(Written { directory, is_new, issued })
+    let mut warnings = directory.deployment.warnings();
+    if earlier.is_some_and(|earlier| earlier.is_formed && earlier.has_other_ledger_settings(&directory.deployment)) {
+        warnings.push(
+            "the running ledger has not changed. Until it has governors, --finish applies its settings. Afterwards, the \
+             governors must sign each change (docs/runbooks/governors.md)",
+        );
+    }
+    let is_s3 = directory.deployment.backups.as_ref().is_some_and(|location| location.starts_with("s3://"));
+    if is_s3 && !["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].iter().all(|name| storage.contains_key(*name)) {
+        warnings.push(
+            "--backup-env does not set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, so the backup process needs the \
+             cloud identity of its host or pod",
+        );
+    }
+    Ok(Written { directory, is_new, issued, warnings })
 }
 
 impl Written {
@@ -136,24 +152,26 @@ impl Written {
             "created": self.is_new,
             "issued_certificates": self.issued,
             "take_offline": self.directory.offline_files(),
-            "warnings": self.directory.deployment.warnings(),
+            "warnings": self.warnings,
             "next": self.next_commands(),
         })
     }
 
     fn text(&self) -> String {
-        let Self { directory, is_new, issued } = self;
+        let Self { directory, is_new, issued, warnings } = self;
         let deployment = &directory.deployment;
         let verb = if *is_new { "Created" } else { "Updated" };
-        let mut text = format!("{verb} the ledger {} in {}\n", deployment.ledger, directory.path("").display());
+        let mut text =
+            format!("{verb} the files of the ledger {} in {}\n", deployment.ledger, directory.path("").display());
         for (name, value) in deployment.summary() {
             text.push_str(&format!("\n  {name:<24}{value}"));
         }
         if !is_new && !issued.is_empty() {
             text.push_str(&format!("\n\nIssued new TLS certificates for {}.", issued.join(", ")));
         }
-        text.extend(deployment.warnings().iter().map(|warning| format!("\n\nWARNING: {warning}")));
+        text.extend(warnings.iter().map(|warning| format!("\n\nWARNING: {warning}")));
         text.extend(directory.offline_reminder().map(|reminder| format!("\n\n{reminder}")));
-        text + "\n\nNext, from the repository root:\n  " + &self.next_commands().join("\n  ")
+        let place = if deployment.platform == Platform::Compose { "deploy/compose" } else { "the repository root" };
+        format!("{text}\n\nNext, in {place}:\n  {}", self.next_commands().join("\n  "))
     }
 }

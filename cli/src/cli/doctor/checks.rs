@@ -193,7 +193,8 @@ fn is_running(report: &wire::BackupReport) -> bool {
 }
 
 fn backup(evidence: &Evidence<'_>) -> Outcome {
-    const START: &str = "start `seriatim backups run` or read its log (docs/runbooks/backup-and-restore.md)";
+    const START: &str =
+        "start the backup container, pod or unit, or read its log (docs/runbooks/backup-and-restore.md)";
     let report = backup_report(evidence.state);
     let mut outcome = Outcome::new(match report.filter(|report| report.complete_until_ms > 0) {
         Some(report) => {
@@ -251,7 +252,10 @@ fn fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
     let mut outcome = Outcome::new(format!("{ready} of {count} voters are ready, {consequence}"));
     for member in voters {
         if let Some(fault) = member.fault() {
-            let remedy = "restart the node and read its log, or replace it (docs/runbooks/members.md)";
+            let remedy = match member.status {
+                Ok(_) => "follow the remedy under `health`, and start any unreachable nodes first",
+                Err(_) => "start the node and read its log, or replace it (docs/runbooks/members.md)",
+            };
             outcome.add(format!("node {} {fault}", member.node), remedy);
         }
     }

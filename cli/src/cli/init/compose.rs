@@ -43,5 +43,5 @@ fn compose_files(deployment: &Deployment) -> Vec<&'static str> {
 }
 
 pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
-    vec![format!("(cd deploy/compose && docker compose --env-file {} up --detach)", directory.quoted(FILE))]
+    vec![format!("docker compose --env-file {} up --detach", directory.quoted(FILE))]
 }

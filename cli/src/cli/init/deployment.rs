@@ -150,7 +150,7 @@ impl Deployment {
             Platform::Compose | Platform::Helm => {
                 let suffix = location.strip_prefix(VOLUME);
                 (
-                    suffix.is_some_and(|it| it.is_empty() || has_only(it, "-")),
+                    suffix.is_some_and(|it| it.is_empty() || (it.starts_with('-') && has_only(it, "-"))),
                     "`volume`, or `volume-2` for a second repository",
                 )
             }
@@ -220,6 +220,23 @@ impl Deployment {
             location
                 .strip_prefix(VOLUME)
                 .map_or(location.clone(), |rest| format!("/var/lib/seriatim/repository{rest}")),
+        )
+    }
+
+    /// Whether the two differ in settings that the ledger stores, which new files alone cannot change.
+    pub(super) fn has_other_ledger_settings(&self, other: &Self) -> bool {
+        (
+            &self.governors,
+            self.governors_required,
+            self.certificates_required,
+            self.private,
+            &self.keep_history,
+        ) != (
+            &other.governors,
+            other.governors_required,
+            other.certificates_required,
+            other.private,
+            &other.keep_history,
         )
     }
 

@@ -43,6 +43,14 @@ pub(super) async fn run(
         setup.configure(&state.governance.settings).await?;
         setup.harden().await?
     };
+    let retained_ms = ClusterState::read(&endpoints).await.map(|state| state.governance.settings.keep_history_ms);
+    let planned_ms = directory.deployment.keep_history()?.map(millis);
+    if retained_ms.is_ok_and(|retained_ms| retained_ms != planned_ms) {
+        eprintln!(
+            "warning: the ledger's retention period differs from deployment.toml. To change it, run `seriatim admin \
+             keep-history`, with --prepare if the ledger has governors"
+        );
+    }
     if !directory.deployment.is_formed {
         directory.deployment.is_formed = true;
         directory.save()?;
@@ -167,9 +175,11 @@ impl Setup<'_> {
             let request = wire::ConfigureProversRequest { add: wire_keys(prover), ..Default::default() };
             self.report(configure_provers(endpoints, request).await)?;
         }
-        // a period that the operator has set directly stays
-        if let Some(keep) = deployment.keep_history()?.filter(|_| settings.keep_history_ms.is_none()) {
-            let request = wire::KeepHistoryRequest { keep_ms: Some(millis(keep)) };
+        // pruning cannot be undone, so a period that is already set is only ever extended
+        let keep_ms = deployment.keep_history()?.map(millis);
+        let is_longer = |current| keep_ms.is_none_or(|planned| planned > current);
+        if keep_ms != settings.keep_history_ms && settings.keep_history_ms.is_none_or(is_longer) {
+            let request = wire::KeepHistoryRequest { keep_ms };
             let ask = |mut admin: AdminConnection| async move { admin.keep_history(request).await };
             self.report(endpoints.ask(ask).await)?;
         }

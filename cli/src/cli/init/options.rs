@@ -78,7 +78,9 @@ pub(super) struct DeploymentOptions {
 const DECLINE: &str = "Decline a protection";
 
 fn governor(text: &str) -> Result<Party, String> {
-    text.trim().parse().map_err(|fault| format!("{fault}: expected the public key that `seriatim key FILE` prints"))
+    text.trim().parse().map_err(|fault| {
+        format!("{fault}. Use the output of `seriatim key FILE`, not the name or the content of the file")
+    })
 }
 
 impl DeploymentOptions {

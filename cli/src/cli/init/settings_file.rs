@@ -2,6 +2,7 @@
 
 use super::deployment::DeploymentDirectory;
 
+const OPERATOR_ENV: &str = "operator.env";
 const HEADER: &str = "# Written by `seriatim init`, which updates its own settings and keeps any that you add.";
 
 /// The settings that `init` owns. `None` removes a setting.
@@ -37,6 +38,19 @@ pub(super) fn quoted(value: &str) -> String {
     if is_plain { value.to_owned() } else { format!("'{value}'") }
 }
 
+/// Refuses a ledger name that was edited in `deployment.toml`. Deploying it would start a second, empty ledger.
+pub(super) fn check_ledger_name(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+    let written = if directory.path(OPERATOR_ENV).exists() { directory.read(OPERATOR_ENV)? } else { String::new() };
+    let earlier = written.lines().find_map(|line| line.strip_prefix("export SERIATIM_LEDGER="));
+    if let Some(earlier) = earlier.filter(|earlier| *earlier != directory.deployment.ledger) {
+        anyhow::bail!(
+            "the ledger's name cannot change: set `ledger` in deployment.toml back to \"{earlier}\", or specify a new \
+             directory for a new ledger"
+        );
+    }
+    Ok(())
+}
+
 /// Writes the variables with which the operator's commands reach the cluster.
 pub(super) fn write_operator_env(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
@@ -48,5 +62,5 @@ pub(super) fn write_operator_env(directory: &DeploymentDirectory) -> anyhow::Res
         ("export SERIATIM_TLS_CERTIFICATE", tls("tls.crt")),
         ("export SERIATIM_TLS_KEY", tls("tls.key")),
     ]);
-    update(directory, "operator.env", "=", &settings)
+    update(directory, OPERATOR_ENV, "=", &settings)
 }

@@ -108,6 +108,7 @@ fn unsafe_or_contradictory_options_are_refused_before_anything_is_written() {
         ("--platform compose --no-governors --no-backups --keep-history 12m", "12h or 30days"),
         ("--platform compose --no-governors --no-backups --keep-history 30", "12h or 30days"),
         ("--platform compose --no-governors --backups /backups", "`volume`"),
+        ("--platform compose --no-governors --backups volumes", "`volume`"),
         ("--platform helm --no-governors --backups s3://key:secret@bucket", "credentials"),
         ("--platform helm --no-governors --no-backups --no-prover", "always run a prover"),
         ("--platform package --no-governors --no-backups", "one host for each"),
@@ -134,6 +135,19 @@ fn a_directory_with_other_files_or_another_ledger_is_left_alone() {
         assert!(operator.refusal(line).contains("cannot change"), "{line}");
     }
     assert!(operator.files() == files);
+    let renamed = operator.read("deployment.toml").replace("ledger = \"venue", "ledger = \"other");
+    fs::write(operator.path("deployment.toml"), renamed).unwrap();
+    assert!(operator.refusal("").contains("name cannot change"));
+}
+
+#[test]
+fn missing_credentials_and_settings_that_files_cannot_apply_are_pointed_out() {
+    let operator = Operator::new();
+    let warns = |line, words: &str| operator.init(line).warnings.iter().any(|warning| warning.contains(words));
+    assert!(warns(COMPOSE, "AWS_ACCESS_KEY_ID"));
+    assert!(!warns("--keep-history 1day", "has not changed"));
+    assert!(!warns("--node-ids 1,2,4", "has not changed"));
+    assert!(warns("--keep-history 30days", "has not changed"));
 }
 
 #[test]

@@ -128,6 +128,11 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     let [_a, _b, c] = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
     site.wait_until_failing("stolen-key backup attestation retention").await;
     assert_eq!(site.signatures_missing().await, 2);
+    // the second period is shorter, so it is not applied
+    for period in ["30days", "1h"] {
+        succeeded(run(&["init", &site.directory, "--keep-history", period]).await);
+        assert_eq!(errors(&site.command("init", &["--finish"]).await).contains("period differs"), period == "1h");
+    }
     let _prover = site.spawn_prover();
     site.wait_until_failing("stolen-key backup").await;
 
