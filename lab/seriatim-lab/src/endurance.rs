@@ -4,6 +4,7 @@ mod operations;
 mod report;
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,32 +13,40 @@ use anyhow::Context;
 use bench::load::{Arrivals, trade};
 use bench::meter::Meter;
 use bench::processes::{Watched, disk_bytes, usage};
-use bench::report::{Report, number, whole};
+use bench::report::{Latency, Report, number, whole};
 use bench::schedule::Schedule;
-use bench::trade::{Market, Steps, TradeOptions};
+use bench::trade::{Market, Steps, TradeOptions, Traded};
 use client::Client;
 use launcher::{LocalCluster, LocalOptions};
 use seriatim::cli::bench::load::pairs_for;
 use seriatim::cli::{fresh_run, progress};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use operations::Maintenance;
 use operations::{ledger_bytes, proved};
 use report::{EnduranceReport, ResourceSample};
 
 /// The share of the peak that is offered.
-const LOAD_SHARE: f64 = 0.7;
+const LOAD_SHARE: f64 = 0.5;
 /// The resolution with which pauses are measured.
 const TICK: Duration = Duration::from_millis(20);
+/// How long the ledger is filled between two checks of its size.
+const FILL_STEP: Duration = Duration::from_secs(3);
 const WARM_UP: Duration = Duration::from_secs(3);
 
 /// The size and the length of a run.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct EndurancePlan {
     pub(crate) fill_bytes: u64,
     pub(crate) duration: Duration,
     /// Settlements a second; `None` for a share of the peak.
     pub(crate) rate: Option<u32>,
+    /// The operations that are left out.
+    pub(crate) skipped: Vec<Maintenance>,
+    /// How long the control runs; `None` for a fifth of the run, at most two minutes, and zero for no control.
+    pub(crate) control: Option<Duration>,
 }
 
 impl EndurancePlan {
@@ -48,11 +57,13 @@ impl EndurancePlan {
 
     /// The time over which each latency is taken: a minute, except in short runs.
     fn period(&self) -> Duration {
-        Duration::from_secs((self.duration.as_secs() / 10).min(60))
+        let seconds = self.duration.as_secs();
+        Duration::from_secs(if seconds >= 300 { 60 } else { seconds / 10 })
     }
 }
 
-pub(crate) async fn run(plan: EndurancePlan) -> anyhow::Result<EnduranceReport> {
+/// Starts a cluster, by default in a temporary directory, and connects its clients.
+async fn start(plan: &EndurancePlan, directory: Option<PathBuf>) -> anyhow::Result<(LocalCluster, Vec<Client>)> {
     let options = LocalOptions {
         nodes: 3,
         validators: 1,
@@ -60,12 +71,17 @@ pub(crate) async fn run(plan: EndurancePlan) -> anyhow::Result<EnduranceReport> 
         name: "endurance".to_owned(),
         tls: false,
         usual_ports: false,
-        directory: None,
+        directory,
     };
-    let mut cluster = LocalCluster::start(&options).await?;
+    let cluster = LocalCluster::start(&options).await?;
     let validity = (plan.keep() * 4 / 5).min(Duration::from_secs(120));
     let clients: Vec<Client> =
         (0..3).map(|_| cluster.access().client().validity(validity).connect()).collect::<Result<_, _>>()?;
+    Ok((cluster, clients))
+}
+
+pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport> {
+    let (mut cluster, clients) = start(plan, None).await?;
     let mut report = EnduranceReport {
         seconds: plan.duration.as_secs(),
         period_seconds: plan.period().as_secs(),
@@ -76,7 +92,7 @@ pub(crate) async fn run(plan: EndurancePlan) -> anyhow::Result<EnduranceReport> 
     bar.set_length(plan.fill_bytes);
     while report.filled_bytes < plan.fill_bytes {
         report.filled_settlements +=
-            closed_loop(&clients, 32, 200, plan.period() / 3).await?.settlements.load(Ordering::Relaxed);
+            closed_loop(&clients, 32, 200, FILL_STEP).await?.settlements.load(Ordering::Relaxed);
         report.filled_bytes = ledger_bytes(&cluster, 0);
         bar.set_position(report.filled_bytes);
     }
@@ -90,6 +106,7 @@ pub(crate) async fn run(plan: EndurancePlan) -> anyhow::Result<EnduranceReport> 
         let seconds = closed_loop(&clients, 2_048, 1, plan.period()).await?.seconds();
         let peak = number(seconds.iter().map(|second| second.settlements).sum()) / plan.period().as_secs_f64();
         report.peak = Some(peak);
+        proved(&clients[0]).await?;
         u32::try_from(whole(peak * LOAD_SHARE))?
     };
 
@@ -98,9 +115,43 @@ pub(crate) async fn run(plan: EndurancePlan) -> anyhow::Result<EnduranceReport> 
         Ok(proved) => report.proved_transactions = proved,
         Err(fault) => report.problems.push(format!("at the end: {fault:#}")),
     }
+    report.control_latency_ms = control(&mut cluster, plan, report.rate).await.context("the control")?;
     report.compare_with_bars();
     cluster.stop().await?;
     Ok(report)
+}
+
+/// Measures the same rate on an empty ledger without operations. The filled cluster is killed first, but deleted only afterwards,
+/// so that it uses neither the CPU nor the disk.
+async fn control(filled: &mut LocalCluster, plan: &EndurancePlan, rate: u32) -> anyhow::Result<Option<Latency>> {
+    let length = plan.control.unwrap_or(Duration::from_secs((plan.duration.as_secs() / 5).min(120)));
+    if length.is_zero() {
+        return Ok(None);
+    }
+    eprintln!("Measuring the control: an empty ledger at the same rate, for {} s", length.as_secs());
+    for position in 0..filled.endpoints().len() {
+        filled.kill(position).await;
+    }
+    let (cluster, clients) = start(plan, Some(filled.directory().join("control"))).await?;
+    let (meter, _, trading) = open_loop(&clients, rate, length).await?;
+    let traded = trading.await?;
+    cluster.stop().await?;
+    traded.problems.first().map_or(Ok(Some(meter.settlement_latency())), |problem| Err(anyhow::anyhow!("{problem}")))
+}
+
+/// Starts to settle at a fixed rate. Returns the meter, the end of the warm-up, and the task that settles.
+async fn open_loop(
+    clients: &[Client],
+    rate: u32,
+    length: Duration,
+) -> anyhow::Result<(Arc<Meter>, Instant, JoinHandle<Traded>)> {
+    let arrivals =
+        Arrivals::OpenLoop(Schedule::new(rate, 1).context("nothing settled while measuring peak throughput")?);
+    let market = market(&clients[0], usize::try_from(pairs_for(rate, 1))?, 1).await?;
+    let (meter, begin) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
+    meter.measure(begin, length);
+    let trading = trade(market, clients.to_vec(), Arc::clone(&meter), arrivals, Instant::now(), WARM_UP + length);
+    Ok((meter, begin, tokio::spawn(trading)))
 }
 
 async fn market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
@@ -133,29 +184,17 @@ async fn closed_loop(
 async fn run_under_load(
     cluster: &mut LocalCluster,
     clients: &[Client],
-    plan: EndurancePlan,
+    plan: &EndurancePlan,
     report: &mut EnduranceReport,
 ) -> anyhow::Result<()> {
-    let arrivals =
-        Arrivals::OpenLoop(Schedule::new(report.rate, 1).context("nothing settled while measuring peak throughput")?);
-    let market = market(&clients[0], usize::try_from(pairs_for(report.rate, 1))?, 1).await?;
-    let (meter, begin) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
-    meter.measure(begin, plan.duration);
-    let trading = tokio::spawn(trade(
-        market,
-        clients.to_vec(),
-        Arc::clone(&meter),
-        arrivals,
-        Instant::now(),
-        WARM_UP + plan.duration,
-    ));
+    let (meter, begin, trading) = open_loop(clients, report.rate, plan.duration).await?;
+    let end = begin + plan.duration;
     let (processes, watched) = watch::channel(cluster.watched());
     let mut done = Vec::new();
     // a task of its own, because an operation that blocks this one would look like a pause of the ledger
     let (observed, mut recorded) = (Arc::clone(&meter), std::mem::take(report));
     let observing = tokio::spawn(async move {
-        let _until_the_end =
-            tokio::time::timeout_at(begin + plan.duration, observe(&observed, &watched, begin, &mut recorded)).await;
+        let _until_the_end = tokio::time::timeout_at(end, observe(&observed, &watched, begin, &mut recorded)).await;
         recorded
     });
     let operated = operations::perform(cluster, plan, begin, &processes, &mut done).await;
@@ -166,6 +205,7 @@ async fn run_under_load(
     report.settlements = totals.settlements_committed;
     report.pushed_back = totals.offered.map_or(0, |offered| offered.pushed_back);
     report.settlements_by_second = meter.seconds().iter().map(|second| second.settlements).collect();
+    report.p99_ms_by_second = meter.seconds().iter().map(|second| second.settlement_latency_ms.p99).collect();
     report.latency_ms = meter.settlement_latencies(usize::try_from(report.period_seconds)?);
     report.problems.extend(operated.err().map(|fault| format!("{fault:#}")));
     report.problems.extend((traded.unknown > 0).then(|| format!("{} outcomes stayed unknown", traded.unknown)));

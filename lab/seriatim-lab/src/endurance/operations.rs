@@ -16,9 +16,9 @@ use super::EndurancePlan;
 /// How long a process that is catching up may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Maintenance {
+pub(crate) enum Maintenance {
     NodeRestart,
     NodeReplacement,
     Backup,
@@ -57,12 +57,12 @@ pub(super) fn ledger_bytes(cluster: &LocalCluster, position: usize) -> u64 {
 
 pub(super) async fn perform(
     cluster: &mut LocalCluster,
-    plan: EndurancePlan,
+    plan: &EndurancePlan,
     begin: Instant,
     processes: &watch::Sender<Vec<Watched>>,
     done: &mut Vec<MaintenanceTime>,
 ) -> anyhow::Result<()> {
-    for (percent, what) in SCHEDULE {
+    for (percent, what) in SCHEDULE.into_iter().filter(|(_, what)| !plan.skipped.contains(what)) {
         sleep_until(begin + plan.duration * percent / 100).await;
         let at = begin.elapsed().as_secs_f64();
         let bytes = what.perform(cluster, plan, processes).await.context(what.name())?;
@@ -87,7 +87,7 @@ impl Maintenance {
     async fn perform(
         self,
         cluster: &mut LocalCluster,
-        plan: EndurancePlan,
+        plan: &EndurancePlan,
         processes: &watch::Sender<Vec<Watched>>,
     ) -> anyhow::Result<u64> {
         let follower = cluster.leader().await.map_or(0, |leader| (leader + 1) % 3);
@@ -104,7 +104,7 @@ impl Maintenance {
             Self::NodeReplacement => {
                 cluster.kill(follower).await;
                 command(&["admin", "remove", &(follower + 1).to_string()], &all).await?;
-                tokio::task::block_in_place(|| cluster.replace(follower, 4))?;
+                cluster.replace(follower, 4)?;
                 processes.send_replace(cluster.watched());
                 fresh_snapshot(cluster).await?;
                 command(&["admin", "join", "4", &address], &cluster.endpoints()[(follower + 1) % 3]).await?;
@@ -115,9 +115,7 @@ impl Maintenance {
                 await_applied(cluster).await?;
                 let repository = cluster.directory().join("backups");
                 command(&["backups", "run", "--once", &repository.to_string_lossy()], &address).await?;
-                let bytes = disk_bytes(&repository);
-                tokio::fs::remove_dir_all(repository).await?;
-                return Ok(bytes);
+                return Ok(disk_bytes(&repository));
             }
             Self::Pruning => {
                 let keep = format!("{}s", plan.keep().as_secs());

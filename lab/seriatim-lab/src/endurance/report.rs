@@ -31,6 +31,9 @@ pub(crate) struct EnduranceReport {
     pub(super) period_seconds: u64,
     /// One for each period.
     pub(super) latency_ms: Vec<Latency>,
+    /// The same rate on an empty ledger without operations.
+    pub(super) control_latency_ms: Option<Latency>,
+    pub(super) p99_ms_by_second: Vec<f64>,
     pub(super) settlements_by_second: Vec<u64>,
     pub(super) resources: BTreeMap<String, Vec<ResourceSample>>,
 }
@@ -62,10 +65,22 @@ fn growth(samples: &[ResourceSample]) -> Option<f64> {
 }
 
 impl EnduranceReport {
+    /// The worst p99 of the periods that overlap a replacement or a backup, or of the other periods.
+    fn worst_p99(&self, during_transfer: bool) -> Option<f64> {
+        let has_transfer = |period: u64| {
+            let [from, until] = [period, period + 1].map(|period| number(period * self.period_seconds));
+            let mut overlapping =
+                self.operations.iter().filter(|done| done.at < until && from < done.at + done.seconds);
+            overlapping.any(|done| matches!(done.what, Maintenance::NodeReplacement | Maintenance::Backup))
+        };
+        let periods = (0..).zip(&self.latency_ms).filter(|(period, _)| has_transfer(*period) == during_transfer);
+        periods.map(|(_, latency)| latency.p99).reduce(f64::max)
+    }
+
     /// Compares the figures with the bars.
     pub(super) fn compare_with_bars(&mut self) {
         let operation = |what| self.operations.iter().find(|done| done.what == what);
-        let worst = self.latency_ms.iter().map(|latency| latency.p99).fold(0.0, f64::max);
+        let against_control = |during_transfer| Some(self.worst_p99(during_transfer)? / self.control_latency_ms?.p99);
         let copied = operation(Maintenance::NodeReplacement).map(|done| megabytes(done.bytes) / done.seconds);
         let at_most = |limit: f64, what, measured: Option<f64>| EnduranceBar {
             what,
@@ -74,9 +89,9 @@ impl EnduranceReport {
         };
         self.bars = vec![
             at_most(
-                3.0,
-                "worst p99 of a period, in multiples of the first (at most 3)",
-                self.latency_ms.first().map(|first| worst / first.p99),
+                2.0,
+                "worst p99 without a replacement or backup, relative to the control (at most 2)",
+                against_control(false),
             ),
             at_most(1.0, "longest pause, in seconds (at most 1)", Some(self.longest_pause_seconds)),
             at_most(
@@ -99,6 +114,12 @@ impl EnduranceReport {
                 measured: copied,
                 met: copied >= Some(100.0),
             },
+            at_most(
+                3.0,
+                "worst p99 during a replacement or backup, relative to the control (at most 3)",
+                against_control(true),
+            ),
+            at_most(0.0, "settlements that could not start (none)", Some(number(self.pushed_back))),
         ];
     }
 
@@ -115,14 +136,20 @@ impl EnduranceReport {
         )];
         facts.extend(self.peak.map(|peak| ("Peak", format!("{peak:.0} settlements/s"))));
         facts.push(("Load", format!("{rate}/s for {seconds} s: {settlements} settled, {pushed_back} pushed back")));
+        let periods: Vec<_> = self.latency_ms.iter().map(|latency| format!("{:.0}", latency.p99)).collect();
+        facts.push(("p99 latency", format!("{} ms, in periods of {} s", periods.join(", "), self.period_seconds)));
+        facts.extend(
+            self.control_latency_ms
+                .map(|it| ("Control", format!("p50 {:.0} ms, p99 {:.0} ms on an empty ledger", it.p50, it.p99))),
+        );
         facts.push(("Proved", format!("{} transactions", self.proved_transactions)));
         facts.extend(self.operations.iter().map(|done| {
             let size = if done.bytes > 0 { format!(" for {:.0} MB", megabytes(done.bytes)) } else { String::new() };
             (done.what.name(), format!("after {:.1} minutes, took {:.1} s{size}", done.at / 60.0, done.seconds))
         }));
         facts.extend(self.bars.iter().map(|bar| {
-            let measured = bar.measured.map_or_else(|| "not measured".to_owned(), |value| format!("{value:.2}"));
-            (if bar.met { "Met" } else { "MISSED" }, format!("{}: {measured}", bar.what))
+            let Some(measured) = bar.measured else { return ("Not measured", bar.what.to_owned()) };
+            (if bar.met { "Met" } else { "MISSED" }, format!("{}: {measured:.2}", bar.what))
         }));
         facts.extend(self.problems.iter().map(|problem| ("Problem", problem.clone())));
         facts
@@ -185,13 +212,17 @@ mod tests {
             let latency_ms = p99.map(|p99| Latency { p99, ..Latency::default() }).to_vec();
             let mut report = EnduranceReport {
                 latency_ms,
+                period_seconds: 60,
+                control_latency_ms: Some(Latency { p99: 10.0, ..Latency::default() }),
+                operations: vec![MaintenanceTime { what: Maintenance::Backup, at: 60.0, seconds: 60.0, bytes: 1 }],
                 resources: [("node".to_owned(), samples.to_vec())].into(),
                 ..Default::default()
             };
             report.compare_with_bars();
             report.bars.iter().map(|bar| bar.met).collect::<Vec<_>>()
         };
-        assert_eq!(met([10.0, 30.0, 10.0], [100, 200, 125]), [true, true, true, false, false, false]);
-        assert_eq!(met([10.0, 31.0, 10.0], [100, 100, 126])[..3], [false, true, false]);
+        assert_eq!(met([20.0, 30.0, 10.0], [100, 200, 125]), [true, true, true, false, false, false, true, true]);
+        assert_eq!(met([10.0, 31.0, 10.0], [100, 100, 126]), [true, true, false, false, false, false, false, true]);
+        assert!(!met([10.0, 10.0, 21.0], [100; 3])[0]);
     }
 }

@@ -7,21 +7,23 @@ use clap::value_parser;
 use seriatim::cli::typed;
 
 use super::ReportArguments;
-use crate::endurance::{self, EndurancePlan};
+use crate::endurance::{self, EndurancePlan, Maintenance};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Three nodes, a validator and a prover run in the temporary directory (TMPDIR). The ledger is filled
 with large batches, its peak throughput is measured, and then single settlements are offered at a
 fixed rate. Meanwhile a follower and the prover are killed and restarted, a node is replaced, a
-backup is taken, and old history is pruned.
+backup is taken, and old history is pruned. Finally, a control measures the latency of an empty
+ledger at the same rate.
 
-The run needs disk space of about six times one node's final size, which is --fill-mb plus 1.4 KB
+The run needs disk space of about seven times one node's final size, which is --fill-mb plus 1.4 KB
 per settlement. Exit code 1 means that the ledger malfunctioned. A missed performance target is
 reported, but does not fail the run.
 
 Examples:
   seriatim bench endurance --fill-mb 100 --duration 2m
+  seriatim bench endurance --duration 4m --rate 800 --skip backup,pruning
   seriatim bench endurance --fill-mb 15000 --report endurance.json")]
 pub(crate) struct EnduranceArguments {
     /// Size of each node's ledger before the load, in megabytes
@@ -30,18 +32,29 @@ pub(crate) struct EnduranceArguments {
     /// How long to measure
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = typed::seconds(30..=86_400))]
     duration: u64,
-    /// Settlements offered per second [default: 70 % of the measured peak]
+    /// Settlements offered per second [default: half of the measured peak]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
+    /// Leave out these operations, to find out which one affects latency
+    #[arg(long, value_enum, value_name = "OPERATIONS", value_delimiter = ',')]
+    skip: Vec<Maintenance>,
+    /// How long to measure the control; 0 omits it [default: a fifth of the duration, at most 2m]
+    #[arg(long, value_name = "TIME", value_parser = typed::seconds(0..=3_600))]
+    control: Option<u64>,
     #[command(flatten)]
     output: ReportArguments,
 }
 
 pub(super) async fn run(arguments: EnduranceArguments) -> anyhow::Result<ExitCode> {
-    let EnduranceArguments { fill_mb, duration, rate, output } = arguments;
-    let plan =
-        EndurancePlan { fill_bytes: u64::from(fill_mb) * 1_000_000, duration: Duration::from_secs(duration), rate };
-    let report = endurance::run(plan).await?;
+    let EnduranceArguments { fill_mb, duration, rate, skip, control, output } = arguments;
+    let plan = EndurancePlan {
+        fill_bytes: u64::from(fill_mb) * 1_000_000,
+        duration: Duration::from_secs(duration),
+        rate,
+        skipped: skip,
+        control: control.map(Duration::from_secs),
+    };
+    let report = endurance::run(&plan).await?;
     let json = serde_json::to_string_pretty(&report)?;
     output.write(&json, || report.page())?;
     if output.json {

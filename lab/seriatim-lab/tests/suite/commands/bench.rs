@@ -129,8 +129,19 @@ fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
 #[test]
 #[ignore = "long"]
 fn a_short_endurance_run_goes_through_every_operation_and_all_of_it_is_proved() {
-    let report =
-        report(&seriatim(&["bench", "endurance", "--fill-mb", "20", "--duration", "90", "--rate", "100", "--json"]));
+    let report = report(&seriatim(&[
+        "bench",
+        "endurance",
+        "--fill-mb",
+        "20",
+        "--duration",
+        "90",
+        "--rate",
+        "100",
+        "--control",
+        "3",
+        "--json",
+    ]));
     let operations: Vec<_> =
         report["operations"].as_array().unwrap().iter().map(|done| done["what"].as_str().unwrap()).collect();
     assert_eq!(operations, ["node_restart", "node_replacement", "backup", "pruning", "prover_restart"]);
