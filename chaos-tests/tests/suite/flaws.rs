@@ -208,6 +208,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::OldEpochAccepted
         | Flaw::PreparedUnderOldValidators
         | Flaw::StalePrefetchUsed
+        | Flaw::StalePrecomputedEffects
         | Flaw::UnattestedPruned
         | Flaw::NeededCheckpointDeleted
         | Flaw::AttestedWithoutCheckpoint

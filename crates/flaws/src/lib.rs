@@ -56,6 +56,8 @@ flaws! {
     PreparedUnderOldValidators;
     /// Prefetched inputs are used although later changes have left memory.
     StalePrefetchUsed;
+    /// Effects that were computed during replication are used for another entry, or after the state has changed.
+    StalePrecomputedEffects;
     /// A transaction that was sequenced before is sequenced again.
     NoDeduplication;
     /// Within a batch, inputs are judged by the state before it.

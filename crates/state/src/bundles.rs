@@ -7,21 +7,18 @@ use ledger::apply::{
 };
 use ledger::bundle;
 use ledger::certificate::Certificate;
-use ledger::entry::{CertifiedBundle, Configuration, LogEntry, LogPayload};
+use ledger::entry::{CertifiedBundle, Configuration};
 use ledger::merkle::TileId;
-use ledger::parallel::{Parallel, Serial};
+use ledger::parallel::Parallel;
 use ledger::protocol::Protocol;
 use ledger::view::{LedgerView, ViewFault};
 use ledger::{BundleDigest, Head, LogTime};
 
-use super::in_memory::InMemory;
 use super::tables::View;
 use super::{AppliedEntry, BatchRecord, CoreRow, EntryResult, LedgerState, Memory, StateFault};
 
-/// The largest bundle that [`LedgerState::try_apply`] takes, unpacked: about thirty transactions, and 200 µs.
-const AT_ONCE_BYTES_MAX: usize = 24 * 1024;
-
 /// Everything that a bundle changes.
+#[derive(Debug)]
 pub(super) struct BundleEffects {
     batch: BatchEffects,
     policies: PolicyEffects,
@@ -45,29 +42,6 @@ impl BundleEffects {
 }
 
 impl LedgerState {
-    /// As [`Self::apply`], for a thread that must not wait. It takes only a small bundle that needs nothing from the disk, while
-    /// nobody else holds the state. Otherwise it changes nothing, and returns `None`.
-    #[must_use]
-    pub fn try_apply(&self, entry: &[u8], position: Bytes) -> Option<AppliedEntry> {
-        let LogEntry { log_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
-        let LogPayload::Bundle(certified) = payload else { return None };
-        if bundle::unpacked_bytes(&certified.bundle) > AT_ONCE_BYTES_MAX {
-            return None;
-        }
-        let mut memory = self.memory.try_write().ok().filter(|memory| !memory.core.awaits_governors())?;
-        let admitted =
-            self.admit(&memory.core.configuration, &certified, &self.verified.take(&certified.certificates)).ok()?;
-        let log_time = next_log_time(&memory.core, log_time);
-        let view = InMemory(View { kv: &*self.kv, memory: &memory });
-        let Ok(effects) = self.effects(&view, &memory.core, &Serial, &admitted, log_time) else {
-            self.verified.add(&certified.certificates);
-            return None;
-        };
-        let digest = admitted.layout().digest();
-        let (result, head) = memory.install(effects, certified.bundle, log_time, &position);
-        Some(AppliedEntry { bundle: Some(digest), result, head })
-    }
-
     pub(super) fn apply_bundle(
         &self,
         threads: &dyn Parallel,

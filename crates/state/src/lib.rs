@@ -25,6 +25,7 @@ mod history;
 mod hold;
 mod import;
 mod in_memory;
+mod inline;
 mod key_filter;
 mod live;
 mod overlay;
@@ -260,6 +261,7 @@ pub struct LedgerState {
     protocol_newest: Protocol,
     flush_times: Durations,
     verified: VerifiedCertificates,
+    precomputed: Mutex<Option<inline::Precomputed>>,
     /// Copies for other nodes, oldest first.
     copies: Mutex<VecDeque<Arc<StateCopy>>>,
 }
@@ -482,6 +484,7 @@ impl LedgerState {
             protocol_newest: Protocol::NEWEST,
             flush_times: Durations::default(),
             verified: VerifiedCertificates::default(),
+            precomputed: Mutex::default(),
             copies: Mutex::default(),
         })
     }

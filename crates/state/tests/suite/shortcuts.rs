@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use ledger::apply::MemberResult;
-use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
+use ledger::entry::{CertifiedBundle, ConfigurationChange, LogEntry, LogPayload};
 use ledger::parallel::Serial;
 use ledger::transaction::SeenHead;
 use ledger::{Hash, Head, RecordedOutcome, Rejection, Signature, Transaction};
@@ -65,6 +65,69 @@ fn only_a_small_bundle_that_needs_nothing_from_the_disk_is_applied_at_once() {
     assert!(!submit(&mut both, &[issue(1, 1, 100)]), "a duplicate on disk");
     assert!(!submit(&mut both, &[settle_by_issue(9, &issuer_terms(1))]), "terms on disk");
     assert!(submit(&mut both, &[settle_by_issue(10, &issuer_terms(2))]), "the filter knows that these are new");
+}
+
+/// What happens between precomputing an entry and the next call of `try_apply`.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Interruption {
+    Nothing,
+    Flushes,
+    ReplacedByNewLeader,
+    Restamped,
+    ValidatorsChanged,
+}
+
+/// The cases in which a replica that precomputes differs from one that does not.
+fn differing_after_precomputing() -> Vec<Interruption> {
+    use Interruption::{Flushes, Nothing, ReplacedByNewLeader, Restamped, ValidatorsChanged};
+    let run = |case, precomputes: bool| {
+        let mut replica = raised();
+        replica.submit(&[issue(1, 1, 100)]);
+        let input = all_holdings(replica.state(), 1, 10)[0];
+        let bundle = bundle_of(replica.state(), &[pay(2, 1, &input, 3)]);
+        let mut bytes = entry(&replica, bundle.clone());
+        if precomputes {
+            let before = replica.state().position_and_head();
+            replica.state().note_verified(&bundle.certificates);
+            replica.state().precompute(bytes.clone().into());
+            assert_eq!(replica.state().position_and_head(), before);
+        }
+        match case {
+            Nothing => {}
+            Flushes => (0..2).for_each(|_| replica.state().flush().unwrap()),
+            ReplacedByNewLeader => bytes = entry(&replica, bundle_of(replica.state(), &[pay(3, 1, &input, 4)])),
+            Restamped => {
+                bytes =
+                    LogEntry { log_time: replica.now().plus_millis(5), payload: LogPayload::Bundle(bundle) }.encode();
+            }
+            ValidatorsChanged => {
+                replica.apply(LogPayload::Configure(ConfigurationChange::AddValidators(vec![key(77).party()])));
+            }
+        }
+        let position = Bytes::from_static(b"position");
+        let inline = replica.state().try_apply(&bytes, position.clone());
+        assert!(
+            case != Flushes || inline.is_some() == precomputes,
+            "only precomputed effects need no input from disk"
+        );
+        format!("{:?}", inline.unwrap_or_else(|| replica.state().apply(&Serial, 0, Some(&bytes), position).unwrap()))
+    };
+    let cases = [Nothing, Flushes, ReplacedByNewLeader, Restamped, ValidatorsChanged];
+    cases.into_iter().filter(|case| run(*case, true) != run(*case, false)).collect()
+}
+
+#[test]
+fn precomputing_an_entry_changes_no_result() {
+    assert_eq!(differing_after_precomputing(), []);
+}
+
+#[cfg(feature = "planted")]
+#[test]
+fn planted_bugs_are_found_here() {
+    use Interruption::{ReplacedByNewLeader, Restamped, ValidatorsChanged};
+    flaws::plant(Some(flaws::Flaw::StalePrecomputedEffects));
+    assert_eq!(differing_after_precomputing(), [ReplacedByNewLeader, Restamped, ValidatorsChanged]);
+    flaws::plant(None);
 }
 
 #[test]

@@ -1,0 +1,95 @@
+//! Applies small bundles on a thread that must not wait, which saves two thread switches per commit.
+//!
+//! The effects of a bundle can be computed while its entry is still being replicated. They depend only on the entry and on the state
+//! before it, so they remain valid until another entry is applied.
+
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use ledger::certificate::Certificate;
+use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
+use ledger::parallel::Serial;
+use ledger::{BundleDigest, LogTime, bundle};
+
+use super::bundles::{BundleEffects, next_log_time};
+use super::in_memory::InMemory;
+use super::tables::View;
+use super::{AppliedEntry, LedgerState, Memory, lock};
+
+/// The largest bundle that is applied inline, unpacked: about thirty transactions, and 200 µs.
+const BUNDLE_BYTES_MAX: usize = 24 * 1024;
+
+/// The effects of an entry that may not be committed yet.
+#[derive(Debug)]
+pub(super) struct Precomputed {
+    entry: Bytes,
+    /// The log position of the state that the effects were computed from.
+    position: Option<Vec<u8>>,
+    /// `None` if the bundle cannot be applied inline.
+    computed: Option<ComputedBundle>,
+}
+
+#[derive(Debug)]
+struct ComputedBundle {
+    certified: CertifiedBundle,
+    digest: BundleDigest,
+    log_time: LogTime,
+    effects: BundleEffects,
+}
+
+impl LedgerState {
+    /// As [`Self::apply`], for a thread that must not wait. It takes only a small bundle that needs nothing from the disk, while
+    /// nobody else holds the state. Otherwise it changes nothing, and returns `None`.
+    #[must_use]
+    pub fn try_apply(&self, entry: &[u8], position: Bytes) -> Option<AppliedEntry> {
+        let precomputed = lock(&self.precomputed).take();
+        let mut memory = self.memory.try_write().ok().filter(|memory| !memory.core.awaits_governors())?;
+        let is_valid = |it: &Precomputed| {
+            (it.entry == entry && it.position == memory.core.position) || is_planted(Flaw::StalePrecomputedEffects)
+        };
+        let computed = if let Some(precomputed) = precomputed.filter(is_valid) {
+            precomputed.computed?
+        } else {
+            let (certified, stamped) = self.small_bundle(entry)?;
+            let verified = self.verified.take(&certified.certificates);
+            self.compute(&memory, certified, stamped, &verified)?
+        };
+        let ComputedBundle { certified, digest, log_time, effects } = computed;
+        let (result, head) = memory.install(effects, certified.bundle, log_time, &position);
+        Some(AppliedEntry { bundle: Some(digest), result, head })
+    }
+
+    /// Computes the effects of the entry that is expected next, for [`Self::try_apply`]. It changes no state and never waits. Only
+    /// this node's own bundles are computed, because no client waits here for the others.
+    pub fn precompute(&self, entry: Bytes) {
+        let Some((certified, stamped)) = self.small_bundle(&entry) else { return };
+        let Ok(memory) = self.memory.try_read() else { return };
+        let verified = self.verified.take(&certified.certificates);
+        if !verified.is_empty() {
+            let computed = self.compute(&memory, certified, stamped, &verified);
+            *lock(&self.precomputed) = Some(Precomputed { entry, position: memory.core.position.clone(), computed });
+        }
+    }
+
+    fn small_bundle(&self, entry: &[u8]) -> Option<(CertifiedBundle, LogTime)> {
+        let LogEntry { log_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
+        let LogPayload::Bundle(certified) = payload else { return None };
+        (bundle::unpacked_bytes(&certified.bundle) <= BUNDLE_BYTES_MAX).then_some((certified, log_time))
+    }
+
+    fn compute(
+        &self,
+        memory: &Memory,
+        certified: CertifiedBundle,
+        stamped: LogTime,
+        verified: &[Certificate],
+    ) -> Option<ComputedBundle> {
+        let admitted = self.admit(&memory.core.configuration, &certified, verified).ok()?;
+        let (digest, log_time) = (admitted.layout().digest(), next_log_time(&memory.core, stamped));
+        let view = InMemory(View { kv: &*self.kv, memory });
+        let Ok(effects) = self.effects(&view, &memory.core, &Serial, &admitted, log_time) else {
+            self.verified.add(&certified.certificates);
+            return None;
+        };
+        Some(ComputedBundle { certified, digest, log_time, effects })
+    }
+}
