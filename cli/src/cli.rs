@@ -42,6 +42,7 @@ pub mod output;
 use std::process::ExitCode;
 
 use clap::{Command, CommandFactory, Parser, Subcommand};
+use seams::priority::{self, Priority};
 
 use crate::laboratory::{self, LaboratoryArguments};
 
@@ -118,6 +119,16 @@ enum CliCommand {
 }
 
 impl Cli {
+    /// Makes a prover or a backup yield the CPU to nodes on the same machine. Threads inherit this, so call it before any starts.
+    pub(crate) fn set_priority(&self) {
+        priority::enable();
+        if matches!(self.command, CliCommand::Prover(_)) {
+            Priority::Reduced.apply_to_thread();
+        } else if matches!(self.command, CliCommand::Backups(_)) {
+            Priority::Background.apply_to_thread();
+        }
+    }
+
     /// The runtime for the command. A prover needs only one thread for its network, because it proves on a thread of its own.
     #[must_use]
     pub fn runtime(&self) -> tokio::runtime::Builder {

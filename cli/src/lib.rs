@@ -18,6 +18,7 @@ pub use arguments::parse_arguments;
 pub fn main() -> ExitCode {
     environment::tidy_settings();
     let cli = arguments::parse_product_arguments();
+    cli.set_priority();
     let mut runtime = cli.runtime();
     run(&mut runtime, Box::pin(cli.run()))
 }

@@ -7,7 +7,7 @@ mod lookahead;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use flaws::{Flaw, is_planted};
 use ledger::parallel::{Parallel, Serial};
 use ledger::{Head, Party};
+use seams::priority::Priority;
 use seams::stages::Stage;
 use seams::{Compute, Entropy};
 use sequencer::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, Members, NodeId};
@@ -46,6 +47,8 @@ pub struct LedgerMachine {
     entropy: Arc<dyn Entropy>,
     flush: Arc<BackgroundFlush>,
     lookahead: Arc<Lookahead>,
+    /// The index after the last entry that this process has applied.
+    next_index: AtomicU64,
     metrics: Arc<TransactionMetrics>,
 }
 
@@ -75,6 +78,9 @@ pub const INLINE_BYTES_MAX: usize = 16 * 1024;
 const ADMISSION_DELAY_MAX: Duration = Duration::from_millis(400);
 /// Entries whose certificates are verified together. Few enough for the state to remember those of several validators.
 const VERIFIED_TOGETHER_MAX: usize = 32;
+/// A replica that gets this many entries at once is catching up. It applies them at a reduced priority, because commits need only
+/// its log.
+const BACKLOG_ENTRIES_MIN: usize = 128;
 
 /// How long a gateway holds back each bundle while flushes fall behind. The delay grows with the cube of the excess, so that the rate
 /// settles at what the disk can take.
@@ -87,6 +93,10 @@ pub(crate) fn admission_delay(memory_percent: usize) -> Option<Duration> {
 /// Runs work on an entry of this size with the threads that it is worth.
 fn with_threads<T>(compute: &dyn Compute, entry_bytes: usize, work: impl FnOnce(&dyn Parallel) -> T) -> T {
     if entry_bytes <= SERIAL_BYTES_MAX { work(&Serial) } else { work(&Cores(compute)) }
+}
+
+fn yield_if<T: Send>(yields: bool, work: impl FnOnce() -> T + Send) -> T {
+    if yields { Priority::Reduced.run(work) } else { work() }
 }
 
 impl BackgroundFlush {
@@ -141,6 +151,7 @@ impl LedgerMachine {
             entropy,
             flush,
             lookahead,
+            next_index: AtomicU64::new(0),
             metrics,
         })
     }
@@ -186,20 +197,22 @@ impl LedgerMachine {
 
     fn apply_all(&self, entries: &[CommittedEntry]) -> Result<Vec<Bytes>, MachineFault> {
         let mut answers = Vec::with_capacity(entries.len());
+        let (is_catching_up, ahead) = (entries.len() >= BACKLOG_ENTRIES_MIN, lookahead::ENTRIES_MAX / 2);
         for group in entries.chunks(VERIFIED_TOGETHER_MAX) {
             if group.len() > 1 {
                 self.state.verify_certificates(
                     group.iter().filter_map(|entry| content(entry, self.lookahead.inline_bytes_max)),
                 );
             }
-            for entry in group {
+            for step in group.chunks(if is_catching_up { ahead } else { 1 }) {
                 // a node that restarts or lags has not prepared these when they were appended
-                for later in entries.iter().skip(answers.len() + 1).take(lookahead::ENTRIES_MAX / 2) {
+                for later in entries.iter().skip(answers.len() + 1).take(step.len() - 1 + ahead) {
                     if let EntryKind::Entry(bytes) = &later.kind {
                         self.lookahead.schedule(later.id.index, bytes);
                     }
                 }
-                answers.push(self.apply_one(entry.clone())?);
+                let apply = |entry: &CommittedEntry| self.apply_one(entry.clone()).map(|answer| answers.push(answer));
+                yield_if(is_catching_up, || step.iter().try_for_each(apply))?;
             }
         }
         if self.state.memory_percent() >= FILL_PERCENT_MAX {
@@ -260,6 +273,7 @@ impl LedgerMachine {
     /// Tells everybody who waits for an entry. Returns the answer to its proposer.
     fn publish(&self, index: u64, before: &Head, applied: &AppliedEntry, began: Instant) -> Bytes {
         assert_advances(before, applied);
+        self.next_index.store(index + 1, Ordering::Relaxed);
         self.record_metrics(applied, began);
         if let EntryResult::Attested(Ok(Some(alarm))) = &applied.result {
             tracing::error!(batch = alarm.batch, words = alarm.words, "ALARM: a prover's attestation reports an error");
@@ -321,7 +335,9 @@ impl LedgerMachine {
             self.compute.execute(Box::new(move || {
                 // the order or a snapshot may have flushed since
                 let is_due = state.fill_percent() >= FLUSH_THRESHOLD.start || state.is_sealed();
-                if is_due && let Err(fault) = state.flush_paced() {
+                // a flush that starts late already delays admission, so it does not yield
+                let is_late = state.memory_percent() >= FLUSH_THRESHOLD.end;
+                if is_due && let Err(fault) = yield_if(!is_late, || state.flush_paced()) {
                     *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
                 }
                 let was_running = flush.running.swap(false, Ordering::AcqRel);
@@ -398,6 +414,14 @@ impl Machine for LedgerMachine {
 
     fn appended(&self, index: u64, entry: &Bytes) {
         self.lookahead.schedule(index, entry);
+        if entry.len() <= self.lookahead.inline_bytes_max && index == self.next_index.load(Ordering::Relaxed) {
+            let (state, entry) = (Arc::clone(&self.state), entry.clone());
+            drop(seams::tasks::spawn(async move {
+                // the tasks that send the entry to the followers run first
+                tokio::task::yield_now().await;
+                Stage::Prepare.measure(|| state.precompute(entry));
+            }));
+        }
     }
 
     fn try_apply(&self, entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {

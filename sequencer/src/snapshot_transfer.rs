@@ -16,6 +16,7 @@ use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
+use seams::priority::Priority;
 use seams::{CallError, Method};
 use storage::{Manifest, SnapshotSink, SnapshotSource, StorageFault};
 use tokio::sync::{Mutex, MutexGuard, Notify, Semaphore};
@@ -295,7 +296,7 @@ impl Receiver {
         }
         let name = entry.name().to_owned();
         let written = seams::offload(self.state_machine.compute(), move || {
-            let written = incoming.sink.write(&name, offset, &bytes);
+            let written = Priority::Background.run(|| incoming.sink.write(&name, offset, &bytes));
             (incoming, written)
         });
         let (mut incoming, written) = written.await;
@@ -314,7 +315,8 @@ impl Receiver {
         let meta = state_machine::meta(&incoming.applied).ok_or_else(|| refused(UNREADABLE, "the membership"))?;
         let mut sink = incoming.sink;
         if !is_planted(Flaw::SnapshotReceivedUnverified) {
-            let verified = seams::offload(self.state_machine.compute(), move || sink.prepare().map(|()| sink)).await;
+            let verify = move || Priority::Background.run(|| sink.prepare()).map(|()| sink);
+            let verified = seams::offload(self.state_machine.compute(), verify).await;
             sink = verified.map_err(|fault| self.not_stored(&fault))?;
         }
         let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };

@@ -10,14 +10,10 @@ use std::fmt::{self, Debug};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
-use rustix::process::{getpriority_process, setpriority_process};
 use tokio::sync::oneshot;
 
+use crate::priority::Priority;
 use crate::stages;
-
-/// Added to the nice value of the threads of parallel loops. When cores are scarce, threads that move bytes or wait for one
-/// small result run before long computations.
-const LOOPS_PRIORITY: i32 = 5;
 
 /// Runs work off the async runtime.
 pub trait Compute: Send + Sync + Debug + 'static {
@@ -75,10 +71,8 @@ impl ThreadPool {
     pub fn new(threads: usize) -> std::io::Result<Self> {
         let builder = rayon::ThreadPoolBuilder::new().num_threads(threads);
         let builder = builder.thread_name(|index| format!("compute-{index}"));
-        let builder = builder.start_handler(|_| {
-            // a process may always lower its own priority; if this fails, the thread runs at normal priority
-            let _refused = getpriority_process(None).and_then(|own| setpriority_process(None, own + LOOPS_PRIORITY));
-        });
+        // when cores are scarce, threads that move bytes or wait for one small result run before long computations
+        let builder = builder.start_handler(|_| Priority::Reduced.apply_to_thread());
         let cores = builder.build().map_err(std::io::Error::other)?;
         Ok(ThreadPool { cores })
     }
@@ -147,7 +141,7 @@ mod tests {
 
     #[tokio::test]
     async fn jobs_run_at_normal_priority_and_parallel_loops_at_a_lower_one() {
-        let priority = || getpriority_process(None).unwrap();
+        let priority = || rustix::process::getpriority_process(None).unwrap();
         let (own, pool) = (priority(), Arc::new(ThreadPool::new(2).unwrap()));
         let inner = Arc::clone(&pool);
         let (of_job, of_loop) = offload(&*pool, move || {
@@ -157,7 +151,7 @@ mod tests {
         })
         .await;
         assert_eq!(of_job, own);
-        assert!(of_loop.iter().all(|found| *found == (own + LOOPS_PRIORITY).min(19)), "{of_loop:?} and {own}");
+        assert!(of_loop.iter().all(|found| *found == (own + 5).min(19)), "{of_loop:?} and {own}");
     }
 
     #[tokio::test]

@@ -14,6 +14,7 @@ pub mod files;
 pub mod scratch;
 pub mod meters;
 mod opaque;
+pub mod priority;
 pub mod stages;
 pub mod process;
 pub mod tasks;

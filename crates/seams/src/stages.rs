@@ -72,7 +72,10 @@ struct StageTotals {
 
 /// Reading a thread's CPU time is a system call, which at every poll would cost a lone client 4 %. So one poll in this many is timed, at
 /// random, and counts for all of them.
-const POLL_WEIGHT: u32 = 16;
+const POLL_WEIGHT: u32 = 32;
+/// A step that runs once per bundle is sampled at this ratio while it repeats within [`FREQUENT`], and is otherwise always timed.
+const STEP_WEIGHT: u32 = 16;
+const FREQUENT: Duration = Duration::from_millis(5);
 
 /// The stage that a thread is in.
 #[derive(Clone, Copy)]
@@ -88,6 +91,7 @@ static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 static ACTIVITIES: Mutex<BTreeMap<u64, Activity>> = Mutex::new(BTreeMap::new());
 thread_local! {
     static CURRENT: Cell<Option<Visit>> = const { Cell::new(None) };
+    static LAST_STEP: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Starts measuring.
@@ -101,10 +105,20 @@ impl Stage {
         within(Some(self), work)
     }
 
+    /// Like [`Self::measure`], for a step that a thread repeats for every bundle.
+    #[doc(hidden)]
+    pub fn sample<T>(self, step: impl FnOnce() -> T) -> T {
+        let weight = || {
+            let is_frequent = LAST_STEP.replace(Some(Instant::now())).is_some_and(|last| last.elapsed() < FREQUENT);
+            if is_frequent { draw_weight(STEP_WEIGHT) } else { 1 }
+        };
+        weighted(Some(self), weight, step)
+    }
+
     /// Polls a future in this stage.
     pub async fn poll<F: Future>(self, future: F) -> F::Output {
         let mut future = pin!(future);
-        let weight = || if rand::random_ratio(1, POLL_WEIGHT) { POLL_WEIGHT } else { 0 };
+        let weight = || draw_weight(POLL_WEIGHT);
         poll_fn(|context| weighted(Some(self), weight, || future.as_mut().poll(context))).await
     }
 
@@ -174,6 +188,10 @@ pub(crate) fn current() -> Option<Stage> {
 /// Runs work in a stage. The time does not count for the stage that the thread was in.
 pub(crate) fn within<T>(stage: Option<Stage>, work: impl FnOnce() -> T) -> T {
     weighted(stage, || 1, work)
+}
+
+fn draw_weight(weight: u32) -> u32 {
+    if rand::random_ratio(1, weight) { weight } else { 0 }
 }
 
 /// A nested visit has the weight of the outermost one.

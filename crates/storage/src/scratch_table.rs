@@ -12,6 +12,7 @@ use rocksdb::{
     Cache, CompactionDecision, DB, DBCompactionStyle, DBCompressionType, IngestExternalFileOptions, IteratorMode,
     Options, SstFileWriter,
 };
+use seams::priority::Priority;
 use seams::scratch::ScratchDirectory;
 
 use crate::kv::{RowExpiry, filtered_blocks};
@@ -143,6 +144,9 @@ fn options(expiry: RowExpiry, cache: &Cache) -> Options {
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(8 << 20);
     options.set_compaction_filter("forgotten", move |_level, key, value| {
+        // the filter is the only code that runs on the threads of merges
+        thread_local!(static LOWERED: () = Priority::Background.apply_to_thread());
+        LOWERED.with(|()| ());
         if expiry.includes(key, value) { CompactionDecision::Remove } else { CompactionDecision::Keep }
     });
     options

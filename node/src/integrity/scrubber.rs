@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
 use futures::FutureExt;
+use seams::priority::Priority;
 use seams::{Compute, offload};
 use storage::{DataKind, KvStore, LogEngine, ScrubItem, StorageFault};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -147,7 +148,7 @@ impl Scrubber {
         while !self.is_superseded() {
             let began = Instant::now();
             let stepped = self.integrity.offload(&*self.compute, move |integrity| {
-                let step = (item.step)();
+                let step = Priority::Background.run(&mut item.step);
                 if let Some(fault) = step.as_ref().err().filter(|_| !is_planted(Flaw::ScrubFindingIgnored)) {
                     integrity.report(item.kind, fault);
                 }

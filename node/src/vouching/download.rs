@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use ledger::Hash;
+use seams::priority::Priority;
 use seams::{Address, offload};
 use sequencer::{Applied, NodeId, TransferWindow};
 use state::{ChunkEntry, ChunkList, LedgerState, StateFault, StateImport, StatePart, part_hash};
@@ -88,7 +89,10 @@ impl Fetcher {
                     (window, requests) = (TransferWindow::new(PIECE_BYTES, TRANSFER_TIMEOUT), FuturesOrdered::new());
                     self.retry_chunk(&mut sources, (index, part, number), entry).await.ok_or_else(withheld)?
                 };
-                import = offload(&*self.compute, move || import.add(part, &chunk).map(|()| import)).await?;
+                import = offload(&*self.compute, move || {
+                    Priority::Background.run(|| import.add(part, &chunk)).map(|()| import)
+                })
+                .await?;
                 if Instant::now() >= report_due {
                     report_due = Instant::now() + REPORT_INTERVAL;
                     tracing::info!(?part, "fetching the state: {number} of {} chunks", chunks.len());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use seams::offload;
+use seams::priority::Priority;
 use sequencer::{Applied, RaftRole};
 use state::{LedgerState, SEAL_ENTRY, SIGNED_CHANGES_MAX, StateCopy, StateFault, StatePart};
 use storage::StorageFault;
@@ -139,7 +140,9 @@ impl Vouching {
     async fn hash(self: Arc<Self>, index: u64) {
         tracing::info!(index, "hashing a copy of the state for another node");
         while let Some(copy) = self.copy_at(index).filter(|copy| copy.hashes().is_none()) {
-            if let Err(fault) = offload(&*self.dependencies.compute, move || copy.advance()).await {
+            if let Err(fault) =
+                offload(&*self.dependencies.compute, move || Priority::Background.run(|| copy.advance())).await
+            {
                 self.cannot_give(&fault);
                 break;
             }
@@ -159,7 +162,8 @@ impl Vouching {
         else {
             return Ok(None);
         };
-        let chunk = offload(&*self.dependencies.compute, move || copy.chunk(part, number)).await?;
+        let chunk =
+            offload(&*self.dependencies.compute, move || Priority::Background.run(|| copy.chunk(part, number))).await?;
         let piece = chunk.as_ref().and_then(|chunk| chunk.get(offset..)?.chunks(PIECE_BYTES).next());
         Ok(piece.map(|piece| VouchAnswer::Piece(piece.to_vec())))
     }

@@ -36,6 +36,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
+use seams::priority::Priority;
 use seams::stages::Stage;
 use tokio::sync::oneshot;
 
@@ -309,7 +310,7 @@ impl SegmentWriter {
         let segments = path.join(SEGMENTS);
         directory::create(&segments)?;
         directory::discard_partial(&segments)?;
-        let (mut durable, last) = recovery::recover(&segments, directory.is_fresh())?;
+        let (mut durable, last) = Priority::Reduced.run(|| recovery::recover(&segments, directory.is_fresh()))?;
         let (number, previous_end) = last.map_or((1, 0), |(number, end)| (number.saturating_add(1), end));
         let header = durable.header(number, previous_end);
         let active = Active::create(&segments, &header, options.segment_bytes, 0)?;
@@ -328,7 +329,7 @@ impl SegmentWriter {
     fn run(mut self, inbox: &Receiver<WriteRequest>) {
         while let Some(group) = next_group(inbox, self.options.group_bytes_max) {
             let _activity = Stage::LogWrite.activity("syncing the log");
-            Stage::LogWrite.measure(|| self.commit(group));
+            Stage::LogWrite.sample(|| self.commit(group));
         }
         self.close();
     }

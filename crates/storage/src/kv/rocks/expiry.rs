@@ -7,15 +7,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 use rocksdb::compaction_filter::CompactionFilter;
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, CompactionDecision, Options};
-use rustix::process::setpriority_process;
+use seams::priority::Priority;
 
 use super::{Generation, RocksKv, merges};
 use crate::{RowExpiry, StorageFault, Table};
 
 /// Files of a table that are removed at once, because the caller waits for it. A flush adds one.
 const FILES_MAX: usize = 16;
-/// The nice value of merges. Where cores are scarce, one gets a third of what a thread of the order gets, which keeps it up.
-const MERGE_PRIORITY: i32 = 5;
 const NAME: &CStr = c"expired";
 
 /// The expiry of each table, shared with the threads that merge.
@@ -40,8 +38,7 @@ impl CompactionFilterFactory for Merges {
     /// Called on the thread of a merge as it begins. RocksDB itself offers only the lowest priority, at which merges would starve.
     fn create(&mut self, context: CompactionFilterContext) -> Merge {
         if !context.is_manual_compaction {
-            // a thread may always lower its own priority
-            let _refused = setpriority_process(None, MERGE_PRIORITY);
+            Priority::Background.apply_to_thread();
         }
         Merge(self.expiries.0.read().unwrap_or_else(PoisonError::into_inner).get(&self.table).cloned())
     }

@@ -17,6 +17,7 @@ use std::{
 
 use blake3::Hash;
 use bytes::Bytes;
+use seams::priority::Priority;
 use seams::stages::Stage;
 
 use super::checksums::{FileDigest, InspectedDatabase, is_as_written};
@@ -108,7 +109,7 @@ impl Snapshots {
         directory::discard_partial(&self.path)?;
         let _activity = Stage::Snapshot.activity("creating a snapshot");
         fill(&partial)?;
-        let manifest = describe(&partial, label, previous.as_deref())?;
+        let manifest = Priority::Background.run(|| describe(&partial, label, previous.as_deref()))?;
         debug_assert_eq!(
             Manifest::decode(&manifest.encode()).as_ref(),
             Some(&manifest),
@@ -181,7 +182,9 @@ impl SnapshotSource for StoredSnapshot {
             .file(file)
             .ok_or_else(|| StorageFault::SnapshotMismatch { detail: format!("there is no file \"{file}\" in it") })?;
         let path = self.path.join(entry.name());
-        uncached::read(&path, offset, length).map_err(|error| StorageFault::unreadable(error, &path))
+        Priority::Background
+            .run(|| uncached::read(&path, offset, length))
+            .map_err(|error| StorageFault::unreadable(error, &path))
     }
 
     fn directory(&self) -> Option<&Path> {
@@ -248,7 +251,7 @@ fn unless_corrupt<T>(outcome: Result<T, StorageFault>) -> Result<Option<T>, Stor
     outcome.map(Some).or_else(|fault| if fault.is_corruption() { Ok(None) } else { Err(fault) })
 }
 
-/// Reads a file at half speed: snapshots are rarely urgent, and other work needs the CPU.
+/// Reads a file at half speed: snapshots are rarely urgent, and the log needs the disk.
 fn digest_throttled(file: &Path) -> Result<FileDigest, StorageFault> {
     let mut digest = FileDigest::default();
     loop {

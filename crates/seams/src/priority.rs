@@ -1,0 +1,101 @@
+//! CPU priorities: the policy by which work that no client waits for yields to commits.
+//!
+//! A priority is a nice value relative to that of the process. Work at a lower priority uses any idle core at full speed, and keeps a
+//! guaranteed share when all cores are busy. See docs/decisions/0022-maintenance-runs-at-a-lower-priority.md.
+//!
+//! An unprivileged thread cannot raise its priority again, and new threads inherit it. Work at a lower priority must therefore not
+//! start jobs on a shared pool, which may create a thread for them.
+
+use std::panic::resume_unwind;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use rustix::process::{getpriority_process, setpriority_process};
+
+use crate::stages;
+
+/// The nice value with which the process started. It is read before the first thread is lowered.
+static NORMAL: LazyLock<i32> = LazyLock::new(|| getpriority_process(None).unwrap_or_default());
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+
+/// A CPU priority below that of commits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// For work that has to keep pace with commits, such as flushing and proving. It gets a third of a normal thread's share.
+    Reduced,
+    /// For work that can fall behind for minutes, such as merges, snapshots and backups. It gets a tenth of that share.
+    Background,
+}
+
+/// Lets [`Priority::run`] start threads. Without this call, as in simulations, all work stays on its caller's thread.
+pub fn enable() {
+    IS_ENABLED.store(true, Ordering::Relaxed);
+}
+
+impl Priority {
+    /// Lowers the calling thread to this priority for the rest of its life.
+    pub fn apply_to_thread(self) {
+        let nice = match self {
+            Self::Reduced => *NORMAL + 5,
+            Self::Background => *NORMAL + 10,
+        };
+        if getpriority_process(None).is_ok_and(|current| current < nice) {
+            // if a sandbox forbids this, the thread keeps its priority
+            let _refused = setpriority_process(None, nice);
+        }
+    }
+
+    /// Runs blocking work at this priority, and waits for it. This starts a thread, so the work should take a millisecond or more.
+    ///
+    /// # Panics
+    /// When the work panics, with the same payload.
+    pub fn run<T: Send>(self, work: impl FnOnce() -> T + Send) -> T {
+        let (mut work, mut result) = (Some(work), None);
+        self.run_erased(&mut || result = work.take().map(|work| work()));
+        result.expect("the work runs exactly once")
+    }
+
+    fn run_erased(self, work: &mut (dyn FnMut() + Send)) {
+        if !IS_ENABLED.load(Ordering::Relaxed) {
+            return work();
+        }
+        let stage = stages::current();
+        let lowered = || {
+            self.apply_to_thread();
+            stages::within(stage, &mut *work);
+        };
+        let builder = thread::Builder::new().name("background".to_owned());
+        let spawn = || thread::scope(|scope| builder.spawn_scoped(scope, lowered).map(|thread| thread.join()));
+        // the new thread accounts for this time
+        match stages::within(None, spawn) {
+            Ok(Ok(())) => {}
+            Ok(Err(panic)) => resume_unwind(panic),
+            Err(_no_thread) => work(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_work_is_lowered_and_priorities_do_not_add_up() -> std::io::Result<()> {
+        enable();
+        let nice = || getpriority_process(None);
+        let normal = nice()?;
+        assert_eq!(Priority::Reduced.run(nice)?, (normal + 5).min(19));
+        assert_eq!(Priority::Reduced.run(|| Priority::Background.run(nice))?, (normal + 10).min(19));
+        assert_eq!(Priority::Background.run(|| Priority::Reduced.run(nice))?, (normal + 10).min(19));
+        assert_eq!(nice()?, normal);
+        Ok(())
+    }
+
+    #[test]
+    #[should_panic(expected = "inside the work")]
+    fn a_panic_reaches_the_caller() {
+        enable();
+        Priority::Background.run(|| panic!("inside the work"));
+    }
+}
