@@ -35,7 +35,7 @@ pub struct SequencerOptions {
     pub snapshot_piece_timeout: Duration,
     /// Timeout for a node to verify and install a received snapshot.
     pub snapshot_install_timeout: Duration,
-    /// Size of a piece of a snapshot, in bytes.
+    /// Size of a piece of a snapshot, in bytes. Pieces are copied on the async runtime, so large ones delay commits.
     pub snapshot_piece_bytes: usize,
     /// Largest entry, in bytes.
     pub entry_bytes_max: usize,
@@ -70,7 +70,7 @@ impl SequencerOptions {
             append_timeout: Duration::from_secs(5),
             snapshot_piece_timeout: Duration::from_secs(10),
             snapshot_install_timeout: Duration::from_secs(600),
-            snapshot_piece_bytes: 4 * MIB,
+            snapshot_piece_bytes: MIB,
             entry_bytes_max: 16 * MIB,
             append_bytes_max: MIB,
             apply_bytes_max: 8 * MIB,

@@ -1,12 +1,15 @@
 //! Limits the bytes that a bulk transfer keeps in flight.
 //!
-//! The window starts at one piece and doubles with each round trip. It halves when an answer takes a quarter of its timeout, because
-//! concurrent pieces share the bandwidth, and would otherwise all time out on a slow link.
+//! The window starts at one piece and doubles with each round trip, until pieces take noticeably longer than the fastest one. They
+//! are then queueing for a link, a disk or a CPU that commits also need, and the window shrinks. It halves when a response takes a
+//! quarter of its timeout, because concurrent pieces would otherwise all time out on a slow link.
 
 use std::time::Duration;
 
-/// The largest window, in full pieces. With pieces of 4 MiB, half of them fill the HTTP/2 window while the others are read or written.
-const FULL_PIECES_MAX: usize = 16;
+/// The largest window. Half of it fills the HTTP/2 window while the rest is read or written.
+const BYTES_MAX: usize = 64 << 20;
+/// The queueing delay that is tolerated within one region. Across sites, it is the latency of the fastest piece.
+const QUEUEING_MAX: Duration = Duration::from_millis(10);
 /// The most pieces in flight, however small they are.
 pub(crate) const PIECES_MAX: usize = 32;
 
@@ -18,13 +21,15 @@ pub struct TransferWindow {
     bytes_max: usize,
     bytes: usize,
     pieces: usize,
+    /// The shortest latency of a piece that was at least half full.
+    fastest: Duration,
 }
 
 impl TransferWindow {
     /// A window for pieces of about this size, each of which has this timeout.
     #[must_use]
     pub const fn new(piece_bytes: usize, timeout: Duration) -> Self {
-        Self { piece_bytes, timeout, bytes_max: piece_bytes, bytes: 0, pieces: 0 }
+        Self { piece_bytes, timeout, bytes_max: piece_bytes, bytes: 0, pieces: 0, fastest: timeout }
     }
 
     /// Whether another piece may be sent.
@@ -41,8 +46,22 @@ impl TransferWindow {
     /// Records the answer to a piece, and how long it took.
     pub fn answered(&mut self, bytes: usize, latency: Duration) {
         (self.bytes, self.pieces) = (self.bytes - bytes, self.pieces - 1);
-        let wanted = if latency < self.timeout / 4 { self.bytes_max + bytes } else { self.bytes_max / 2 };
-        self.bytes_max = wanted.clamp(self.piece_bytes, self.piece_bytes.saturating_mul(FULL_PIECES_MAX));
+        if bytes >= self.piece_bytes / 2 {
+            // a piece that was alone in flight waited for no other, so it shows if the route has become longer
+            self.fastest = if self.bytes_max == self.piece_bytes && self.pieces == 0 {
+                latency
+            } else {
+                latency.min(self.fastest)
+            };
+        }
+        let wanted = if latency >= self.timeout / 4 {
+            self.bytes_max / 2
+        } else if latency > self.fastest + self.fastest.max(QUEUEING_MAX) {
+            self.bytes_max.saturating_sub(bytes / 2)
+        } else {
+            self.bytes_max + bytes
+        };
+        self.bytes_max = wanted.min(self.piece_bytes.saturating_mul(PIECES_MAX).min(BYTES_MAX)).max(self.piece_bytes);
     }
 }
 
@@ -58,6 +77,36 @@ mod tests {
             (0..pieces).for_each(|_| window.answered(100, Duration::from_secs(seconds)));
             pieces
         };
-        assert_eq!([1, 1, 1, 1, 1, 3, 3, 1, 1].map(round), [1, 2, 4, 8, 16, 16, 1, 1, 2]);
+        assert_eq!([1, 1, 1, 1, 1, 3, 3, 1, 1].map(round), [1, 2, 4, 8, 16, 32, 1, 1, 2]);
+    }
+
+    /// Sends 1,000 pieces through a bottleneck that takes `service_ms` for each. Returns the largest window, and the share of the
+    /// time in which the bottleneck was busy, in percent.
+    fn transfer(round_trip_ms: u64, service_ms: u64) -> (usize, u64) {
+        let mut window = TransferWindow::new(100, Duration::from_secs(10));
+        let (mut in_flight, mut now, mut free_at, mut largest) = (std::collections::VecDeque::new(), 0, 0, 0);
+        for _ in 0..1_000 {
+            while window.has_room() {
+                window.sent(100);
+                free_at = free_at.max(now) + service_ms;
+                in_flight.push_back((now, free_at + round_trip_ms));
+            }
+            largest = largest.max(in_flight.len());
+            let (sent_at, answered_at) = in_flight.pop_front().expect("the window holds at least one piece");
+            now = answered_at;
+            window.answered(100, Duration::from_millis(now - sent_at));
+        }
+        (largest, 100_000 * service_ms / now)
+    }
+
+    #[test]
+    fn the_window_fills_the_bottleneck_without_a_long_queue() {
+        for (round_trip_ms, service_ms, pieces_max) in [(1, 5, 8), (70, 5, 32), (70, 100, 8), (250, 20, 32)] {
+            let (pieces, busy_percent) = transfer(round_trip_ms, service_ms);
+            assert!(
+                pieces <= pieces_max && busy_percent >= 90,
+                "{round_trip_ms} ms: {pieces} pieces, {busy_percent} %"
+            );
+        }
     }
 }
