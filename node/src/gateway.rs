@@ -70,7 +70,7 @@ pub struct ClientRate {
 /// Number of traces that stay open until their batch is attested. Further traces end without the attestation.
 const AWAITED_ATTESTATIONS_MAX: usize = 1_024;
 
-/// How often the window is adjusted to the measured round trips.
+/// How often the window is adjusted to the measured round trips and the busy validators.
 const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Delays submissions, so that a benchmark measures the latencies of a model. Never set in production.
@@ -300,13 +300,17 @@ impl Gateway {
         gateway
     }
 
-    /// Follows the round trips and the leader, until the sequencer ends.
+    /// Follows the round trips, the validators and the leader, until the sequencer ends.
     async fn adjust_window(self) {
         let GatewayInner { dependencies, options, window, pace, .. } = &*self.0;
         let (mut leadership, mut paced) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);
+        let mut busy = 0_usize;
         while !matches!(timeout(WINDOW_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
             let delay = dependencies.round_trips.commit_delay(&dependencies.sequencer.status());
-            window.send_replace(Window::for_delay(delay, options));
+            let capacity = dependencies.pool.capacity(&dependencies.state.configuration().validators);
+            // the count falls gradually, because one sample may catch the validators between two bundles
+            busy = (capacity.at_once - capacity.idle).max(busy.saturating_sub(1));
+            window.send_replace(Window::for_delay(delay, options).with_busy_validators(busy, options));
             if delay.abs_diff(paced) > crate::round_trips::NEARBY {
                 paced = delay;
                 pace.reset();

@@ -1,7 +1,9 @@
 //! How much work a gateway keeps in flight. Admission and bundling both take their limits from here.
 //!
 //! Within one region, a few bundles keep the processors busy. Across sites, the network also has to hold a full bundle for every few
-//! milliseconds of its delay, or requests would wait for each other's round trips. The gateway's queue limits still bound the memory.
+//! milliseconds of its delay, or requests would wait for each other's round trips. The window also grows with the
+//! number of validators that are busy at once. Idle validators add nothing, so the window stays small while the nodes are the
+//! bottleneck. The gateway's queue limits still bound the memory.
 
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ pub(crate) const LIGHT_PIECES_MAX: u32 = 128;
 /// The network's delay is divided among at most this many bundles, which leaves permits for those that are being processed.
 const SPACED_BUNDLES_MAX: u32 = 40;
 
-/// What the network's delay adds to the limits of one region. The default adds nothing.
+/// What the network's delay and busy validators add to the base limits. The default adds nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Window {
     /// The time between two bundles that are not full. Without it, a burst would use all permits and then wait for a round trip.
@@ -38,9 +40,7 @@ impl Window {
         }
         let spacing = PAUSE_MIN.max(delay / SPACED_BUNDLES_MAX);
         let extra_bundles = usize::try_from(delay.as_micros().div_ceil(spacing.as_micros())).unwrap_or_default();
-        let queue = options.queued_transactions_max.min(options.queued_bytes_max / PIECE_BYTES);
-        let room = queue.saturating_sub(usize::try_from(PIECES_MAX + LIGHT_PIECES_MAX).unwrap_or(usize::MAX));
-        let pieces = extra_bundles.saturating_mul(options.bundle_transactions_max).min(room);
+        let pieces = extra_bundles.saturating_mul(options.bundle_transactions_max).min(queue_room(options));
         Self {
             spacing: Some(spacing),
             extra_bundles,
@@ -49,10 +49,27 @@ impl Window {
         }
     }
 
+    /// Adds two full bundles for each busy validator after the first: one that it checks, and one that is being ordered or waits for it.
+    pub(super) fn with_busy_validators(self, busy: usize, options: &GatewayOptions) -> Self {
+        let further = busy.saturating_sub(1);
+        let room = queue_room(options).saturating_sub(self.extra_bulk_pieces + self.extra_light_pieces);
+        Self {
+            extra_bundles: self.extra_bundles + further,
+            extra_bulk_pieces: self.extra_bulk_pieces + (2 * further * options.bundle_transactions_max).min(room),
+            ..self
+        }
+    }
+
     /// The limit of bundles in flight per lane, if the validators can check `at_once` at a time.
     pub(super) fn bundles(&self, options: &GatewayOptions, at_once: usize) -> usize {
         (options.bundles_in_flight.max(at_once + 1) + self.extra_bundles).min(options.bundles_in_flight_max)
     }
+}
+
+/// The pieces that the gateway's queue can hold beyond the base limits.
+fn queue_room(options: &GatewayOptions) -> usize {
+    let queue = options.queued_transactions_max.min(options.queued_bytes_max / PIECE_BYTES);
+    queue.saturating_sub(usize::try_from(PIECES_MAX + LIGHT_PIECES_MAX).unwrap_or(usize::MAX))
 }
 
 #[cfg(test)]
@@ -68,5 +85,17 @@ mod tests {
         };
         assert_eq!([1, 70, 4_000].map(|millis| limits(millis, 16_384)), [(2, 0), (16, 3_584), (42, 10_240)]);
         assert_eq!([100, 1_000].map(|queue| limits(70, queue).1), [0, 104]);
+    }
+
+    #[test]
+    fn only_busy_validators_widen_admission_and_never_beyond_the_queue() {
+        let options = GatewayOptions::default();
+        let limits = |millis, busy| {
+            let window =
+                Window::for_delay(Duration::from_millis(millis), &options).with_busy_validators(busy, &options);
+            (window.bundles(&options, 4), window.extra_bulk_pieces + window.extra_light_pieces)
+        };
+        assert_eq!([0, 1, 2, 4].map(|busy| limits(1, busy)), [(5, 0), (5, 0), (6, 512), (8, 1_536)]);
+        assert_eq!([1, 4_000].map(|millis| limits(millis, 256)), [(64, 16_384 - 896); 2]);
     }
 }
