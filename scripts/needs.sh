@@ -8,6 +8,7 @@ fi
 
 has_data() { [ -n "${SERIATIM_TEST_DATA:-}" ] && [ -e "$SERIATIM_TEST_DATA/$1" ]; }
 may_isolate() { has_program ip && has_program nsenter && unshare --net --pid --fork --mount mount -t tmpfs tmpfs /tmp; }
+may_limit_cpu() { [ -w /sys/fs/cgroup/cpu/cpu.cfs_quota_us ] || { [ -w /sys/fs/cgroup ] && grep -qw cpu /sys/fs/cgroup/cgroup.subtree_control; }; }
 
 # require DESCRIPTION PROBE...: prints the description if the probe fails
 require() { "${@:2}" >/dev/null 2>&1 || echo "$1"; }
@@ -17,6 +18,7 @@ missing() {
     case "$1" in
     curl | jq | nginx | node | npm | npx | openssl | prometheus | xmllint | xxd) require "$1" has_program "$1" ;;
     bitcoin-block) require "the Bitcoin block in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data bitcoin-block-574200.raw ;;
+    cpu-cgroup) require "a writable cgroup CPU controller" may_limit_cpu ;;
     iso20022-schemas) require "iso20022 in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data iso20022 ;;
     python-sdk) require "Python 3.10 or newer" python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' ;;
     python3-venv) require python3-venv python3 -c 'import ensurepip, venv' ;;

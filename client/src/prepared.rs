@@ -254,7 +254,10 @@ impl Prepared {
         self.signatures.get(party)
     }
 
-    pub(crate) fn with_verified(mut self, party: Party, authorization: Authorization) -> Self {
+    /// Replaces a party's signatures with ones that the caller has made or verified.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_verified(mut self, party: Party, authorization: Authorization) -> Self {
         self.signatures.insert(party, authorization);
         self.size_bytes = self.unsigned.len();
         if self.uses_policies() {

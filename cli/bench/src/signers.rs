@@ -2,7 +2,9 @@
 
 use client::{ChangeOutcome, Client, Key, Prepared, SignatureFault};
 use futures::{StreamExt, stream};
-use ledger::policy::{P256Key, Policy, PolicyAction, PolicyChange, PolicyId, PublicKey, Quorum, SignedPolicyChange};
+use ledger::policy::{
+    Authorization, P256Key, Policy, PolicyAction, PolicyChange, PolicyId, PublicKey, Quorum, SignedPolicyChange,
+};
 use ledger::{ClusterId, Party, Signature};
 
 use crate::party::key_of;
@@ -72,9 +74,10 @@ impl PartyKeys {
     pub(crate) fn sign(&self, prepared: Prepared) -> Result<Prepared, SignatureFault> {
         let Some((id, officers)) = &self.policy else { return prepared.sign(&self.founding) };
         let message = prepared.policy_message(&self.party(), id);
-        officers.iter().take(THRESHOLD.into()).try_fold(prepared, |prepared, key| {
-            prepared.add_policy_signature(self.party(), *id, key.public_key(), key.sign(&message))
-        })
+        // verifying these signatures would cost the load generator as much CPU time as all validators use
+        let signatures =
+            officers.iter().take(THRESHOLD.into()).map(|key| (key.public_key(), key.sign(&message))).collect();
+        Ok(prepared.with_verified(self.party(), Authorization::Policy { id: *id, signatures }))
     }
 
     /// The signed change that sets the party's policy, if it has one.

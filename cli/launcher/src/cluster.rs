@@ -23,6 +23,7 @@ use crate::options::{ExtraArguments, LocalOptions};
 use crate::ports::ReservedPorts;
 use crate::process::{LocalProcess, spawn, stop_all};
 use crate::programs;
+use crate::quota::CpuQuota;
 use crate::status::{NodeView, status_of};
 
 pub use desk::LocalDesk;
@@ -45,6 +46,7 @@ pub struct LocalCluster {
     ports: ReservedPorts,
     /// Set if sites are emulated.
     relay: Option<Relay>,
+    quotas: Vec<CpuQuota>,
 }
 
 impl LocalCluster {
@@ -137,6 +139,7 @@ impl LocalCluster {
             certificates: None,
             ports: ReservedPorts::new(),
             relay: None,
+            quotas: Vec::new(),
         }
     }
 
@@ -217,6 +220,17 @@ impl LocalCluster {
         nodes.chain(validators).chain(provers).flatten().collect()
     }
 
+    /// Limits each running node, validator and prover to this percentage of one core.
+    ///
+    /// # Errors
+    /// If this process may not create cgroups.
+    pub fn limit_cpu(&mut self, percent: u16) -> Result<(), LocalFault> {
+        for process in self.watched() {
+            self.quotas.push(CpuQuota::apply(process.pid, percent)?);
+        }
+        Ok(())
+    }
+
     /// A client that uses all nodes.
     ///
     /// # Errors
@@ -252,16 +266,18 @@ impl LocalCluster {
         self.spawn_node(position)
     }
 
-    /// Deletes the data of a killed node, and starts an empty one with another number at its address. It still has to join.
+    /// Starts an empty node with a new id at the address of a killed one. It still has to join. The old data is moved aside, because
+    /// deleting it would load the other nodes' disk, which a failed machine does not.
     ///
     /// # Errors
-    /// If the data cannot be deleted, or the process cannot be started.
+    /// If the data cannot be moved, or the process cannot be started.
     pub fn replace(&mut self, position: usize, number: u64) -> Result<(), LocalFault> {
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != position);
         let members =
             others.map(|(other, node)| format!("{}={}", other + 1, node.address)).collect::<Vec<_>>().join(",");
         let Some(node) = self.nodes.get_mut(position) else { return Ok(()) };
-        std::fs::remove_dir_all(self.directory.join(&node.name)).map_err(io("deleting a node's data"))?;
+        let retired = self.directory.join(format!("replaced-by-{number}"));
+        std::fs::rename(self.directory.join(&node.name), retired).map_err(io("moving a node's data"))?;
         node.arguments.retain(|argument| argument != "--initialize");
         for (flag, value) in [("--id", number.to_string()), ("--members", members)] {
             if let Some(given) = node.arguments.iter_mut().skip_while(|argument| *argument != flag).nth(1) {

@@ -9,6 +9,7 @@ pub mod programs;
 mod ports;
 mod certificates;
 mod process;
+mod quota;
 mod status;
 mod fault;
 

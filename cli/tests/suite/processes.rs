@@ -2,6 +2,8 @@
 
 use std::process::{Command, Output};
 
+use seams::process::ChildProcess;
+
 fn seriatim(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_seriatim")).args(arguments).output().unwrap()
 }
@@ -86,10 +88,45 @@ fn an_open_loop_offers_what_was_asked_for_and_accounts_for_all_of_it() {
 }
 
 #[test]
+#[ignore = "needs cpu-cgroup"]
+fn a_cpu_quota_limits_every_process_of_the_cluster() {
+    let command = "bench load --nodes 1 --policies p256 --in-flight 64 --duration 3 --warm-up 0 --cpu-quota 10% --no-audit --json";
+    let report = report(&seriatim(&Vec::from_iter(command.split(' '))));
+    assert_eq!(report["settings"]["cpu-quota"], "10%");
+    assert_eq!(report["rejected"].as_object().unwrap().len(), 0);
+    for process in &report["processes"].as_array().unwrap()[..2] {
+        let last = process["samples"].as_array().unwrap().last().unwrap();
+        assert!(last["cpu_seconds"].as_f64().unwrap() < 0.2 * last["seconds"].as_f64().unwrap(), "{process}");
+    }
+}
+
+#[test]
+fn a_prover_runs_at_a_lower_priority_than_a_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = |role: &str, options: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+        command.args([role, "--attached", "--ready-json", "--http-listen", "127.0.0.1:0"]).args(options);
+        let (child, line) =
+            ChildProcess::announced(command.arg("--data-dir").arg(directory.path().join(role))).unwrap();
+        (child, serde_json::from_str::<serde_json::Value>(&line).unwrap())
+    };
+    // the nice value is field 19 in proc(5), and the name is field 2
+    let nice = |pid: u32| -> i32 {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+        stat.rsplit_once(')').unwrap().1.split_whitespace().nth(16).unwrap().parse().unwrap()
+    };
+    let (node, ready) = start("node", &["--id", "1", "--initialize", "--listen", "127.0.0.1:0"]);
+    let (prover, _) = start("prover", &["--nodes", ready["grpc"].as_str().unwrap()]);
+    let normal = nice(std::process::id());
+    assert_eq!([nice(node.id()), nice(prover.id())], [normal, (normal + 5).min(19)]);
+}
+
+#[test]
 fn loads_that_make_no_sense_are_refused_with_advice() {
     for (arguments, advice) in [
         (&["--rate", "0"][..], "0 is not in 1.."),
         (&["--rate", "5", "--in-flight", "4"], "cannot be used with"),
+        (&["--cpu-quota", "0.5"], "such as 15%"),
         (&["--pairs", "4"], "--rate"),
         (&["--duration", "0"], "0 s is not between 1 s"),
         (&["--duration", "soon"], "such as 90s, 2min or 1h"),

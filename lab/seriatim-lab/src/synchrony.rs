@@ -33,9 +33,8 @@ const ANALYSED: [usize; 5] = [10, 100, 1_000, 10_000, 100_000];
 const CONFLICT_PERCENT: [usize; 3] = [0, 5, 50];
 /// Each analysis is repeated until this many transactions are analysed in total; the fastest run counts.
 const ANALYSED_IN_ALL: usize = 400_000;
-/// Batch sizes, with the transactions per second of the "original", an engine that proves each batch with a new solver before
-/// it commits it (`None` if it did not finish).
-const BATCHES: [(usize, Option<f64>); 4] = [(10, Some(784.0)), (100, Some(267.0)), (1_000, None), (10_000, None)];
+/// Batch sizes for the measurement of throughput.
+const BATCHES: [usize; 4] = [10, 100, 1_000, 10_000];
 /// How long the proof of a batch may take.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between two queries for the progress of proofs.
@@ -147,18 +146,19 @@ impl Burst {
 /// If the ledger refuses the preparations, or no prover attests the batch.
 pub async fn by_batch_size(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
     let (mut points, mut to_proof) = (Vec::new(), Vec::new());
-    for (size, original) in BATCHES {
+    for size in BATCHES {
         let burst = burst(testbed, format!("batch of {size}"), parallel(), size, report).await?;
         let (rate, proved) = (count(size) / burst.seconds, count(size) / burst.proved(&testbed.buyers).await?);
-        let (label, figure) = ("throughput", format!("batch of {size}, to the proof in the ledger, original beside"));
-        // compare with the time to the proof: the original proves a batch before it completes it
-        report.rows.push(match original {
-            Some(original) => FigureRow::new(label, figure, "1/s", ExpectedRelation::Beside, original, proved),
-            None => FigureRow::alone(label, format!("{figure}: no result"), "1/s", proved),
-        });
+        let label = "throughput";
+        report.rows.push(FigureRow::alone(
+            label,
+            format!("batch of {size}, to the proof in the ledger"),
+            "1/s",
+            proved,
+        ));
         report.rows.push(FigureRow::alone(label, format!("batch of {size}, to the outcomes"), "1/s", rate));
         points.push(CurvePoint { at: count(size).log10(), model: None, measured: rate });
-        to_proof.push(CurvePoint { at: count(size).log10(), model: original, measured: proved });
+        to_proof.push(CurvePoint { at: count(size).log10(), model: None, measured: proved });
     }
     report.curves.push(Curve {
         title: "Throughput by batch size, to the proof".to_owned(),

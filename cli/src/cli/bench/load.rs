@@ -44,7 +44,7 @@ Examples:
   seriatim bench load --in-flight 64 --settlements-per-tx 50
   seriatim bench load --rtt 70ms --one-transaction --rate 500
   seriatim bench load --hot --in-flight 128
-  seriatim bench load --policies p256 --validators 4
+  seriatim bench load --policies p256 --validators 4 --cpu-quota 15%
   seriatim bench load --live-outputs 2000000 --no-audit
   seriatim bench load --endpoints 10.0.0.1:7400,10.0.0.2:7400 --connections 8";
 
@@ -114,6 +114,9 @@ pub(crate) struct LoadArguments {
     /// Make the temporary cluster's ledger private. Implies --tls
     #[arg(long, conflicts_with = "endpoints")]
     private: bool,
+    /// Limit each process of the temporary cluster to this percentage of one core, such as 15%. Needs root and cgroups
+    #[arg(long, value_name = "PERCENT", conflicts_with = "endpoints", value_parser = cpu_percent)]
+    cpu_quota: Option<u16>,
     #[command(flatten)]
     topology: Topology,
     /// Skip the final audit of every node's history
@@ -139,7 +142,7 @@ pub(crate) async fn run(arguments: LoadArguments) -> anyhow::Result<ExitCode> {
 
 impl LoadArguments {
     fn target(&self) -> anyhow::Result<TargetCluster> {
-        let Self { nodes, validators, provers, tls, governors, private, .. } = *self;
+        let Self { nodes, validators, provers, tls, governors, private, cpu_quota, .. } = *self;
         if self.endpoints.is_empty() {
             return Ok(TargetCluster::Temporary {
                 nodes,
@@ -148,6 +151,7 @@ impl LoadArguments {
                 tls: tls || private,
                 governors,
                 private,
+                cpu_quota,
                 topology: Box::new(self.topology.clone()),
             });
         }
@@ -213,6 +217,7 @@ impl LoadArguments {
             .chain(governors)
             .chain(self.private.then(|| ("private", true.to_string())))
             .chain(steps)
+            .chain(self.cpu_quota.map(|percent| ("cpu-quota", format!("{percent}%"))))
             .chain(self.policies.clone().map(|algorithm| ("policies", algorithm)))
             .chain((self.idle_policies > 0).then(|| ("idle-policies", self.idle_policies.to_string())))
             .chain(self.sign_observed_head.then(|| ("sign-observed-head", true.to_string())))
@@ -220,6 +225,14 @@ impl LoadArguments {
             .map(|(name, value)| (name.to_owned(), value))
             .collect()
     }
+}
+
+/// Below 5 %, a quota would be shorter than the kernel's minimum of a millisecond per period.
+fn cpu_percent(text: &str) -> Result<u16, &'static str> {
+    let percent = text.trim().trim_end_matches('%').trim_end().parse().ok();
+    percent
+        .filter(|it| (5..=6_400).contains(it))
+        .ok_or("use a whole percentage of one core from 5% to 6400%, such as 15%")
 }
 
 /// The number of pairs that an open loop needs for this rate.

@@ -36,6 +36,8 @@ pub enum TargetCluster {
         governors: bool,
         /// Whether its ledger is private.
         private: bool,
+        /// The limit of each process, in percent of one core.
+        cpu_quota: Option<u16>,
         /// The emulated sites.
         topology: Box<Topology>,
     },
@@ -62,7 +64,7 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
             run_against(nodes, nodes, &[Watched::load_generator()], stages::of_running(nodes).await, load, run_options)
                 .await
         }
-        TargetCluster::Temporary { nodes, validators, provers, tls, governors, private, topology } => {
+        TargetCluster::Temporary { nodes, validators, provers, tls, governors, private, cpu_quota, topology } => {
             let options = LocalOptions {
                 nodes: usize::from(*nodes),
                 validators: usize::from(*validators),
@@ -72,12 +74,15 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
                 directory: None,
                 tls: *tls,
             };
-            let cluster = LocalCluster::start_across(&options, topology).await?;
+            let mut cluster = LocalCluster::start_across(&options, topology).await?;
             if *private {
                 cluster.make_private().await?;
             }
             if *governors {
                 cluster.govern().await?;
+            }
+            if let Some(percent) = cpu_quota {
+                cluster.limit_cpu(*percent)?;
             }
             let mut watched = cluster.watched();
             watched.push(Watched::load_generator());

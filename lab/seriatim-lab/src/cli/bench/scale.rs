@@ -75,6 +75,7 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
             tls: false,
             governors: false,
             private: false,
+            cpu_quota: None,
             topology: Box::default(),
         };
         let mut report = run::run(&target, load, RunOptions { audited: !arguments.no_audit, shown: false }).await?;

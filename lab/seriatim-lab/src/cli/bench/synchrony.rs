@@ -35,7 +35,8 @@ ledger.
 
 Speed-ups are limited by the machine's cores, which nodes, validators and the load share. Therefore the validators \
 also run with responses delayed by 2 ms per transaction, as if each validator had its own slow core. Any shortfall \
-from linear scaling in those runs is the overhead of distributing the work.
+from linear scaling in those runs is the overhead of distributing the work. To measure real signature checks, use \
+`seriatim bench load --cpu-quota`.
 
 Examples:
   seriatim bench synchrony --report synchrony.json
