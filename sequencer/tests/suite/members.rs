@@ -105,7 +105,7 @@ fn a_snapshot_transfer_sends_several_pieces_per_round_trip() {
         eventually("the window to open", || pieces() >= 20).await;
         let (before, round_trip) = (pieces(), Duration::from_millis(2));
         tokio::time::sleep(round_trip * 10).await;
-        assert!((80..=180).contains(&(pieces() - before)), "{} pieces in ten round trips", pieces() - before);
+        assert!((160..=340).contains(&(pieces() - before)), "{} pieces in ten round trips", pieces() - before);
     });
 }
 
