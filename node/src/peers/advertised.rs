@@ -72,7 +72,9 @@ impl Peers {
         let Some(old) = self.address_of(node).filter(|old| old != new) else { return };
         let followers: Vec<_> = others.iter().filter_map(|other| Some((*other, self.address_of(*other)?))).collect();
         join_all(followers.iter().map(|(other, at)| self.probe(*other, at))).await;
-        let is_confirmed = self.state().peers.get(&node).is_some_and(|own| own.hints.values().any(|at| at == new));
+        // A node's probes of itself also leave a hint, which confirms nothing.
+        let is_confirmed =
+            self.state().peers.get(&node).is_some_and(|own| others.iter().any(|from| own.hints.get(from) == Some(new)));
         let needs_no_follower = others.is_empty() && self.0.options.is_address_configured;
         if is_confirmed
             || (needs_no_follower && self.answers_at(new).await)

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 
 use test_cluster::proxy::TcpProxy;
+use tokio::net::TcpListener;
 
 use crate::addresses::free_addresses;
-use crate::support::{TestCluster, commit_something, eventually, wait_until_ready};
+use crate::support::{TestCluster, commit_something, eventually, in_time, wait_until_ready};
 
 fn listening_address(cluster: &TestCluster, node: u64) -> SocketAddr {
     cluster.address(node).as_str().parse().unwrap()
@@ -68,5 +69,17 @@ async fn a_member_does_not_move_to_another_process_with_its_id() {
     restart(&mut cluster, 1, Some(wrong.address())).await;
     // each check of the address opens a connection
     eventually(|| async { (wrong.connections() >= 6).then_some(()) }).await;
+    assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_does_not_confirm_its_own_unreachable_address() {
+    let mut cluster = TestCluster::start(1).await;
+    let dead_end = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    restart(&mut cluster, 1, Some(dead_end.local_addr().unwrap())).await;
+    // each check of the address opens a connection
+    for _ in 0..6 {
+        drop(in_time(dead_end.accept()).await.unwrap());
+    }
     assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
 }
