@@ -81,6 +81,7 @@ impl PolicyWorkload {
         }
         self.tasks.shutdown().await;
         self.connection.ledger.close().await;
+        self.connection.journal.ignore_answers();
     }
 
     /// How often each kind of step has completed.

@@ -76,6 +76,7 @@ pub(crate) struct PolicyConnection {
 pub(super) struct PolicyJournal {
     began: Instant,
     pub(super) history: Mutex<PolicyHistory>,
+    ignores_answers: AtomicBool,
 }
 
 impl SubmissionJournal for PolicyJournal {
@@ -92,6 +93,9 @@ impl SubmissionJournal for PolicyJournal {
     }
 
     fn answered(&self, answers: &[Answer]) {
+        if self.ignores_answers.load(Ordering::SeqCst) {
+            return;
+        }
         for answer in answers {
             if let Decision::Sequenced { record, .. } = &answer.decision
                 && let Some(sent) = lock(&self.history).transactions.get_mut(&answer.transaction)
@@ -104,6 +108,12 @@ impl SubmissionJournal for PolicyJournal {
 }
 
 impl PolicyJournal {
+    /// Records only submissions from now on. The SDK may still submit in the background, and an outcome that is decided
+    /// after the final read of the log would look like a lost transaction.
+    pub(super) fn ignore_answers(&self) {
+        self.ignores_answers.store(true, Ordering::SeqCst);
+    }
+
     fn read(&self, read: PolicyRead) {
         lock(&self.history).reads.push(read);
     }
@@ -112,7 +122,7 @@ impl PolicyJournal {
 impl PolicyConnection {
     pub(crate) async fn open(environment: PolicyEnvironment) -> anyhow::Result<Arc<Self>> {
         let PolicyEnvironment { ledger, nodes, dice, began, has_p256, is_private } = environment;
-        let journal = Arc::new(PolicyJournal { began, history: Mutex::default() });
+        let journal = Arc::new(PolicyJournal { began, history: Mutex::default(), ignores_answers: false.into() });
         let recorded = |node| -> Arc<dyn LedgerApi> { Arc::new(RecordingNode { node, journal: journal.clone() }) };
         let nodes: Vec<_> = nodes.into_iter().map(recorded).collect();
         let ledger = ledger.client(|client| nodes.iter().cloned().fold(client, ClientBuilder::node));
