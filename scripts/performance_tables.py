@@ -59,8 +59,8 @@ def sustained(report: Report) -> None:
 def endurance(report: Report) -> None:
     totals = [(key, report[key]) for key in ["filled_bytes", "filled_settlements", "peak", "rate"]]
     table("Maintenance", ["Measure", "Result"], totals + [(it["what"], it["measured"]) for it in report["bars"]])
-    minutes = [("control", report["control_latency_ms"]), *enumerate(report["latency_ms"], 1)]
-    table("Latency", ["Minute", "p50, ms", "p99, ms"], ([name, it["p50"], it["p99"]] for name, it in minutes))
+    periods = [("control", report["control_latency_ms"]), *enumerate(report["latency_ms"], 1)]
+    table("Latency", ["Period", "p50, ms", "p99, ms"], ([name, it["p50"], it["p99"]] for name, it in periods))
     rows = ([it["what"], it["at"], it["seconds"], it["bytes"] / 1e6] for it in report["operations"])
     table("Operations", ["Operation", "Start, s", "Duration, s", "MB"], rows)
 

@@ -57,8 +57,7 @@ impl EndurancePlan {
 
     /// The time over which each latency is taken: a minute, except in short runs.
     fn period(&self) -> Duration {
-        let seconds = self.duration.as_secs();
-        Duration::from_secs(if seconds >= 300 { 60 } else { seconds / 10 })
+        Duration::from_secs((self.duration.as_secs() / 10).min(60))
     }
 }
 

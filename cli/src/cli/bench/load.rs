@@ -114,7 +114,7 @@ pub(crate) struct LoadArguments {
     /// Make the temporary cluster's ledger private. Implies --tls
     #[arg(long, conflicts_with = "endpoints")]
     private: bool,
-    /// Limit each process of the temporary cluster to this percentage of one core, such as 15%. Needs root and cgroups
+    /// Limit each process of the temporary cluster to this percentage of one core (5% to 6400%). Needs root and cgroups
     #[arg(long, value_name = "PERCENT", conflicts_with = "endpoints", value_parser = cpu_percent)]
     cpu_quota: Option<u16>,
     #[command(flatten)]

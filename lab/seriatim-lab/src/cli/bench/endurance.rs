@@ -35,7 +35,7 @@ pub(crate) struct EnduranceArguments {
     /// Settlements offered per second [default: half of the measured peak]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Leave out these operations, to find out which one affects latency
+    /// Leave out these comma-separated operations, to find out which one affects latency
     #[arg(long, value_enum, value_name = "OPERATIONS", value_delimiter = ',')]
     skip: Vec<Maintenance>,
     /// How long to measure the control; 0 omits it [default: a fifth of the duration, at most 2m]
