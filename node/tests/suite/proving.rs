@@ -473,6 +473,9 @@ async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it(
     attested(&client).await;
     assert!(first.metrics().replayed_transactions < 16, "{:?}", first.metrics());
     first.stop().await;
+    let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
+    let mut open_files = descriptors.filter_map(|it| it.ok()?.path().read_link().ok());
+    assert_eq!(open_files.find(|it| it.starts_with(directory.path().join("7")) && it.ends_with("LOCK")), None);
 
     // one prover starts from its own files, the other from a copy of them
     let again = start_with(archiving(7), &nodes);

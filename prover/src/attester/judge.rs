@@ -170,7 +170,7 @@ pub(crate) fn start(
     let workers = Workers::start(options.workers)?;
     let flaw = [Flaw::NeededCheckpointDeleted, Flaw::AttestedWithoutCheckpoint].into_iter().find(|it| is_planted(*it));
     let work = move |requests| {
-        let mut judge = Judge {
+        let judge = Judge {
             prover: Prover::new(settings),
             settings,
             workers,
@@ -245,7 +245,7 @@ impl Drop for BlockingRelay {
 }
 
 impl Judge {
-    fn work(&mut self, mut jobs: mpsc::Receiver<JudgeRequest>) {
+    fn work(mut self, mut jobs: mpsc::Receiver<JudgeRequest>) {
         let mut replies: Option<mpsc::Sender<JudgeReply>> = None;
         let mut begun = VecDeque::new();
         while let Some((job, screened)) = begun.pop_front().or_else(|| Some(self.begin(jobs.blocking_recv()?))) {
@@ -275,6 +275,9 @@ impl Judge {
             }
         }
         self.checkpoint();
+        // Closing the channel lets the process exit, and the exit handlers of RocksDB and Z3 must not run while they are in use.
+        drop(self);
+        drop(replies);
     }
 
     /// Takes the batches out of a job, and hands them to the workers.
