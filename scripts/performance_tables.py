@@ -43,7 +43,7 @@ def capacity_row(report: Report) -> list[object]:
 def stage_micros(minutes: list[Report], stage: str) -> float:
     """The CPU time of one stage per transaction, as the mean over the nodes."""
     nodes = [(it, times) for it in minutes for name, times in it["processes"].items() if name.startswith("node")]
-    seconds: float = sum(times[stage]["cpu_seconds"] for _, times in nodes)
+    seconds: float = sum(times[stage]["cpu_seconds"] for _, times in nodes if stage in times)
     transactions: int = sum(minute["transactions"] for minute, _ in nodes)
     return 1e6 * seconds / transactions
 
@@ -52,7 +52,8 @@ def sustained(report: Report) -> None:
     sizes = [(f"largest {key}", max(report[key].values())) for key in ["rss_peak_bytes", "disk_bytes"]]
     table("Sustained throughput", ["Measure", "Result"], [*report["sustained"].items(), *sizes])
     first, last = report["stages"][:1], report["stages"][-3:]
-    rows = ([it, stage_micros(first, it), stage_micros(last, it)] for it in first[0]["processes"]["node 1"])
+    stages = {stage for minute in first + last for times in minute["processes"].values() for stage in times}
+    rows = ([it, stage_micros(first, it), stage_micros(last, it)] for it in sorted(stages))
     table("CPU time by stage, µs per transaction", ["Stage", "First minute", "Last three minutes"], rows)
 
 
