@@ -113,7 +113,7 @@ impl Deployment {
         ensure!(self.prover || is_package, "Compose and the chart always run a prover: omit --no-prover");
         ensure!(self.image.is_none() || !is_package, "the package uses no image: omit --image");
         let is_image = |image: &String| has_only(image, "-_./:@");
-        ensure!(self.image.iter().all(is_image), "--image must look like registry.example.com/seriatim:0.4.0");
+        ensure!(self.image.iter().all(is_image), "--image must look like registry.example.com/seriatim:0.5.0");
         Ok(())
     }
 

@@ -249,7 +249,7 @@ fn storage_variables_are_read_as_people_write_them_and_never_quoted_in_errors() 
 fn the_chart_gets_the_image_and_the_port_of_the_storage() {
     let image = helm::image_values("registry:5000/seriatim");
     assert_eq!((&image["repository"], &image["tag"]), (&json!("registry:5000/seriatim"), &json!("")));
-    assert_eq!(helm::image_values("registry:5000/seriatim:0.4.0")["tag"], "0.4.0");
+    assert_eq!(helm::image_values("registry:5000/seriatim:0.5.0")["tag"], "0.5.0");
     for (text, port) in [("", 443), ("AWS_ENDPOINT_URL=http://s3", 80), ("AWS_ENDPOINT_URL=https://s3:9000/", 9000)] {
         assert_eq!(helm::storage_port(&storage::parse(text).unwrap()), port);
     }
