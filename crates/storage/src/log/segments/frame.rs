@@ -201,6 +201,7 @@ mod tests {
         let length = length_of(batch().ops().iter());
         assert!(find(&bytes, 0, 0x0102).is_some());
         assert!(find(&bytes, 0, 0x0103).is_none());
+        assert!(find(&[0; HEAD_BYTES], 0, 0).is_none(), "recovery skips zeros, whatever the marker");
         assert!(find(&bytes[..length - 1], 0, 0x0102).is_none());
         for position in 0..length {
             let mut damaged = bytes.clone();

@@ -6,7 +6,9 @@ use bytes::Bytes;
 
 use super::file::{self, ScannedSegment};
 use super::{DurableLog, frame};
-use crate::{LogOp, MetaKey, StorageFault, directory, log::Extent};
+use crate::{LogOp, MetaKey, StorageFault, directory, log::Extent, uncached::BLOCK_BYTES};
+
+static UNUSED_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// Returns the state, and the number and end of the last segment. `fresh` allows a directory without segments.
 pub(super) fn recover(directory: &Path, fresh: bool) -> Result<(DurableLog, Option<(u64, usize)>), StorageFault> {
@@ -88,8 +90,11 @@ fn replay(durable: &mut DurableLog, found: &ScannedSegment, end: Option<usize>) 
 
 /// Whether the segment holds a sound frame after the damaged one at `at`.
 fn has_sound_frame_after(found: &ScannedSegment, at: usize) -> bool {
-    let candidates = (at..found.content.len()).step_by(frame::ALIGNMENT).skip(1);
-    candidates.into_iter().any(|at| frame::find(&found.content, at, file::marker(found.header.salt, at)).is_some())
+    // Most of a segment is usually unused. Zeros cannot begin a frame, because their checksum is not zero.
+    let last_used = found.content.chunks(BLOCK_BYTES).rposition(|block| block != &UNUSED_BLOCK[..block.len()]);
+    let used_bytes = last_used.map_or(0, |block| (block + 1) * BLOCK_BYTES);
+    let mut candidates = (at..used_bytes).step_by(frame::ALIGNMENT).skip(1);
+    candidates.any(|at| frame::find(&found.content, at, file::marker(found.header.salt, at)).is_some())
 }
 
 fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), StorageFault> {
