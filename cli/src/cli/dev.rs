@@ -2,7 +2,7 @@
 
 mod example;
 
-use std::io::IsTerminal;
+use std::io::{ErrorKind, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use launcher::{LocalCluster, LocalDesk, LocalOptions, Topology};
 use ledger::Party;
 use proto::ProblemKind;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::endpoints::{LOCAL_NODES, QUIET_WAIT};
 use super::http::{ServerTrust, get};
@@ -213,24 +214,34 @@ async fn wait_for_desk_and_provers(cluster: &LocalCluster, desk: Option<&LocalDe
     let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
     let provers = cluster.prover_endpoints().into_iter().map(|address| ("prover", address));
     for (role, address) in provers.chain(desk.map(|desk| ("desk", desk.http.clone()))) {
-        let (started, mut has_reported) = (Instant::now(), false);
-        let ready = async {
-            loop {
-                let (status, reason) = get(trust, &address, "/health/ready").await?;
-                if status.is_success() {
-                    return anyhow::Ok(());
-                }
-                if started.elapsed() >= QUIET_WAIT && !has_reported {
-                    eprintln!("waiting for the {role} at {address}: {}", String::from_utf8_lossy(&reason));
-                    has_reported = true;
-                }
-                sleep(READY_PAUSE).await;
-            }
-        };
-        if let Err(fault) = timeout(READY_TIMEOUT, ready).await.context("timed out").flatten() {
+        if let Err(fault) = wait_until_ready(trust, role, &address).await {
             eprintln!("WARNING: the {role} is not ready ({fault}). See its log in {}", cluster.directory().display());
         }
     }
+}
+
+/// Polls the readiness probe of a process that already listens. On a busy machine, its first connections can fail.
+async fn wait_until_ready(trust: ServerTrust<'_>, role: &str, address: &str) -> anyhow::Result<()> {
+    let (started, mut has_reported) = (Instant::now(), false);
+    loop {
+        let response = timeout_at(started + READY_TIMEOUT, get(trust, address, "/health/ready")).await;
+        let reason = match response.context("it did not respond")? {
+            Ok((status, _)) if status.is_success() => return Ok(()),
+            Ok((_, reason)) => String::from_utf8_lossy(&reason).into_owned(),
+            Err(fault) if is_refused(address).await => return Err(fault.context("it has exited")),
+            Err(fault) => format!("{fault:#}"),
+        };
+        anyhow::ensure!(started.elapsed() + READY_PAUSE < READY_TIMEOUT, reason);
+        if started.elapsed() >= QUIET_WAIT && !has_reported {
+            eprintln!("waiting for the {role} at {address}: {reason}");
+            has_reported = true;
+        }
+        sleep(READY_PAUSE).await;
+    }
+}
+
+async fn is_refused(address: &str) -> bool {
+    TcpStream::connect(address).await.is_err_and(|fault| fault.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// Verifies every attestation from the evidence.
@@ -383,4 +394,36 @@ fn addresses(
         "directory": cluster.directory(),
         "tls_flags": cluster.tls_flags().map(|(operator, _)| operator),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failed_connection_does_not_end_the_wait_for_a_process_that_still_listens() -> anyhow::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?.to_string();
+        let server = async move {
+            for status in [None, Some(503), Some(200)] {
+                let mut connection = loop {
+                    let (mut connection, _) = listener.accept().await?;
+                    if connection.read(&mut [0; 1_024]).await? > 0 {
+                        break connection;
+                    }
+                };
+                if let Some(status) = status {
+                    connection.write_all(format!("HTTP/1.1 {status} \r\ncontent-length: 0\r\n\r\n").as_bytes()).await?;
+                }
+            }
+            anyhow::Ok(())
+        };
+        tokio::try_join!(wait_until_ready(ServerTrust::Anybody, "prover", &address), server)?;
+        let exited = wait_until_ready(ServerTrust::Anybody, "prover", "127.0.0.1:1").await;
+        assert!(exited.is_err_and(|fault| fault.to_string() == "it has exited"));
+        Ok(())
+    }
 }
