@@ -61,7 +61,8 @@ pub(super) fn reclaim() -> Vec<PathBuf> {
         if !Path::new("/proc").join(runner.to_string()).exists() {
             let disk = LiveDisk { root, image: Some(PathBuf::new()) };
             disk.release();
-            match disk.detach() {
+            // The run's processes may still be exiting, with open files.
+            match run("umount", &["--lazy".as_ref(), disk.root.as_os_str()]) {
                 Ok(()) => unmounted.push(disk.root),
                 Err(error) => tracing::warn!(%error, "a file system left by an aborted run could not be unmounted"),
             }
