@@ -3,7 +3,6 @@
 
 #[path = "../../../lab/testing/own_process.rs"]
 mod own_process;
-mod shared_machine;
 mod probes;
 
 mod processes;

@@ -19,9 +19,11 @@ use tls::{Authority, Issued, Role};
 use tonic::transport::Channel;
 
 use crate::addresses::free_addresses;
-pub use crate::clients::{asset, commit, commit_something, eventually, in_time, issue, key};
+pub use crate::clients::{asset, commit, commit_something, connect, eventually, in_time, issue, key, patient};
 
 pub const CLUSTER: &str = "test";
+/// The setting that makes elections rare: a busy machine can stall a node for longer than the default timeout.
+pub const LONG_ELECTION_TIMEOUT: (&str, &str) = ("SERIATIM_ELECTION_TIMEOUT_MS", "3000");
 
 pub struct TestCluster {
     directory: TempDir,
@@ -130,6 +132,7 @@ impl TestCluster {
             listen: Some(listen),
             http_listen: Some(http_listen),
             compute_threads: Some(2),
+            election_timeout_ms: Some(LONG_ELECTION_TIMEOUT.1.parse().unwrap()),
             members: self.listed.then(|| self.sockets.keys().map(|node| (*node, self.address(*node))).collect()),
             protocol_newest: self.newest.get(&node).map(|newest| newest.number()),
             ..NodeSettings::default()
@@ -210,12 +213,12 @@ impl TestCluster {
 
     /// A client that uses all nodes.
     pub fn client(&self) -> Client {
-        self.access(None).client().connect().unwrap()
+        patient(&self.access(None)).connect().unwrap()
     }
 
     /// A client that uses one node.
     pub fn client_of(&self, node: NodeId) -> Client {
-        self.access(None).only(self.address(node).as_str()).client().connect().unwrap()
+        patient(&self.access(None).only(self.address(node).as_str())).connect().unwrap()
     }
 
     pub async fn ledger_stub(&self, node: NodeId) -> LedgerClient<Channel> {

@@ -27,6 +27,7 @@ impl TcpProxy {
 
     pub async fn listen(address: SocketAddr, target: SocketAddr) -> Self {
         let listener = TcpListener::bind(address).await.unwrap();
+        let address = listener.local_addr().unwrap();
         let state = Arc::new(Mutex::new(ProxyState { target, connections: Vec::new() }));
         let shared = Arc::clone(&state);
         let accepting = tokio::spawn(async move {

@@ -6,7 +6,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use client::{Client, Consistency, Outcome};
+use client::{Consistency, Outcome};
 use ledger::Head;
 use node::backup::{Backup, BackupFault, BackupManifest, BackupWriter, Successor, restore};
 use node::config::{NodeConfig, NodeSettings};
@@ -20,6 +20,7 @@ use storage::{KvChanges, KvOptions, KvStore, RocksKv, Table, WriteOptions};
 
 use support::{CLUSTER, TestCluster, commit, commit_something, eventually, in_time, issue, key, wait_for_leader};
 use test_cluster::addresses::free_addresses;
+use test_cluster::clients::connect;
 use test_cluster::{cluster as support, provers};
 
 const TAKEN_AT: &str = "2026-11-23T10:00:00Z";
@@ -422,7 +423,7 @@ async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
         Successor { node: 4, address: Address::new(address.to_string()), data_dir: data_dir.clone(), hold: false };
     let restored = restore(&Backup::open(&backup_dir).unwrap(), &successor, &no_progress).unwrap();
     assert_eq!(restored.index, manifest.position().last.index + 1);
-    let client = Client::builder().endpoint(address.to_string()).connect().unwrap();
+    let client = connect([address]);
     for restart in 0..3 {
         let node = in_time(RunningNode::start(config(4, &data_dir, address))).await.unwrap();
         crate::support::wait_until_ready(&node).await;

@@ -6,6 +6,7 @@ use ledger::governance::{GovernedChange, Quorum, SignedChange};
 use ledger::identifier::canonical_bytes;
 use node::api::governance::Submitter;
 use proto::{Problem, ProblemKind, wire};
+use test_cluster::clients::connect;
 
 use crate::support::{TestCluster, commit_something, eventually, in_time, key};
 
@@ -54,7 +55,7 @@ async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
     // a node that waits for the governors keeps no client waiting
     let endpoints = [4, 1].map(|node| cluster.address(node).as_str().to_owned());
     for _ in 0..8 {
-        let both = Client::builder().endpoints(endpoints.clone()).connect().unwrap();
+        let both = connect(&endpoints);
         both.governance(Consistency::Linearizable).await.unwrap();
     }
     let thief = vec![bytes::Bytes::copy_from_slice(key(66).party().as_bytes())];

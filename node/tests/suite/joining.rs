@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use client::Client;
 use futures::future::try_join_all;
 use ledger::protocol::Protocol;
 use node::api::status::Health;
@@ -14,6 +13,7 @@ use proto::wire::admin_client::AdminClient;
 use proto::{ProblemKind, wire};
 use seams::Address;
 use service::settings::MemberList;
+use test_cluster::clients::connect;
 use tokio::time::timeout;
 
 use crate::addresses::free_addresses;
@@ -66,7 +66,7 @@ async fn members_form_one_cluster_however_often_they_initialize() {
     let [first, second] = <[RunningNode; 2]>::try_from(two.unwrap()).unwrap();
     let third = third.unwrap();
     assert_eq!(in_time(wait_for_leader(&first)).await, in_time(wait_for_leader(&second)).await);
-    let client = Client::builder().endpoint(addresses[1].to_string()).connect().unwrap();
+    let client = connect([addresses[1]]);
     commit_something(&client).await;
     in_time(third.stop()).await;
     in_time(first.stop()).await;
@@ -145,7 +145,7 @@ async fn a_later_node_waits_for_the_cluster_and_is_refused_after_losing_its_disk
     let joining = in_time(early).await.unwrap().unwrap();
     assert_eq!(joining.api().health(), Health::NotInitialized);
 
-    let client = Client::builder().endpoint(addresses[1].to_string()).connect().unwrap();
+    let client = connect([addresses[1]]);
     commit_something(&client).await;
     add_learner(addresses[1], 4, fourth[0]).await;
     for node in [&first, &second, &third] {

@@ -11,6 +11,7 @@ use proto::convert::SubmissionResult;
 use proto::wire::ledger_client::LedgerClient;
 use proto::{ProblemKind, wire};
 use serde_json::json;
+use test_cluster::clients::patient;
 use tls::{Authority, Issued, Role};
 
 use crate::http::{get, get_text, post};
@@ -110,7 +111,7 @@ async fn each_certificate_subject_has_its_own_allowance() {
 async fn the_sdk_waits_for_its_rate_and_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path(), 100, None).await;
-    let client = access(&node, None).client().connect().unwrap();
+    let client = patient(&access(&node, None)).connect().unwrap();
     let mut transactions = Vec::new();
     for _ in 0..4 * BURST {
         transactions.push(issue(&client, &key(1), key(2).party(), 1).await);

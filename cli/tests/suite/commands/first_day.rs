@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use bench::proofs::{AttestationTimes, audit_proofs};
 use bench::report::Report;
-use client::{AuditOptions, Client, TrustedNodes};
+use client::{AuditOptions, TrustedNodes};
 use ledger::Party;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use test_cluster::clients::connect;
 
 use super::basics::{errors, run, seriatim, text};
 use super::secured::AnnouncedProcess;
@@ -236,7 +237,7 @@ async fn the_last_verification_accepts_a_copy_that_no_batch_follows() {
     let wallets = Wallets::at(&endpoint);
     wallets.run_ok("alice", &["keygen"]).await;
     wallets.run_ok("alice", &["issue", "GOLD", "1"]).await;
-    let client = Client::builder().endpoints([endpoint]).connect().unwrap();
+    let client = connect([endpoint]);
     let provers: Vec<Party> = vec![dev.printed["prover_keys"][0].as_str().unwrap().parse().unwrap()];
     let nodes = TrustedNodes::named_by(&client.fetch_cluster().await.unwrap(), 1);
     let options = AuditOptions { nodes, provers: provers.clone(), required: 1, first_batch: 1, last_batch: None };

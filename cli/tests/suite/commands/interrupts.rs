@@ -3,6 +3,8 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
@@ -11,24 +13,37 @@ use tokio::net::{TcpListener, TcpStream};
 use super::basics::{errors, run, seriatim, text};
 use super::support::{TestCluster, eventually, in_time, key};
 
-/// Relays one connection until the client has sent `marker`. Returns the sockets, which stay open but relay nothing more.
+/// Relays connections until a client has sent `marker`. Returns that connection's sockets, which stay open but relay nothing more.
 pub(super) async fn relay_until(listener: &TcpListener, node: &str, marker: &[u8]) -> [TcpStream; 2] {
-    let (mut client, mut node) = (listener.accept().await.unwrap().0, TcpStream::connect(node).await.unwrap());
+    // A client on a busy machine may give up on a connection and open another.
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => connections.push(relay_connection(accepted.unwrap().0, node, marker)),
+            Some(relayed) = connections.next() => if let Some(sockets) = relayed { return sockets },
+        }
+    }
+}
+
+/// Returns `None` if the connection closes before the marker.
+async fn relay_connection(mut client: TcpStream, node: &str, marker: &[u8]) -> Option<[TcpStream; 2]> {
+    let mut node = TcpStream::connect(node).await.unwrap();
     let ((mut from_client, mut to_client), (mut from_node, mut to_node)) = (client.split(), node.split());
     let mut sent = Vec::new();
     let requests = async {
         while !sent.windows(marker.len()).any(|window| window == marker) {
             let forwarded = sent.len();
             sent.reserve(1 << 16);
-            assert_ne!(from_client.read_buf(&mut sent).await.unwrap(), 0);
-            to_node.write_all(&sent[forwarded..]).await.unwrap();
+            from_client.read_buf(&mut sent).await.ok().filter(|read| *read > 0)?;
+            to_node.write_all(&sent[forwarded..]).await.ok()?;
         }
+        Some(())
     };
     tokio::select! {
-        () = requests => {}
-        ended = copy(&mut from_node, &mut to_client) => panic!("the node closed the connection: {ended:?}"),
+        relayed = requests => relayed?,
+        _ended = copy(&mut from_node, &mut to_client) => return None,
     }
-    [client, node]
+    Some([client, node])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

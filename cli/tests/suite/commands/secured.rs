@@ -6,11 +6,12 @@ use client::{Account, Client, Key, Outcome, TlsFiles, TlsIdentity, TlsOwnFiles};
 use ledger::{Leg, Quantity, Terms};
 use seams::process::{ChildProcess, Signal};
 use serde_json::Value;
+use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
+use test_cluster::proxy::TcpProxy;
 
 use super::basics::{run, seriatim};
-use super::support::in_time;
+use super::support::{eventually, in_time};
 use super::support_bundle::unpacked;
-use crate::shared_machine::LONG_ELECTION_TIMEOUT;
 
 /// A process that prints its addresses as a line of JSON. Dropping it kills it.
 pub(crate) struct AnnouncedProcess {
@@ -189,7 +190,9 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
     assert!(String::from_utf8_lossy(&unknown.stderr).contains("319 Unauthenticated"), "{unknown:?}");
     for http in strings(&dev.printed["http_endpoints"]).iter().chain(&strings(&dev.printed["provers"])) {
         let ready = ["health", "ready", "--http", http, "--tls-ca", path(&ca)];
-        assert!(run(&ready).await.status.success(), "`dev` waits until {http} is ready");
+        // The command waits only briefly for a response, which it prints. The first response must be positive.
+        let probed = eventually(|| async { Some(run(&ready).await).filter(|output| !output.stdout.is_empty()) }).await;
+        assert!(probed.status.success(), "`dev` waits until {http} is ready: {probed:?}");
         assert!(!run(&["health", "live", "--http", http]).await.status.success(), "plain text is not answered");
     }
     check_support_bundle(&dev.printed, &certificates).await;
@@ -250,17 +253,9 @@ async fn a_node_accepts_its_own_certificate_and_refuses_another_nodes() {
     let asked = run(&[&["admin", "members", "--endpoint", &endpoint][..], &operator].concat()).await;
     assert!(asked.status.success(), "{asked:?}");
     // the same node, called by a host name that its certificate does not have
-    let port = endpoint.split_once(':').unwrap().1;
-    let foreign = format!("127.0.0.2:{port}");
-    let listening = tokio::net::TcpListener::bind(&foreign).await.unwrap();
-    let to = endpoint.clone();
-    let relay = tokio::spawn(async move {
-        let (mut caller, _) = listening.accept().await.unwrap();
-        let mut node = tokio::net::TcpStream::connect(to).await.unwrap();
-        drop(tokio::io::copy_bidirectional(&mut caller, &mut node).await);
-    });
+    let proxy = TcpProxy::listen(([127, 0, 0, 2], 0).into(), endpoint.parse().unwrap()).await;
+    let foreign = proxy.address().to_string();
     let refused = run(&[&["admin", "members", "--endpoint", &foreign][..], &operator].concat()).await;
     let errors = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(errors.contains("326") && errors.contains("--name 127.0.0.2"), "{errors}");
-    relay.abort();
 }

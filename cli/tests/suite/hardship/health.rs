@@ -10,13 +10,14 @@ use futures::StreamExt;
 use proto::ProblemKind;
 use seams::process::Signal;
 use serde_json::Value;
+use test_cluster::clients::connect;
 
 use super::clients::{commit_something, eventually, in_time, issue, key};
 use super::disks::SmallDisk;
 use super::site::{Server, Site};
 
 fn client(address: &str) -> Client {
-    Client::builder().endpoint(address).connect().unwrap()
+    connect([address])
 }
 
 fn assert_ends_with_problem((status, events): (u16, BufReader<TcpStream>)) {

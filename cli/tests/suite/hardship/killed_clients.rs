@@ -15,6 +15,7 @@ use client::{Client, Consistency};
 use futures::future::join_all;
 use ledger::{AssetType, Contract, Leg, Quantity, Terms};
 use seams::process::ChildProcess;
+use test_cluster::clients::connect;
 use tokio::time::sleep;
 
 use super::clients::{asset, commit, eventually, in_time, key};
@@ -65,7 +66,7 @@ async fn recover(client: &Client, outbox: &Outbox, folder: &Path) {
 
 /// Settles until the process is killed.
 async fn trade(node: &str, strategy: &str) {
-    let client = Client::builder().endpoint(node).connect().unwrap();
+    let client = connect([node]);
     let outbox = Outbox::open("outbox").unwrap();
     recover(&client, &outbox, Path::new("")).await;
     let options = StrategyOptions { outbox: Some(outbox), ..StrategyOptions::default() };

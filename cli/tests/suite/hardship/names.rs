@@ -8,6 +8,7 @@ use client::Client;
 use seams::process::Signal;
 use serde_json::Value;
 use test_cluster::addresses::free_addresses;
+use test_cluster::clients::connect;
 use test_cluster::proxy::TcpProxy;
 
 use super::clients::{commit_something, eventually};
@@ -54,7 +55,7 @@ impl NamedCluster {
     }
 
     fn client(&self) -> Client {
-        Client::builder().endpoints(self.addresses.iter().map(ToString::to_string)).connect().unwrap()
+        connect(&self.addresses)
     }
 }
 

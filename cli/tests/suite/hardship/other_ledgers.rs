@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use client::{Access, Addressee, Consistency, LedgerMismatch, Problem};
+use client::{Addressee, Consistency, LedgerMismatch, Problem};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioExecutor;
 use ledger::ClusterId;
@@ -12,6 +12,7 @@ use proto::wire;
 use proto::wire::admin_client::AdminClient;
 use seams::process::ChildProcess;
 use test_cluster::addresses::free_addresses;
+use test_cluster::clients::connect;
 use test_cluster::provers;
 
 use super::clients::{commit_something, eventually, in_time, key};
@@ -105,7 +106,7 @@ async fn a_client_a_desk_and_a_prover_stop_when_their_ledger_has_a_new_incarnati
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     let (node, _) = ledger(&path("first"), "test", &free_addresses(1)[0].to_string()).await;
-    let (address, client) = (node.grpc.clone(), Access::plain([&node.grpc]).client().connect().unwrap());
+    let (address, client) = (node.grpc.clone(), connect([&node.grpc]));
     commit_something(&client).await;
     assert!(run(&["admin", "add-prover", &key(7).party().to_string()], &address).await.status.success());
     let prover = provers::start(std::slice::from_ref(&address), 7, &path("prover"));

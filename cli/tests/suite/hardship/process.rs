@@ -8,6 +8,7 @@ use client::Client;
 use seams::process::ChildProcess;
 use serde_json::Value;
 use tempfile::NamedTempFile;
+use test_cluster::clients::connect;
 
 use crate::probes::wait_until_ready;
 
@@ -59,7 +60,7 @@ impl NodeProcess {
     }
 
     pub(crate) fn client(&self) -> Client {
-        Client::builder().endpoint(&self.grpc).connect().unwrap()
+        connect([&self.grpc])
     }
 
     pub(crate) fn log(&self) -> String {

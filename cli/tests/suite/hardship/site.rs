@@ -10,6 +10,7 @@ use seams::process::{ChildProcess, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
+use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
 use super::clients::{HANG_TIMEOUT, eventually, in_time};
 use crate::probes::{http_get, wait_until_ready};
@@ -36,7 +37,7 @@ impl Site {
     pub(super) fn command(&self, setup: &str, arguments: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-ec", &format!("{setup}\nexec \"$0\" {arguments}"), env!("CARGO_BIN_EXE_seriatim")]);
-        command.current_dir(&self.0);
+        command.current_dir(&self.0).envs([LONG_ELECTION_TIMEOUT]);
         command
     }
 

@@ -9,9 +9,9 @@ use seams::process::{ChildProcess, Signal};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
+use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
 use crate::probes::wait_until_ready;
-use crate::shared_machine::LONG_ELECTION_TIMEOUT;
 
 /// Ends a test that hangs.
 const TIMEOUT: Duration = Duration::from_secs(180);

@@ -15,6 +15,7 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::SdkTracerProvider;
+use test_cluster::clients::connect;
 use tls::{Authority, Identity, Role};
 
 use super::cluster::{DevCluster, get, wait_until};
@@ -71,7 +72,7 @@ async fn wait_until_seen(client: &Client, account: &Account, outcome: &Outcome) 
 
 /// Alice swaps dollars for Bob's euros, which takes two transactions. Returns the trace id.
 async fn settle(endpoint: &str) -> Vec<u8> {
-    let client = Client::builder().endpoint(endpoint).connect().unwrap();
+    let client = connect([endpoint]);
     let open = |name: u8| Account::open(&client, Key::from_seed([name; 32]));
     let (bank, alice, bob) = (open(1).await.unwrap(), open(2).await.unwrap(), open(3).await.unwrap());
     for (account, asset) in [(&alice, "USD"), (&bob, "EUR")] {

@@ -10,16 +10,17 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use client::Client;
+use client::{Access, Client};
 use seams::process::{ChildProcess, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
+use test_cluster::clients::patient;
+use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
 use super::clients::{eventually, in_time};
 pub(crate) use crate::probes::http_get;
 use crate::probes::wait_until_ready;
-use crate::shared_machine::LONG_ELECTION_TIMEOUT;
 
 pub(crate) const LEDGER: &str = "venue";
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_seriatim");
@@ -139,7 +140,7 @@ impl Stage {
     /// A client whose transactions are valid for this long.
     pub(crate) fn client_of(&self, letters: &str, validity: Duration) -> Client {
         let endpoints = letters.chars().map(|letter| self.grpc(letter).to_owned());
-        Client::builder().endpoints(endpoints).validity(validity).connect().unwrap()
+        patient(&Access::plain(endpoints)).validity(validity).connect().unwrap()
     }
 
     /// The arguments of a command on the page, with the addresses and directories of this test.

@@ -9,6 +9,7 @@ use node::backup::{Backup, Successor, restore};
 use node::roles::RunningNode;
 use proto::wire;
 use seams::Address;
+use test_cluster::clients::connect;
 
 use super::provers::{addresses, attested, configure, options, start, start_with, work};
 use super::support::{TestCluster, commit_something, eventually, in_time};
@@ -25,7 +26,7 @@ async fn restored(backup_dir: &Path, data_dir: &Path) -> (RunningNode, Client, S
     };
     restore(&Backup::open(backup_dir).unwrap(), &successor, &no_progress).unwrap();
     let node = in_time(RunningNode::start(config(4, data_dir, address))).await.unwrap();
-    let client = Client::builder().endpoint(address.to_string()).connect().unwrap();
+    let client = connect([address]);
     (node, client, address.to_string())
 }
 

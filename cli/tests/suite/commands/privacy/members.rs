@@ -7,6 +7,7 @@ use client::{Account, Client, Consistency, Key, Outcome, Prepared, ProblemKind, 
 use futures::StreamExt;
 use ledger::{Command, Leg, Quantity, Terms};
 use serde_json::{Value, json};
+use test_cluster::clients::patient;
 use tls::Role;
 
 use super::super::basics::{errors, run, text};
@@ -14,7 +15,7 @@ use super::super::support::{eventually, in_time};
 use super::venue::{Venue, contains, https};
 
 fn client(venue: &Venue) -> Client {
-    venue.access(&venue.files(None)).client().connect().unwrap()
+    patient(&venue.access(&venue.files(None))).connect().unwrap()
 }
 
 /// Runs a command with the CA alone, or with a certificate.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ledger::Quantity;
 use ledger::identifier::canonical_bytes;
 use serde_json::json;
+use test_cluster::clients::patient;
 use tls::Role;
 
 use super::super::basics::run;
@@ -229,7 +230,7 @@ async fn on_an_open_ledger_a_confined_token_sees_no_more() {
 ///
 /// The test builds the transaction itself, because a desk's batches depend on timing.
 async fn screen_of_shared_payment(venue: &Venue, prefix: &str, other: &str) -> String {
-    let client = venue.access(&venue.files(None)).client().connect().unwrap();
+    let client = patient(&venue.access(&venue.files(None))).connect().unwrap();
     // the desk does not have the payer's key, so it cannot spend these funds first
     let (payer, bank) = (key(9), venue.key("bank"));
     commit(&client, &issue(&client, &bank, payer.party(), 500).await).await;

@@ -3,6 +3,7 @@
 use checker::Replay;
 use client::Key;
 use prover::attester::{Attester, AttesterDependencies, AttesterOptions};
+use test_cluster::clients::patient;
 use tls::Role;
 
 use super::members::command;
@@ -18,7 +19,7 @@ async fn a_false_refutation_is_superseded_for_auditors_and_members_of_a_private_
     };
     let (access, old, new) =
         (venue.access(&venue.files(Some(Role::Prover))), venue.key("carol"), Key::from_seed([8; 32]));
-    let (client, batch) = (access.client().connect().unwrap(), venue.settled["batch"].as_u64().unwrap());
+    let (client, batch) = (patient(&access).connect().unwrap(), venue.settled["batch"].as_u64().unwrap());
     let cluster = client.cluster().await.unwrap().identity.cluster;
     admin("add-prover", &old).await;
     attest_from(&client, Replay::genesis(cluster, 0, 1), venue.key_file("carol").to_str().unwrap(), batch, refuted())

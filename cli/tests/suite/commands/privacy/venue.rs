@@ -9,6 +9,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use ledger::Pass;
 use serde_json::{Value, json};
+use test_cluster::clients::patient;
 use tls::{Authority, Role};
 
 use super::super::secured::AnnouncedProcess;
@@ -107,7 +108,7 @@ impl Venue {
     }
 
     pub(super) async fn pass(&self, key: &Key, validity: Duration) -> Pass {
-        let client = self.access(&self.files(None)).client().connect().unwrap();
+        let client = patient(&self.access(&self.files(None))).connect().unwrap();
         client.prepare_pass(key.party(), validity).await.unwrap().sign(key.signing_key())
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -206,6 +206,17 @@ fn real_processes_under_faults_commit_without_their_leader_and_first_name_server
     assert!(page.contains("Availability during faults"));
 }
 
+/// Asserts that a short run has passed. On a busy machine, it may commit too little for a verdict on its coverage.
+fn assert_passes_unless_too_slow(output: &Output) {
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let report: Value = serde_json::from_slice(&output.stdout).expect(&errors);
+    let verdicts = report["verdicts"].as_array().unwrap();
+    let is_open = |verdict: &&Value| verdict["violations"] != 0 || verdict["undecided"] != 0;
+    let open: Vec<&Value> = verdicts.iter().filter(is_open).collect();
+    let was_too_slow = matches!(open[..], [only] if only["label"] == "coverage" && only["violations"] == 0);
+    assert!(output.status.success() || was_too_slow, "{open:#?}\n{errors}");
+}
+
 /// Processes with this text in their command line.
 fn processes(of: &str) -> Vec<String> {
     let named = |pid: &String| {
@@ -249,8 +260,9 @@ fn a_killed_runner_leaves_no_processes_or_mounts() {
     }
     // the next run unmounts the file systems of this one
     let next = format!("{out}/next");
-    let output = seriatim(&["chaos", "run", "--duration", "1s", "--faults", "transfer-leader", "--out", &next]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let options = "chaos run --duration 1s --faults transfer-leader --json --out";
+    let output = seriatim(&options.split(' ').chain([next.as_str()]).collect::<Vec<_>>());
+    assert_passes_unless_too_slow(&output);
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap();
     assert!(!mounts.contains(out), "{mounts}");
 }
