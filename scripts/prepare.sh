@@ -118,17 +118,16 @@ install_what_tests_use() {
     done
 }
 
-# use_rocksdb [--quick]. The folder is named after all that the library depends on.
+# The directory's name identifies everything that the library depends on.
 use_rocksdb() {
     [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
-    local version key folder level=2
+    local version key folder
     version=$(grep -A1 'name = "librocksdb-sys"' Cargo.lock | sed -n 's/version = "\(.*\)"/\1/p')
     key=$( (clang++ --version | head -1; uname -m; cat scripts/rocksdb.sh) | cksum | cut -d' ' -f1)
     folder="$cache_dir/rocksdb-$version-$key"
-    [ "${1:-}" != --quick ] || level=0 folder+=-O0
     if [ ! -f "$folder/librocksdb.a" ]; then
-        say "Compiling RocksDB at optimisation level $level, once on this machine"
-        scripts/rocksdb.sh "$folder" $level || stop "RocksDB cannot be compiled: build it, and name its folder in ROCKSDB_LIB_DIR"
+        say "Compiling RocksDB, once on this machine; that takes some minutes"
+        scripts/rocksdb.sh "$folder" || stop "RocksDB cannot be compiled: build it, and name its folder in ROCKSDB_LIB_DIR"
     fi
     export ROCKSDB_LIB_DIR="$folder" ROCKSDB_STATIC=1
 }
@@ -190,7 +189,7 @@ use_llvm_profdata() {
 }
 
 use_libraries() {
-    use_rocksdb "$@"
+    use_rocksdb
     use_jemalloc
     use_libz3
     [ -n "${CARGO_BUILD_JOBS:-}" ] || [ "$(compilers)" -eq "$(nproc)" ] || export CARGO_BUILD_JOBS=$(compilers)
@@ -228,15 +227,14 @@ configure_cargo() {
     fi
 }
 
-# prepare --quick for the quick build, prepare for an optimised one
 prepare() {
     install_packages
-    use_libraries "$@"
-    [ "${1:-}" != --quick ] || configure_cargo
+    use_libraries
+    configure_cargo
 }
 
-# With this package selected, every library has the same features, and so compiles once (lab/architecture/Cargo.toml).
-ALL_FEATURES=(-p architecture)
+# With this package selected, every library has the same features, and so compiles once (lab/workspace-features/Cargo.toml).
+ALL_FEATURES=(-p workspace-features)
 
 # build_quickly PROGRAM: into $target_dir/debug
 build_quickly() { cargo build --locked "${ALL_FEATURES[@]}" -p "$1" --bin "$1"; }

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Compiles RocksDB's library into a folder: rocksdb.sh FOLDER [LEVEL], optimised at level 2 by default.
-# The sources are those of the crate that binds it, and so are the
-# settings. RocksDB may be compiled many files at a time, which its headers are worth: one piece for each core takes a fifth of the
-# work that one file at a time takes.
+# Compiles the RocksDB library that all builds share: rocksdb.sh DIRECTORY. The sources and settings are those of librocksdb-sys.
+# The source files are combined into one piece for each core. Their headers are then parsed once per piece, which takes a fifth of
+# the work.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/prepare.sh
@@ -29,7 +28,7 @@ lz4=$(sources_of lz4-sys)
 grep -v '^util/build_version.cc$' "$rocksdb/rocksdb_lib_sources.txt" | sed 's/.*/#include "&"/' >"$work/sources"
 echo '#include "build_version.cc"' >>"$work/sources"
 split --number="r/$PIECES" --numeric-suffixes=1 --additional-suffix=.cc "$work/sources" "$work/piece-"
-export flags="-O${2:-2} -fPIC -std=c++20 -w -include cstdint ${cpu[*]} -DNDEBUG=1 -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
+export flags="-O2 -fPIC -std=c++20 -w -include cstdint ${cpu[*]} -DNDEBUG=1 -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
     -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
     -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
     -I$rocksdb -I$rocksdb/rocksdb -I$rocksdb/rocksdb/include -I$lz4/liblz4/lib"

@@ -49,20 +49,20 @@ CMD ["--help"]
 
 FROM tools AS quick-build
 COPY --from=manifests /src ./
-RUN . scripts/prepare.sh; use_libraries --quick; build_quickly seriatim
+RUN . scripts/prepare.sh; use_libraries; build_quickly seriatim
 # What --version prints: --build-arg SERIATIM_COMMIT=$(git rev-parse --short HEAD)
 ARG SERIATIM_COMMIT
 COPY . .
 # Cargo compares modification times, and the real sources may be older than the build of the empty ones.
 RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} +; \
-    . scripts/prepare.sh; use_libraries --quick; build_quickly seriatim; \
+    . scripts/prepare.sh; use_libraries; build_quickly seriatim; \
     deploy/docker/assemble /image target/debug/seriatim
 
 FROM runtime AS quick
 COPY --from=quick-build /image /
 
 FROM quick-build AS harness-build
-RUN . scripts/prepare.sh; use_libraries --quick; build_quickly seriatim-lab; \
+RUN . scripts/prepare.sh; use_libraries; build_quickly seriatim-lab; \
     deploy/docker/assemble /image target/debug/seriatim-lab
 
 FROM runtime AS harness

@@ -71,22 +71,11 @@ fn the_shared_libraries_depend_on_no_role_and_not_on_the_sdk() {
     }
 }
 
-/// `./demo`, `./test` and `./test CRATE` select this package. A feature that it does not ask for would compile a library twice.
 #[test]
-fn this_package_asks_for_every_feature_of_every_library() {
-    let libraries = |selection: &[&str]| {
-        let tree = cargo(&[&["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}"], selection].concat());
-        // our own crates are shown with their folder
-        let libraries = tree.lines().filter(|line| line.contains('|') && !line.contains("(/"));
-        libraries.map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>()
-    };
-    let asked = libraries(&["--package", "architecture", "--edges", "normal,build"]);
-    // Only the Python package uses PyO3, which `./demo` must not compile.
-    let is_pyo3 = |library: &&String| library.starts_with("pyo3") || library.starts_with("target-lexicon ");
-    assert_eq!(asked.iter().find(is_pyo3), None);
-    let all = libraries(&["--workspace"]);
-    let missing: Vec<&String> = all.difference(&asked).filter(|library| !is_pyo3(library)).collect();
-    assert!(missing.is_empty(), "add to lab/architecture/Cargo.toml: {missing:#?}");
+fn these_tests_build_no_other_crate_of_the_workspace() {
+    let tree = cargo(&["tree", "--locked", "--prefix", "none", "--package", "architecture"]);
+    // The workspace's own crates are shown with their directory.
+    assert_eq!(tree.lines().filter(|line| line.contains("(/")).count(), 1, "{tree}");
 }
 
 /// Every test program links its own copy of the system. A test in a target with `test = false` would never run.

@@ -1,0 +1,37 @@
+//! Checks this package's manifest. A feature that it does not ask for would make Cargo compile a library twice.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+/// A third-party library with its version, and its enabled features.
+type Library = (String, BTreeSet<String>);
+
+/// The libraries that Cargo reaches from the selected packages, along these kinds of dependencies.
+fn libraries(selection: &str, edges: &str) -> BTreeSet<Library> {
+    let tree = ["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}", selection, "--edges", edges];
+    let output = Command::new(env!("CARGO")).args(tree).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let printed = String::from_utf8(output.stdout).unwrap();
+    // The workspace's own crates are shown with their directory.
+    let lines = printed.lines().filter(|line| !line.contains("(/"));
+    let libraries = lines.filter_map(|line| line.trim_end_matches(" (*)").split_once('|'));
+    libraries
+        .map(|(name, features)| (name.to_owned(), features.split_terminator(',').map(str::to_owned).collect()))
+        .collect()
+}
+
+#[test]
+fn this_package_asks_for_every_feature_of_every_library() {
+    // Only the Python package uses PyO3, which `./demo` must not compile.
+    let is_pyo3 = |(name, _): &&Library| name.starts_with("pyo3") || name.starts_with("target-lexicon ");
+    // Build scripts have their own copy of a library. The first pass leaves it out, so that it cannot hide a missing feature.
+    for (own_edges, all_edges) in [("normal", "normal,dev"), ("normal,build", "normal,build,dev")] {
+        let asked = libraries("--package=workspace-features", own_edges);
+        assert_eq!(asked.iter().find(is_pyo3), None);
+        let is_asked = |(name, features): &&Library| asked.iter().any(|it| it.0 == *name && it.1.is_superset(features));
+        let all = libraries("--workspace", all_edges);
+        let missing: Vec<&Library> = all.iter().filter(|library| !is_pyo3(library) && !is_asked(library)).collect();
+        assert!(missing.is_empty(), "add to lab/workspace-features/Cargo.toml: {missing:#?}");
+    }
+}
