@@ -9,6 +9,14 @@ typed() {
     bash -euo pipefail -c "$commands"
 }
 
+# require_parts NAME...: stops unless $PARTS has each of these names
+require_parts() {
+    local name
+    for name; do
+        [[ -n $name && " ${PARTS[*]} " == *" $name "* && $name != *' '* ]] || stop "unknown part $name. Choose from: ${PARTS[*]}"
+    done
+}
+
 results=() failures=0 replays="$target_dir/failed-seeds.txt"
 # part SECONDS NAME [ARGUMENT...]: runs one of the functions below. If it is not done in time, it has failed.
 part() {
@@ -45,6 +53,7 @@ long_tests() { ./test --long; }
 # After ./test, plain Cargo must find the same libraries without the scripts' variables, and so compile nothing.
 plain_cargo() {
     local command compiled
+    ./test --no-run
     # ./test compiles `prerequisites` only for build scripts.
     for command in "build --workspace --exclude prerequisites" "test --tests --no-run"; do
         # shellcheck disable=SC2086 # several words
@@ -61,11 +70,12 @@ cargo_test() {
 
 compatibility() { scripts/check-compatibility; }
 
-# new_seeds SECONDS: an eighth of them each with split votes alone, governors, swaps, private ledgers, SDK applications and signing policies, the rest as the seeds draw
-# A second argument gives so many of the seconds (less than a quarter) to desks, half of them to a settlement day.
+# new_seeds [SECONDS [DESK_SECONDS]]: simulates new seeds, by default for two minutes. Split votes, governors, swaps, private ledgers,
+# SDK applications and signing policies get an eighth of the time each. DESK_SECONDS, less than a quarter, go to desks and settlement days.
 new_seeds() {
+    [ $# -gt 0 ] || set -- 120
     local program="$target_dir/debug/seriatim-lab" reports code=0
-    prepare --quick
+    prepare
     build_quickly seriatim-lab
     reports=$(mktemp)
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 4 - ${2:-0}))s" --json >"$reports" || code=$?
@@ -97,7 +107,7 @@ new_cases() {
 contention() { scripts/find-flaky-tests; }
 
 planted_bugs() {
-    prepare --quick
+    prepare
     cargo test --locked "${ALL_FEATURES[@]}" -p chaos-tests -p sequencer -p ledger -p state -p client --features client/planted,chaos-tests/planted,sequencer/planted,ledger/planted,state/planted \
         --lib --test suite --no-fail-fast -- --nocapture flaws:: planted_bugs_are_found_here
 }
@@ -105,7 +115,7 @@ planted_bugs() {
 # A rolling upgrade from a real build of release 0.3.0. OLD_SERIATIM may name that binary, which saves building it.
 mixed_versions() {
     local release=00cb6b1f old=${OLD_SERIATIM:-}
-    prepare --quick
+    prepare
     build_quickly seriatim
     if [ -z "$old" ]; then
         local source="$target_dir/release-$release"
@@ -124,7 +134,7 @@ long_faults() { SERIATIM_CHAOS_SECONDS=600 ./test seriatim-lab real_processes; }
 partial_failures() {
     local program="$target_dir/debug/seriatim-lab" seed
     local faults=block-connections,silent-name-server,kill-leader-and-dns,slow-disk,stall-disk,one-way,bridge,deaf-leader,partition-followers,freeze-leader
-    prepare --quick
+    prepare
     build_quickly seriatim
     build_quickly seriatim-lab
     seed=$(date +%s)
@@ -138,7 +148,7 @@ partial_failures() {
 # Python applications, blocking and with asyncio, that are killed, paused and duplicated during all other faults.
 client_faults() {
     local program="$target_dir/debug/seriatim-lab" driver
-    prepare --quick
+    prepare
     build_quickly seriatim
     build_quickly seriatim-lab
     driver="PYTHONPATH='$(client/python/develop)' python3 client/python/tests/driver.py"
@@ -150,7 +160,7 @@ client_faults() {
 # Key rotation and recovery: 1,000 new seeds, and real processes with Ed25519 and P-256 keys.
 key_rotation() {
     local program="$target_dir/debug/seriatim-lab"
-    prepare --quick
+    prepare
     build_quickly seriatim
     build_quickly seriatim-lab
     "$program" chaos sim --seed "$(date +%s)" --count 500 --policies
@@ -171,14 +181,14 @@ spreadsheets() {
 }
 
 browser() {
-    prepare --quick
+    prepare
     build_quickly seriatim
     desk/tests/browser/run
 }
 
 java_clients() {
     install_packages default-jdk-headless libjakarta-annotation-api-java
-    prepare --quick
+    prepare
     build_quickly seriatim
     SERIATIM_PROGRAM="$target_dir/debug/seriatim" desk/tests/outside/run java
 }
@@ -196,7 +206,23 @@ sdk_packages() { scripts/check-sdk-packages; }
 # The second test uses the image that the first builds. SERIATIM_IMAGE and SERIATIM_HARNESS_IMAGE name images to use instead.
 deployments() { deploy/docker/with-engine bash -c 'deploy/compose/test && deploy/kubernetes/test'; }
 
+# Builds a release as its workflow does, and runs the demo from the archive and from the image.
+release_files() {
+    local directory="$target_dir/release-files"
+    rm -rf "$directory"
+    deploy/docker/with-engine bash -euo pipefail -c '
+        scripts/build-release "$0"
+        cd "$0"
+        sha256sum --check --strict SHA256SUMS
+        for kind in deb whl; do grep -q "\.$kind\$" SHA256SUMS; done
+        tar -xzf seriatim-[0-9]*-linux.tar.gz
+        seriatim-*-linux/bin/seriatim demo --seconds 6
+        image=$(docker load --input seriatim-*-image.tar.gz | sed -n "s/^Loaded image: //p")
+        docker run --rm --network none "$image" demo --seconds 6' "$directory"
+}
+
+installs() { scripts/check-installs; }
+
 readme() {
     typed README.md './demo'
-    typed README.md 'seriatim chaos run'
 }

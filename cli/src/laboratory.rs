@@ -31,10 +31,8 @@ pub fn run_there() -> anyhow::Result<ExitCode> {
         bail!(
             "this command needs the test harness binary {LABORATORY}, which is neither next to {PRODUCT} nor on \
              the PATH\n  \
-             What to do: install the package {LABORATORY}, or use the image target `harness`. Or, in a checkout \
-             of Seriatim, run\n    \
-             . scripts/prepare.sh && prepare --quick && build_quickly {LABORATORY}\n  \
-             and use target/debug/{PRODUCT}. For measurements, build both binaries with `cargo build --release`"
+             What to do: run `./install --harness` in a checkout of Seriatim, install the package {LABORATORY}, or \
+             use the image target `harness`"
         );
     };
     let own = env::current_exe().context("locating this binary")?;

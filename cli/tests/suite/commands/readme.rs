@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -39,8 +39,10 @@ struct Terminal {
 impl Terminal {
     fn open(folder: &Path, environment: &[(&str, String)]) -> Self {
         use std::os::unix::process::CommandExt as _;
+        let installed = Path::new(env!("CARGO_BIN_EXE_seriatim")).parent().unwrap();
         let mut shell = Command::new("bash")
             .current_dir(folder)
+            .env("PATH", format!("{}:{}", installed.display(), std::env::var("PATH").unwrap()))
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .process_group(0)
             .stdin(Stdio::piped())
@@ -103,13 +105,8 @@ fn the_quickstart_works_as_it_is_typed() {
         assert_eq!(found.len(), 1, "one block has {words}");
         found[0]
     };
-    // a directory that looks like a checkout after `./demo`
-    let checkout = tempfile::tempdir().unwrap();
-    fs::create_dir_all(checkout.path().join("target/debug")).unwrap();
-    let program = PathBuf::from(env!("CARGO_BIN_EXE_seriatim"));
-    std::os::unix::fs::symlink(&program, checkout.path().join("target/debug/seriatim")).unwrap();
-
-    let mut first = Terminal::open(checkout.path(), &[]);
+    let directory = tempfile::tempdir().unwrap();
+    let mut first = Terminal::open(directory.path(), &[]);
     of("seriatim dev").iter().for_each(|line| first.enter(line));
     let output_text = first.until("try: seriatim verify ledger");
     let address =
@@ -120,7 +117,7 @@ fn the_quickstart_works_as_it_is_typed() {
 
     assert!(output_text.iter().any(|line| line.starts_with("the data is temporary")), "{output_text:?}");
 
-    let mut second = Terminal::open(checkout.path(), &environment);
+    let mut second = Terminal::open(directory.path(), &environment);
     let mut printed = String::new();
     for line in of("accept $TERMS") {
         printed = second.done(line);
@@ -152,7 +149,7 @@ fn the_quickstart_works_as_it_is_typed() {
 fn every_block_of_the_readme_is_tested() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let read = |file: &str| fs::read_to_string(root.join(file)).unwrap();
-    let (page, ci) = (read("README.md"), read("scripts/ci.sh"));
+    let (page, ci) = (read("README.md"), read("scripts/ci.sh") + &read("scripts/check-installs"));
     let guides = read("deploy/compose/README.md") + &read("deploy/kubernetes/README.md");
     for block in blocks(&page) {
         let is_excerpt = blocks(&guides).iter().any(|original| {

@@ -5,6 +5,7 @@ mod manual;
 mod scripts;
 mod shell_blocks;
 mod tiers;
+mod workflows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

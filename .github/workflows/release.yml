@@ -1,0 +1,62 @@
+# Builds the files of a tagged release, and attaches them to a draft. `scripts/nightly release_files` tests the script.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: "0"
+  SERIATIM_TAG: ${{ github.ref_name }}
+
+jobs:
+  build:
+    strategy:
+      matrix:
+        include:
+          # The files run on the C library of this image, and on newer versions.
+          - {part: packages, container: "rust:1.95.0-bookworm"}
+          - {part: wheel, container: "rust:1.95.0-bookworm"}
+          # This part uses the runner's Docker engine.
+          - {part: image, container: ""}
+    runs-on: ubuntu-24.04
+    container: ${{ matrix.container }}
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: scripts/build-release target/dist ${{ matrix.part }}
+        env:
+          # In a container, the checkout belongs to another user, and git would not report the commit.
+          GIT_CONFIG_COUNT: "1"
+          GIT_CONFIG_KEY_0: safe.directory
+          GIT_CONFIG_VALUE_0: "*"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.part }}
+          path: target/dist
+          if-no-files-found: error
+
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          path: target/dist
+          merge-multiple: true
+      - run: scripts/build-release target/dist checksums
+      - uses: softprops/action-gh-release@v2
+        with:
+          draft: true
+          files: target/dist/*
+          fail_on_unmatched_files: true
