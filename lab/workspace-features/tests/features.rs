@@ -29,7 +29,9 @@ fn this_package_asks_for_every_feature_of_every_library() {
     for (own_edges, all_edges) in [("normal", "normal,dev"), ("normal,build", "normal,build,dev")] {
         let asked = libraries("--package=workspace-features", own_edges);
         assert_eq!(asked.iter().find(is_pyo3), None);
-        let is_asked = |(name, features): &&Library| asked.iter().any(|it| it.0 == *name && it.1.is_superset(features));
+        let is_asked = |(name, features): &&Library| {
+            features.is_empty() || asked.iter().any(|it| it.0 == *name && it.1.is_superset(features))
+        };
         let all = libraries("--workspace", all_edges);
         let missing: Vec<&Library> = all.iter().filter(|library| !is_pyo3(library) && !is_asked(library)).collect();
         assert!(missing.is_empty(), "add to lab/workspace-features/Cargo.toml: {missing:#?}");
