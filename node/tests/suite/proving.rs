@@ -467,9 +467,13 @@ async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it(
         client.submit(&transaction.prepare().unwrap().sign(&key(2)).unwrap().finish().unwrap()).await
     };
     let oldest = held().await;
+    attested(&client).await;
+    first.stop().await;
+    // The prover reads this backlog at once, and so reaches its limit of unattested checkpoints.
     for _ in 0..60 {
         assert!(spend(held().await).await.is_committed());
     }
+    let first = start_with(archiving(7), &nodes);
     attested(&client).await;
     assert!(first.metrics().replayed_transactions < 16, "{:?}", first.metrics());
     first.stop().await;
@@ -491,7 +495,7 @@ async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it(
     let newest = attested(&client).await;
     for prover in [again, other] {
         eventually(|| async { (prover.metrics().attested_batch == newest).then_some(()) }).await;
-        assert_eq!(prover.metrics().proved, 1);
+        assert_eq!(prover.metrics().proved, 1, "a clean stop saves a checkpoint at the last attested batch");
         prover.stop().await;
     }
     let found = audit(&cluster, &client, &[7, 8], 1).await;

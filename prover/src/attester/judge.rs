@@ -274,6 +274,8 @@ impl Judge {
                 drop(replies.blocking_send(reply));
             }
         }
+        // No job has reported the last attestations, and their checkpoints must not count towards `CHECKPOINTS_AHEAD_MAX`.
+        self.attested = self.attested.max(self.shared.metrics().attested_batch);
         self.checkpoint();
         // Closing the channel lets the process exit, and the exit handlers of RocksDB and Z3 must not run while they are in use.
         drop(self);
