@@ -89,11 +89,12 @@ available_gib() {
     echo $((bytes >> 30))
 }
 
-# How many compilers may run at once: one for each core, but at most one for each GiB of available memory.
+# How many compilers may run at once: one for each core, but at most one for each 2 GiB of available memory, which is about what
+# the largest crates need.
 compilers() {
-    local cores gib
-    cores=$(nproc) gib=$(available_gib)
-    echo $((gib < 1 ? 1 : gib < cores ? gib : cores))
+    local cores limit
+    cores=$(nproc) limit=$(($(available_gib) / 2))
+    echo $((limit < 1 ? 1 : limit < cores ? limit : cores))
 }
 
 # Into how many pieces RocksDB is split. Fewer pieces are less work in total, but only an eighth fits into one GiB.

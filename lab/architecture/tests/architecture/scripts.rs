@@ -54,8 +54,8 @@ fn available_memory_respects_the_limits_of_control_groups() {
 }
 
 #[test]
-fn at_most_one_compiler_runs_for_each_gib() {
-    for (cores, gib, expected) in [(8, 5, "5 8"), (2, 20, "2 2"), (2, 2, "2 8"), (4, 0, "1 8"), (32, 64, "32 8")] {
+fn at_most_one_compiler_runs_for_each_two_gib() {
+    for (cores, gib, expected) in [(8, 5, "2 8"), (2, 20, "2 2"), (2, 3, "1 8"), (4, 0, "1 8"), (32, 64, "32 8")] {
         let machine = format!("nproc() {{ echo {cores}; }}; available_gib() {{ echo {gib}; }}");
         let chosen = run(root(), &format!("{machine}; echo $(compilers) $(rocksdb_pieces)"));
         assert_eq!(chosen.unwrap(), expected, "{cores} cores, {gib} GiB");
