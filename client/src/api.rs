@@ -216,6 +216,30 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
+    /// Which batches are proved and archived.
+    #[doc(hidden)]
+    fn get_coverage(
+        &self,
+        _request: wire::GetProofStatusRequest,
+    ) -> BoxFuture<'static, Result<wire::Coverage, Problem>> {
+        unsupported()
+    }
+
+    /// The roots of complete subtrees of the Merkle log.
+    #[doc(hidden)]
+    fn get_subtrees(
+        &self,
+        _request: wire::GetSubtreesRequest,
+    ) -> BoxFuture<'static, Result<wire::GetSubtreesResponse, Problem>> {
+        unsupported()
+    }
+
+    /// Reports a prover's health.
+    #[doc(hidden)]
+    fn report_prover(&self, _request: wire::ProverReport) -> BoxFuture<'static, Result<wire::AdminResponse, Problem>> {
+        unsupported()
+    }
+
     /// The settings that governors decide, and the changes that they have signed.
     fn get_governance(
         &self,

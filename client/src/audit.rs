@@ -4,6 +4,7 @@
 mod attestations;
 mod evidence;
 mod unproved;
+mod archived;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,6 +27,7 @@ use crate::client::{Client, ConsistencyProof};
 use crate::heads::TrustedNodes;
 use crate::trust::Trust;
 
+pub use archived::{ArchiveAudit, AuditProgress};
 use attestations::{AttestedRange, ReplayedHistory};
 use evidence::EvidenceReader;
 pub use unproved::{ProverRemoval, UnprovedVerdict};
@@ -111,6 +113,12 @@ pub struct AuditReport {
     /// The replayed transactions whose signers included a head that the replay found earlier in the log. That they were
     /// ordered after this head rests on the clients' signatures, not on a node's claim.
     pub client_ordered_transactions: u64,
+    /// The batches that [`Audit::missing_batches`] counts.
+    #[doc(hidden)]
+    pub unattested: ledger::coverage::BatchSet,
+    /// The replayed batches that changed the configuration.
+    #[doc(hidden)]
+    pub changes: Vec<BatchRecord>,
 }
 
 /// Something false that a node served.
@@ -284,6 +292,14 @@ pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) ->
     Err("it begins or ends at a different frontier".to_owned())
 }
 
+fn invalid_range(batches: std::ops::RangeInclusive<u64>, first_replayed: u64, newest: u64) -> Problem {
+    let (first, last) = batches.into_inner();
+    let message = format!(
+        "{first} to {last} cannot be audited: the replay begins with batch {first_replayed}, and the ledger ends with batch {newest}"
+    );
+    Problem::bad_request("batches", message)
+}
+
 impl Client {
     /// Replays the ledger and verifies the attestations of a range of batches. Returns the report, and the replay at its end.
     /// Starts with the first batch, or after the last one that `start` has replayed. A replay that does not know the whole past
@@ -340,10 +356,7 @@ impl Client {
         start: AuditStart,
         mut seen: impl FnMut(&BatchRecord, u64),
     ) -> Result<AuditReport, AuditFault> {
-        let head = match trust {
-            Some(trust) => trust.newest().head,
-            None => self.newest_head(options).await?,
-        };
+        let head = self.audited_head(trust, options).await?;
         // the number of the first attestation that a resumed audit reads
         let (mut replay, resumed_at) = match start {
             AuditStart::Genesis => (Replay::genesis(head.cluster, head.group, self.nonce()), None),
@@ -359,17 +372,15 @@ impl Client {
         let nothing_is_new =
             resumed_at.is_some() && last_batch == newest && options.first_batch == first && first - 1 == newest;
         if !nothing_is_new && (last_batch > newest || options.first_batch < first || options.first_batch > last_batch) {
-            let message = format!(
-                "{} to {last_batch} cannot be audited: the replay begins with batch {first}, and the ledger ends with batch {newest}",
-                options.first_batch
-            );
-            return Err(Problem::bad_request("batches", message).into());
+            return Err(invalid_range(options.first_batch..=last_batch, first, newest).into());
         }
+        let mut changes = Vec::new();
         let mut replayed: BTreeMap<u64, Replayed> = BTreeMap::new();
         let mut dismissed = DismissedProvers::default();
         let mut accepted = |record: &BatchRecord, here: Replayed| {
             seen(record, last_batch);
             dismissed.take(record);
+            changes.extend(record.change.is_some().then(|| record.clone()));
             replayed.insert(record.head.batch, here);
         };
         let mut reader = EvidenceReader::new(self, options.nodes.keys.len());
@@ -383,8 +394,9 @@ impl Client {
             trust,
             ends_early: last_batch < newest,
             current_provers: None,
+            segment_end: None,
         };
-        let AttestedRange { mut audit, with_signatures, superseded, unresolved } =
+        let AttestedRange { mut audit, with_signatures, superseded, unresolved, unattested } =
             self.audit_attestations(options, range, history, &mut reader).await?;
         problems.append(&mut audit.problems);
         let audit = Audit {
@@ -406,7 +418,16 @@ impl Client {
             superseded,
             unresolved,
             client_ordered_transactions,
+            unattested,
+            changes,
         })
+    }
+
+    async fn audited_head(&self, trust: Option<&Trust>, options: &AuditOptions) -> Result<Head, Problem> {
+        match trust {
+            Some(trust) => trust.undisputed_head(),
+            None => self.newest_head(options).await,
+        }
     }
 
     /// The head up to which the ledger goes: the median of the nodes' answers, so that no single one shortens or stalls the

@@ -73,6 +73,8 @@ pub struct Client {
     shared: Arc<ClientInner>,
     /// The parties whose passes it shows, if not all.
     readers: Option<Arc<[Party]>>,
+    /// The source of consistency proofs that the nodes have pruned.
+    archive: Option<Arc<dyn crate::archive::LogArchive>>,
 }
 
 /// How far the ledger's clock may be ahead of this one, in milliseconds, before the client stops believing it. The bound
@@ -342,7 +344,7 @@ impl ClientBuilder {
             confirms_time: self.confirms_time,
             entropy: self.entropy,
         };
-        Ok(Client { shared: Arc::new(shared), readers: None })
+        Ok(Client { shared: Arc::new(shared), readers: None, archive: None })
     }
 }
 
@@ -376,7 +378,7 @@ impl Client {
     #[must_use]
     pub fn each(&self, deadline: Duration) -> Vec<Self> {
         let alone = |endpoint: usize| self.derived(endpoint..endpoint + 1, deadline);
-        let client = |endpoint| Self { shared: Arc::new(alone(endpoint)), readers: self.readers.clone() };
+        let client = |endpoint| Self { shared: Arc::new(alone(endpoint)), ..self.clone() };
         self.shared.endpoints.clone().map(client).collect()
     }
 
@@ -389,7 +391,7 @@ impl Client {
             passes: Arc::default(),
             ..self.derived(self.shared.endpoints.clone(), self.shared.deadline)
         };
-        Self { shared: Arc::new(shared), readers: None }
+        Self { shared: Arc::new(shared), readers: None, archive: None }
     }
 
     fn derived(&self, endpoints: Range<usize>, deadline: Duration) -> ClientInner {

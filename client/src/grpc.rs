@@ -188,6 +188,9 @@ impl LedgerApi for GrpcNode {
     unary!(proofs: get_attestation, GetAttestationRequest, GetAttestationResponse);
     unary!(proofs: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
     unary!(proofs: get_proof_status, GetProofStatusRequest, ProofStatus);
+    unary!(proofs: get_coverage, GetProofStatusRequest, Coverage);
+    unary!(proofs: get_subtrees, GetSubtreesRequest, GetSubtreesResponse);
+    unary!(proofs: report_prover, ProverReport, AdminResponse);
     unary!(find_reference, FindReferenceRequest, FindReferenceResponse);
     unary!(get_reference, FindReferenceRequest, ReferenceStatus);
     unary!(get_governance, GetGovernanceRequest, GetGovernanceResponse);

@@ -52,6 +52,8 @@ pub mod continuity;
 mod proof;
 pub mod verdict;
 mod audit;
+#[doc(hidden)]
+pub mod archive;
 pub mod trust;
 pub mod strategy;
 pub mod settle;

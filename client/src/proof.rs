@@ -263,7 +263,11 @@ impl Client {
 
     /// An offline verifier cannot replay the batch, so it refuses any proof that includes a trusted key's refutation. It still
     /// requires its own number of trusted provers among the remaining attestations.
-    async fn without_superseded(&self, mut proof: TransactionProof) -> Result<TransactionProof, Problem> {
+    ///
+    /// # Errors
+    /// If no node responds in time.
+    #[doc(hidden)]
+    pub async fn without_superseded(&self, mut proof: TransactionProof) -> Result<TransactionProof, Problem> {
         let is_proved = |attestation: &Attestation| attestation.findings.verdict.is_proved();
         let proves_receipt =
             |(it, path): &(Attestation, Vec<Hash>)| is_proved(it) && proof.is_about_receipt(it, path).is_ok();

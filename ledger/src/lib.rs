@@ -29,6 +29,8 @@ pub mod governance;
 #[doc(hidden)]
 pub mod change;
 pub mod history;
+#[doc(hidden)]
+pub mod coverage;
 pub mod memory;
 pub mod effects;
 pub mod event;

@@ -21,6 +21,8 @@ mod tile;
 mod log;
 mod reader;
 mod proof;
+#[doc(hidden)]
+pub mod assembly;
 
 pub use frontier::MerkleFrontier;
 pub use log::MerkleLog;

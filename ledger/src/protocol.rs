@@ -18,6 +18,7 @@
 //! | 9 | a ledger can be private |
 //! | 10 | pruning waits for the required provers; a new prover key cannot skip a refuted or inconclusive batch |
 //! | 11 | parties can have signing policies |
+//! | 12 | the attested position passes no unproved batch; pruning can wait for the archive |
 
 use std::fmt;
 
@@ -31,7 +32,7 @@ impl Protocol {
     /// The version with which every ledger starts.
     pub const FIRST: Self = Self(1);
     /// The newest version that this program knows.
-    pub const NEWEST: Self = Self(11);
+    pub const NEWEST: Self = Self(12);
     /// From this version on, bundles are packed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
@@ -53,6 +54,8 @@ impl Protocol {
     pub const PRUNING_WAITS: Self = Self(10);
     /// From this version on, parties can have signing policies ([`crate::policy`]).
     pub const POLICIES: Self = Self(11);
+    /// From this version on, proofs are counted per batch, and pruning can wait for the archive.
+    pub const COVERAGE: Self = Self(12);
 
     /// The version with this number; `None` for 0.
     #[must_use]

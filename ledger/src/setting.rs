@@ -3,14 +3,22 @@
 //! Log entries, records of batches and provers' evidence all have room for a [`ConfigurationChange`] and for nothing else. So a
 //! setting travels in one that had no effect before: the removal of a prover whose key is no key, but a tag and the setting.
 
+use std::io;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use crate::coverage::BatchSet;
 use crate::entry::ConfigurationChange;
 use crate::identifier::{Party, canonical_bytes};
 use crate::protocol::Protocol;
 
 /// The first half of the key. Finding a private key whose public key begins like this takes 2^128 attempts.
 const TAG: &[u8; 16] = b"seriatim setting";
+/// The limit of separate gaps that a ledger can acknowledge. Each takes the place of a key in the governors' changes.
+#[doc(hidden)]
+pub const ACKNOWLEDGED_GAPS_MAX: usize = 128;
+/// Batch numbers have 7 bytes here, so that two fit into a key.
+const BATCH_MAX: u64 = (1 << 56) - 1;
 
 /// A change of a replicated setting. Like any change of the configuration, it is a batch and begins an epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -24,6 +32,29 @@ pub enum Setting {
     MakePrivate,
     /// Whether pruning may delete batches that the required provers have not attested. By default, it waits for them.
     PruneUnattested(bool),
+    /// Whether pruning may delete batches that the archive has not stored. By default, it may.
+    PruneUnarchived(bool),
+    /// Lets attestation and pruning continue past unproved batches. This cannot be undone.
+    AcknowledgeGap {
+        /// The first batch of the gap.
+        #[borsh(serialize_with = "write_batch", deserialize_with = "read_batch")]
+        first_batch: u64,
+        /// The last batch of the gap, below 2^56.
+        #[borsh(serialize_with = "write_batch", deserialize_with = "read_batch")]
+        last_batch: u64,
+    },
+}
+
+fn write_batch<W: io::Write>(batch: &u64, writer: &mut W) -> io::Result<()> {
+    let [bytes @ .., _] = BATCH_MAX.min(*batch).to_le_bytes();
+    writer.write_all(&bytes)
+}
+
+fn read_batch<R: io::Read>(reader: &mut R) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    let [low @ .., _] = &mut bytes;
+    reader.read_exact(low)?;
+    Ok(u64::from_le_bytes(bytes))
 }
 
 impl Setting {
@@ -34,6 +65,7 @@ impl Setting {
             Self::KeepReferences(_) => Protocol::REFERENCES,
             Self::MakePrivate => Protocol::PRIVACY,
             Self::PruneUnattested(_) => Protocol::PRUNING_WAITS,
+            Self::PruneUnarchived(_) | Self::AcknowledgeGap { .. } => Protocol::COVERAGE,
         }
     }
 
@@ -41,6 +73,11 @@ impl Setting {
     #[must_use]
     pub fn change(&self) -> ConfigurationChange {
         ConfigurationChange::RemoveProvers(vec![self.key()])
+    }
+
+    /// The settings that acknowledge these batches.
+    pub(crate) fn acknowledgements(gaps: &BatchSet) -> impl Iterator<Item = Self> {
+        gaps.ranges().map(|gap| Self::AcknowledgeGap { first_batch: *gap.start(), last_batch: *gap.end() })
     }
 
     /// The tag and the setting in the form of a key.
@@ -75,6 +112,9 @@ mod tests {
         }
         let private = ConfigurationChange::RemoveProvers(vec![key(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])]);
         assert_eq!((Setting::of(&private), Setting::MakePrivate.change()), (Some(Setting::MakePrivate), private));
+        let gap = Setting::AcknowledgeGap { first_batch: 0x102, last_batch: BATCH_MAX };
+        assert_eq!(gap.key(), key(&[4, 2, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 0]));
+        assert_eq!(Setting::of(&gap.change()), Some(gap));
         let padded = key(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
         for keys in [vec![], vec![day, day], vec![padded], vec![key(&[9; 16])], vec![Party::from_bytes([0; 32])]] {
             assert_eq!(Setting::of(&ConfigurationChange::RemoveProvers(keys)), None);

@@ -28,7 +28,8 @@ mod integrity;
 mod privacy;
 mod pauses;
 mod progress;
-mod proof_health;
+pub(crate) mod proof_health;
+mod coverage;
 mod rates;
 mod streams;
 mod turns;
@@ -132,13 +133,15 @@ struct ApiInner {
     recent: RecentUpdates,
     credentials: VerifiedCredentials,
     intake: Intake,
-    unattested: std::sync::Mutex<proof_health::UnattestedCache>,
+    unattested: std::sync::Mutex<proof_health::WaitingBatch>,
+    unarchived: std::sync::Mutex<proof_health::WaitingBatch>,
     idempotency_keys: IdempotencyKeys,
     rates: Rates,
     turns: Turns,
     /// Allows one backup at a time, because each keeps a snapshot on disk.
     backups: Arc<Semaphore>,
     backup_reports: checkup::BackupReports,
+    prover_reports: checkup::ProverReports,
 }
 
 impl fmt::Debug for Api {
@@ -167,11 +170,13 @@ impl Api {
             credentials: VerifiedCredentials::default(),
             intake: Intake::default(),
             unattested: std::sync::Mutex::default(),
+            unarchived: std::sync::Mutex::default(),
             idempotency_keys: IdempotencyKeys::default(),
             rates: Rates::new(gateway.client_rate),
             turns: Turns::new(gateway),
             backups: Arc::new(Semaphore::new(1)),
             backup_reports: checkup::BackupReports::default(),
+            prover_reports: checkup::ProverReports::default(),
         }))
     }
 

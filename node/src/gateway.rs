@@ -45,7 +45,7 @@ use pace::Pace;
 use window::Window;
 
 pub use forward::{ConfigureFault, ForwardAnswer, ForwardRequest};
-pub(crate) use forward::{attest, configure, hold_settings, misstates_members, serve as serve_forward, update_hold};
+pub(crate) use forward::{attest, configure, hold_settings, misstates_members, order_update, serve as serve_forward};
 pub use waiting::Waiting;
 
 /// A queue through the gateway. The lanes do not block each other, so a few submissions in the light lane do not wait behind many

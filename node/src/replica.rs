@@ -16,7 +16,7 @@ use ledger::signature::SigningKey;
 use ledger::{Head, SignedHead};
 use seams::{Address, Compute, OpaqueArc, TaskGroup, compiled_once, offload};
 use sequencer::{EntryId, MemberFault, NodeId, Sequencer};
-use state::{HoldUpdate, LedgerState, StateFault};
+use state::{ArchiveConfirmation, HoldUpdate, LedgerState, StateFault};
 use storage::{LogEngine, LogMetrics, SnapshotSource, Table};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -310,7 +310,16 @@ impl Replica {
     /// If the change is unconfirmed by the deadline.
     #[compiled_once]
     pub async fn update_hold(&self, update: HoldUpdate, deadline: Instant) -> Result<(), gateway::ConfigureFault> {
-        gateway::update_hold(&self.0.dependencies, update, deadline).await
+        gateway::order_update(&self.0.dependencies, gateway::ForwardRequest::Hold(update), deadline).await
+    }
+
+    /// Orders a confirmation of the archive.
+    pub(crate) async fn confirm_archive(
+        &self,
+        confirmation: ArchiveConfirmation,
+        deadline: Instant,
+    ) -> Result<(), gateway::ConfigureFault> {
+        gateway::order_update(&self.0.dependencies, gateway::ForwardRequest::Archive(confirmation), deadline).await
     }
 
     /// Orders an attestation.

@@ -8,7 +8,8 @@
 //! copies of the replay, so that it need not start at the first batch.
 //!
 //! Invariants:
-//! 1. Each attestation starts where the one before it in the ledger ended: no gap, no overlap.
+//! 1. A key attests no batch twice. It skips batches only if it cannot reach them or they need no more proofs, and returns to
+//!    any that the ledger reports as a gap.
 //! 2. Only one attestation is being submitted at a time. The next one covers everything proved in the meantime.
 //! 3. Refuted evidence is stored in a file, and the ledger is reported as wrong only if a second node serves it, too.
 //! 4. Nothing is judged from a copy of the replay until a node has confirmed the copy's last batch: a ledger that was
@@ -30,12 +31,14 @@ mod session;
 mod workers;
 
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::ProverSettings;
+use client::archive::LogArchive;
 use client::{Access, Client, ClientBuilder, ConfigurationFault, LedgerApi};
+use futures::future::BoxFuture;
 use ledger::signature::SigningKey;
 use ledger::{ClusterId, Party};
 use seams::{Clock, Entropy, OsEntropy, SystemClock, compiled_once};
@@ -67,7 +70,7 @@ pub struct AttesterOptions {
     pub succeeds: Option<Party>,
     /// The settings for proving.
     pub proving: ProverSettings,
-    /// The shortest time between two attestations. Each is an entry in the log.
+    /// The shortest time between two attestations, unless one is full. Each is an entry in the log.
     pub interval: Duration,
     /// Without it, all of the past stays in memory.
     pub archiving: Option<Archiving>,
@@ -105,6 +108,18 @@ pub struct AttesterDependencies {
     pub entropy: Arc<dyn Entropy>,
     /// For simulations: blocks the runtime's thread while a batch is judged, so that judging takes no simulated time.
     pub judged_at_once: bool,
+    /// The provers from which a checkpoint is downloaded if the nodes have pruned a needed batch.
+    pub peers: Vec<Arc<dyn CheckpointSource>>,
+    /// The archive from which pruned batches are read.
+    pub archive: Option<Arc<dyn LogArchive>>,
+}
+
+/// Another prover of the same ledger.
+pub trait CheckpointSource: std::fmt::Debug + Send + Sync {
+    /// Its address, for messages.
+    fn name(&self) -> &str;
+    /// Writes its newest checkpoint before this batch to a file. Fails if it has none, or stops responding.
+    fn download<'a>(&'a self, before: u64, file: &'a Path) -> BoxFuture<'a, std::io::Result<()>>;
 }
 
 impl AttesterDependencies {
@@ -115,7 +130,14 @@ impl AttesterDependencies {
     pub fn of_nodes(access: &Access) -> Result<Self, ConfigurationFault> {
         let node = |address: &String| Ok((address.clone(), client::node_at(address, access.tls.as_ref())?));
         let nodes = access.addresses.iter().map(node).collect::<Result<_, ConfigurationFault>>()?;
-        Ok(Self { nodes, clock: Arc::new(SystemClock), entropy: Arc::new(OsEntropy), judged_at_once: false })
+        Ok(Self {
+            nodes,
+            clock: Arc::new(SystemClock),
+            entropy: Arc::new(OsEntropy),
+            judged_at_once: false,
+            peers: Vec::new(),
+            archive: None,
+        })
     }
 
     /// Starts the configuration of a client for these nodes.
@@ -172,15 +194,14 @@ impl Attester {
             let taken = files.import_copy(copy).map_err(io("importing the prover checkpoint"))?;
             tracing::info!(taken, copy = %copy.display(), "read a prover checkpoint");
         }
-        let all = dependencies.client(options.cluster).connect()?;
+        let all = dependencies.client(options.cluster).connect()?.with_archive(dependencies.archive.clone());
         let node = |((address, _), client): (&(String, _), Client)| NodeClient { address: address.clone(), client };
         let nodes: Vec<NodeClient> = dependencies.nodes.iter().zip(all.each(NODE_TIMEOUT)).map(node).collect();
         let shared = Arc::new(ProverState::default());
         let jobs = judge::start(&options, &dependencies, files.clone(), Arc::clone(&shared))
             .map_err(io("starting the prover's thread"))?;
         let (stop, stopped) = watch::channel(false);
-        let following =
-            session::follow(options, all, nodes.clone(), dependencies.clock, jobs, Arc::clone(&shared), stopped);
+        let following = session::follow(options, all, nodes.clone(), dependencies, jobs, Arc::clone(&shared), stopped);
         let comparing = seams::tasks::spawn(heads::compare(nodes, Arc::clone(&shared)));
         Ok(Self { following: seams::tasks::spawn(following), comparing, shared, files, stop })
     }

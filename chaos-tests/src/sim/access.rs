@@ -202,6 +202,8 @@ impl LedgerApi for SimNodeApi {
     unary!(proofs_service: get_attestation, GetAttestationRequest, GetAttestationResponse);
     unary!(proofs_service: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
     unary!(proofs_service: get_proof_status, GetProofStatusRequest, ProofStatus);
+    unary!(proofs_service: get_coverage, GetProofStatusRequest, Coverage);
+    unary!(proofs_service: get_subtrees, GetSubtreesRequest, GetSubtreesResponse);
 
     fn watch_evidence(
         &self,

@@ -132,6 +132,8 @@ impl Provers {
             clock: machine.clock.clone(),
             entropy: Arc::new(world.branch()),
             judged_at_once: true,
+            peers: Vec::new(),
+            archive: None,
         };
         let mut options =
             AttesterOptions::new(cluster.identity().cluster, machine.prover.key.clone(), machine.directory.clone());

@@ -210,6 +210,9 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::StalePrefetchUsed
         | Flaw::StalePrecomputedEffects
         | Flaw::UnattestedPruned
+        | Flaw::SkippedBatchesAttested
+        | Flaw::UnarchivedPruned
+        | Flaw::ArchiveGapConfirmed
         | Flaw::NeededCheckpointDeleted
         | Flaw::AttestedWithoutCheckpoint
         | Flaw::LateAttestationIgnored

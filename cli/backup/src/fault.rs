@@ -60,6 +60,9 @@ pub enum RepositoryFault {
     /// The moment that was asked for cannot be restored.
     #[error("{0}. `seriatim backups list` shows what can be restored")]
     NotCovered(String),
+    /// The previous repository does not lead up to this one.
+    #[error("{0}. Set --continue-from to the repository that the ledger was restored from")]
+    NotContinued(String),
     /// A node failed.
     #[error(transparent)]
     Node(#[from] Problem),
@@ -71,6 +74,12 @@ pub enum RepositoryFault {
 impl RepositoryFault {
     pub(crate) const fn is_of_storage(&self) -> bool {
         matches!(self, Self::StoreFailed(_) | Self::StoreUnavailable(_))
+    }
+
+    /// Whether the storage has run out of space or quota.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::StoreFailed(text) if means_full(text))
     }
 
     /// Turns a damaged object into a warning.
@@ -89,7 +98,7 @@ impl From<object_store::Error> for RepositoryFault {
         let root_cause = std::iter::successors(fault.source(), |&cause| cause.source()).last();
         let (text, cause) = (fault.to_string(), root_cause.map(ToString::to_string).unwrap_or_default());
         let text = if text.contains(&cause) { text } else { format!("{text}: {cause}") };
-        if is_transient(&fault) { Self::StoreUnavailable(text) } else { Self::StoreFailed(text) }
+        if is_transient(&fault) && !means_full(&text) { Self::StoreUnavailable(text) } else { Self::StoreFailed(text) }
     }
 }
 
@@ -108,10 +117,18 @@ impl From<RepositoryFault> for BackupFault {
             RepositoryFault::Forked(_) => "Forked",
             RepositoryFault::LogGap(_) => "LogGap",
             RepositoryFault::NotCovered(_) => "NotCovered",
+            RepositoryFault::NotContinued(_) => "NotContinued",
             RepositoryFault::Node(ref problem) => problem.kind.name(),
         };
         Self::Repository { name, message: fault.to_string() }
     }
+}
+
+/// Object stores report a lack of space with various status codes, so only the text tells.
+fn means_full(error: &str) -> bool {
+    let signs =
+        ["QuotaExceeded", "StorageFull", "Insufficient Storage", "No space left on device", "Disk quota exceeded"];
+    signs.iter().any(|sign| error.contains(sign))
 }
 
 /// Whether a retry may succeed. Storage that refuses, or is full, is reported at once.

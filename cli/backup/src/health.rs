@@ -22,6 +22,13 @@ impl BackupMetrics {
         let has_failed = self.log_storage_failed || self.snapshot_storage_failed;
         report.not_ready("repository_failed", has_failed.then(|| rejected.to_owned()));
         report.not_ready("backup_overdue", overdue("successful copy of new batches", self.log_time, self.log_interval));
+        let missing = self.missing_batches;
+        let incomplete = || {
+            format!(
+                "the log lacks {missing} batches, which `seriatim backups list` shows. See docs/runbooks/archive.md"
+            )
+        };
+        report.warning("archive_gap", (missing > 0).then(incomplete));
         report.warning("snapshot_overdue", overdue("complete snapshot", self.snapshot_time, self.snapshot_interval));
     }
 }

@@ -3,18 +3,24 @@
 //! ```text
 //! node ─► snapshots (only new files) ─┐
 //!     └─► log (batches, attestations) ┴─► repository ─► recovery (snapshot, then log) ─► node::backup
+//!                                                  └► archive (log and index) ─► audits, provers, receipts
 //! ```
 //! Invariants: an object appears whole or not at all. A snapshot's manifest is written after its files, and removed before
 //! them. The newest snapshot never expires, nor does one that a reader has pinned. One process writes at a time. Nothing is
 //! added from a cluster that is not the repository's, or that contradicts it.
 
+mod archive;
+mod backfill;
 mod fault;
 mod guards;
 mod health;
+mod index;
+mod inspection;
 mod known;
 mod lineage;
 mod log;
 mod lost_changes;
+mod markers;
 mod metrics;
 #[cfg(test)]
 mod model;
@@ -31,9 +37,13 @@ mod resolver;
 mod store;
 mod writer;
 
+pub use archive::{ArchiveReader, ArchivedTransaction};
+pub use backfill::PreviousRepository;
 pub use fault::RepositoryFault;
+pub use index::SearchKey;
 pub use known::RepositoryRecord;
 pub use lost_changes::lost_changes;
+pub use markers::LogRetention;
 pub use metrics::BackupMetrics;
 pub use readers::SnapshotPin;
 pub use recovery::{RecoveryTarget, recover, restorable};

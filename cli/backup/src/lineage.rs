@@ -78,15 +78,18 @@ impl Repository {
     pub(crate) async fn lineage(&self) -> Result<Lineage, RepositoryFault> {
         let newest = restorable(self).await?.pop().map(|(_, newest)| newest);
         // an identity without any backup binds to nothing
-        if newest.is_some() || !self.snapshots().await?.is_empty() {
-            for recorded in self.numbered(CLUSTERS).await?.into_iter().rev() {
-                if let Some(identity) = RepositoryFault::unless_damaged(self.get(&name(recorded)).await)? {
-                    let damaged = |_malformed| RepositoryFault::ObjectDamaged(name(recorded));
-                    return Ok(Lineage { identity: Some(borsh::from_slice(&identity).map_err(damaged)?), newest });
-                }
+        let is_bound = newest.is_some() || !self.snapshots().await?.is_empty();
+        Ok(Lineage { identity: if is_bound { self.recorded_identity().await? } else { None }, newest })
+    }
+
+    pub(crate) async fn recorded_identity(&self) -> Result<Option<ClusterIdentity>, RepositoryFault> {
+        for recorded in self.numbered(CLUSTERS).await?.into_iter().rev() {
+            if let Some(identity) = RepositoryFault::unless_damaged(self.get(&name(recorded)).await)? {
+                let damaged = |_malformed| RepositoryFault::ObjectDamaged(name(recorded));
+                return borsh::from_slice(&identity).map(Some).map_err(damaged);
             }
         }
-        Ok(Lineage { identity: None, newest })
+        Ok(None)
     }
 
     /// Stores the identity of a node that was admitted, before anything else of it is.

@@ -1,17 +1,22 @@
 //! The log of a repository: the ledger's batches in order, with the attestations about them.
 
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::Numbered;
 use futures::StreamExt;
-use ledger::Head;
 use ledger::batch::BatchRecord;
+use ledger::coverage::BatchSet;
 use ledger::identifier::canonical_bytes;
+use ledger::{Hash, Head, OutcomeRecord};
 use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 
+use crate::repository::numbers;
 use crate::source::{BackupNode, NodeReport, Records};
+use crate::store::with_retries;
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const LOG: &str = "log";
@@ -27,7 +32,74 @@ pub(crate) struct LogObject {
     /// Canonical bytes. None is about a later batch. They spare the provers of a restored ledger from proving it again.
     pub(crate) attestations: Vec<Vec<u8>>,
     /// The number of the last attestation in the log so far.
+    pub(crate) last_attestation: u64,
+}
+
+impl LogObject {
+    /// The attestations. Their numbers are not stored, and are exact only if the ledger had pruned none between them.
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = Numbered> {
+        let first = self.last_attestation.saturating_sub(u64::try_from(self.attestations.len()).unwrap_or(0)) + 1;
+        (first..)
+            .zip(&self.attestations)
+            .filter_map(|(number, bytes)| Some(Numbered { number, attestation: borsh::from_slice(bytes).ok()? }))
+    }
+
+    pub(crate) fn leaves(&self) -> impl Iterator<Item = Hash> {
+        self.batches.iter().flat_map(|record| &record.records).map(OutcomeRecord::leaf)
+    }
+}
+
+/// Batches and attestations on their way into the log.
+struct LogFeed<F> {
+    records: Records,
+    fetch_page: F,
+    page: VecDeque<Numbered>,
+    /// The number of the last attestation that was taken.
     last_attestation: u64,
+}
+
+impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogFeed<F> {
+    /// The next object, which begins with the first of these batches, and its last head.
+    async fn object(&mut self, batches: RangeInclusive<u64>) -> Result<(LogObject, Head), RepositoryFault> {
+        let (mut object, mut bytes, mut batch) = (LogObject::default(), 0, *batches.start());
+        let head = loop {
+            let record = next(&mut self.records, batch).await?;
+            let head = record.head;
+            bytes += borsh::object_length(&record).unwrap_or(OBJECT_BYTES);
+            object.batches.push(record);
+            batch += 1;
+            if !batches.contains(&batch) || bytes >= OBJECT_BYTES {
+                break head;
+            }
+        };
+        // a backlog of attestations is spread over several objects
+        bytes = 0;
+        while bytes < OBJECT_BYTES
+            && let Some(found) = self.attestation_up_to(head.batch).await?
+        {
+            let encoded = canonical_bytes(&found.attestation);
+            bytes += encoded.len();
+            object.attestations.push(encoded);
+        }
+        Ok((LogObject { last_attestation: self.last_attestation, ..object }, head))
+    }
+
+    /// Takes the next attestation, unless it covers a later batch.
+    async fn attestation_up_to(&mut self, batch: u64) -> Result<Option<Numbered>, Problem> {
+        if self.page.is_empty() {
+            self.page = (self.fetch_page)(self.last_attestation + 1).await?.into();
+        }
+        let is_due = |next: &Numbered| {
+            next.number > self.last_attestation && next.attestation.findings.statement.last_batch <= batch
+        };
+        let next = if self.page.front().is_some_and(is_due) { self.page.pop_front() } else { None };
+        Ok(next.inspect(|next| self.last_attestation = next.number))
+    }
+}
+
+/// The batches that these objects hold.
+pub(crate) fn batches_of(log: &[(u64, u64)]) -> BatchSet {
+    log.iter().map(|(first, last)| *first..=*last).collect()
 }
 
 /// The place at which the log continues.
@@ -37,7 +109,7 @@ pub(crate) struct LogEnd {
     pub(crate) last_attestation: u64,
 }
 
-fn name((first, last): (u64, u64)) -> String {
+pub(crate) fn name((first, last): (u64, u64)) -> String {
     format!("{LOG}/{first:020}-{last:020}")
 }
 
@@ -98,8 +170,28 @@ impl Repository {
     }
 
     pub(crate) async fn log_object(&self, range: (u64, u64)) -> Result<LogObject, RepositoryFault> {
-        borsh::from_slice(&self.get(&name(range)).await?)
-            .map_err(|_malformed| RepositoryFault::ObjectDamaged(name(range)))
+        self.decoded(&name(range)).await
+    }
+
+    pub(crate) async fn put_log_object(&self, range: (u64, u64), object: &LogObject) -> Result<(), RepositoryFault> {
+        self.put(&name(range), canonical_bytes(object)).await
+    }
+
+    /// The objects that begin within these batches, without listing the whole log.
+    pub(crate) async fn log_within(&self, batches: RangeInclusive<u64>) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let (after, until) = (name((*batches.start(), 0)), name((*batches.end(), u64::MAX)));
+        // a directory is not listed in order
+        let until = self.folder.is_none().then_some(until.as_str());
+        let listed = with_retries(self.retry_timeout, || self.objects.partial_listing(LOG, &after, until)).await?;
+        let mut log: Vec<(u64, u64)> = listed.iter().filter_map(numbers::<2>).map(Into::into).collect();
+        log.retain(|(first, _)| batches.contains(first));
+        log.sort_unstable();
+        Ok(log)
+    }
+
+    /// Whether an object's last batch has this log time or an earlier one. The age of a corrupt object is unknown.
+    pub(crate) async fn ends_by(&self, range: (u64, u64), time_ms: u64) -> Result<bool, RepositoryFault> {
+        Ok(self.end_of(&[range]).await?.is_some_and(|end| end.head.log_time.unix_millis() <= time_ms))
     }
 
     /// The place after the last of these objects that is not damaged.
@@ -122,33 +214,60 @@ impl Repository {
         report: &NodeReport,
         end: &mut LogEnd,
     ) -> Result<(), RepositoryFault> {
-        let mut attestations = node.attestations(end.last_attestation + 1).await?.into_iter().peekable();
-        let (newest, mut records) = (report.head.batch, records_after(node, report, &end.head).await?);
+        let (newest, records) = (report.head.batch, records_after(node, report, &end.head).await?);
         // the stream stays with the process that it began with, but the address may have had another one at the report
         report.require_incarnation(&node.report().await?.identity.incarnation)?;
+        let fetch_page = async |from| node.attestations(from).await;
+        let mut feed = LogFeed { records, fetch_page, page: VecDeque::new(), last_attestation: end.last_attestation };
         while end.head.batch < newest {
-            let (mut head, mut bytes) = (end.head, 0);
-            let mut object = LogObject { last_attestation: end.last_attestation, ..LogObject::default() };
-            while head.batch < newest && bytes < OBJECT_BYTES {
-                let record = next(&mut records, head.batch + 1).await?;
-                bytes += borsh::object_length(&record).unwrap_or(OBJECT_BYTES);
-                head = record.head;
-                object.batches.push(record);
-            }
-            let is_covered = |next: &Numbered| next.attestation.findings.statement.last_batch <= head.batch;
-            while let Some(Numbered { number, attestation }) = attestations.next_if(is_covered) {
-                object.attestations.push(canonical_bytes(&attestation));
-                object.last_attestation = number;
-            }
-            self.put(&name((end.head.batch + 1, head.batch)), canonical_bytes(&object)).await?;
+            let (object, head) = feed.object(end.head.batch + 1..=newest).await?;
+            self.put_log_object((end.head.batch + 1, head.batch), &object).await?;
             *end = LogEnd { head, last_attestation: object.last_attestation };
         }
         Ok(())
     }
 
-    /// Removes the objects that end before this batch.
-    pub(crate) async fn expire_log(&self, batch: u64) -> Result<(), RepositoryFault> {
-        self.delete(self.log().await?.into_iter().filter(|(_, last)| *last < batch).map(name).collect()).await
+    /// Stores batches before the end of the log. The last object gets all their remaining attestations, because the objects after
+    /// it are written already.
+    pub(crate) async fn fill_gap(
+        &self,
+        batches: RangeInclusive<u64>,
+        records: Records,
+        fetch_page: impl AsyncFn(u64) -> Result<Vec<Numbered>, Problem>,
+    ) -> Result<(), RepositoryFault> {
+        let (mut first, last) = batches.into_inner();
+        let before: Vec<_> = self.log().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
+        let last_attestation = self.end_of(&before).await?.map_or(0, |end| end.last_attestation);
+        let mut feed = LogFeed { records, fetch_page, page: VecDeque::new(), last_attestation };
+        while first <= last {
+            let (mut object, head) = feed.object(first..=last).await?;
+            while head.batch == last
+                && let Some(Numbered { attestation, .. }) = feed.attestation_up_to(u64::MAX).await?
+            {
+                if attestation.findings.statement.last_batch <= last {
+                    object.attestations.push(canonical_bytes(&attestation));
+                }
+            }
+            self.put_log_object((first, head.batch), &object).await?;
+            first = head.batch + 1;
+        }
+        Ok(())
+    }
+
+    /// Removes the objects that end before this batch and, if it is given, by this log time. The last such object then stays, and
+    /// shows that earlier batches have expired.
+    pub(crate) async fn expire_log(&self, batch: u64, time_ms: Option<u64>) -> Result<(), RepositoryFault> {
+        let mut expired: Vec<_> = self.log().await?.into_iter().filter(|(_, last)| *last < batch).collect();
+        if let Some(time_ms) = time_ms {
+            let (mut old, mut recent) = (0, expired.len());
+            while old < recent {
+                let middle = old.midpoint(recent);
+                (old, recent) =
+                    if self.ends_by(expired[middle], time_ms).await? { (middle + 1, recent) } else { (old, middle) };
+            }
+            expired.truncate(old.saturating_sub(1));
+        }
+        self.delete(expired.into_iter().map(name).collect()).await
     }
 }
 

@@ -26,6 +26,8 @@ pub struct BackupMetrics {
     pub snapshot_storage_failed: bool,
     /// Whether the storage has failed a copy of the log since the last complete one.
     pub log_storage_failed: bool,
+    /// The batches that the log should have, and that could not be copied from any source.
+    pub missing_batches: u64,
 }
 
 impl Metrics for BackupMetrics {
@@ -41,6 +43,7 @@ impl Metrics for BackupMetrics {
             &parts(self.snapshot_interval, self.log_interval),
         )?;
         writer.gauge("backup_batch", "Last batch that can be restored", self.batch)?;
+        writer.gauge("backup_missing_batches", "Batches that are missing from the archive", self.missing_batches)?;
         writer.counter("backup_failures", "Failed backup attempts", self.failures)
     }
 }

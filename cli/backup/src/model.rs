@@ -32,6 +32,7 @@ const PLAN: BackupPlan = BackupPlan {
     snapshot_interval: Duration::from_secs(15 * 60),
     log_interval: Duration::from_secs(2 * 60),
     keep: Some(KEEP),
+    keep_log: None,
 };
 const DAY_MS: u64 = 86_400_000;
 const START_MS: u64 = 20_000 * DAY_MS;

@@ -70,11 +70,14 @@ impl Repository {
         if pins.is_empty() || !Guard::Pins.is_enabled() {
             return Ok(pinned);
         }
-        let now_ms = self.storage_time_ms().await?;
+        // without a claim, as on full storage, the storage's time is unknown and no pin expires
+        let now_ms = if self.claim.is_some() { Some(self.storage_time_ms().await?) } else { None };
         for pin in pins {
             let Some([batch, taken_ms, _reader]) = numbers(&pin) else { continue };
             // a time in the future is that of a clock which has been corrected since
-            if Duration::from_millis(now_ms.abs_diff(pin.last_modified.timestamp_millis())) > PIN_EXPIRY {
+            if now_ms.is_some_and(|now_ms| {
+                Duration::from_millis(now_ms.abs_diff(pin.last_modified.timestamp_millis())) > PIN_EXPIRY
+            }) {
                 expired.push(pin.location.into());
             }
             pinned.insert(SnapshotName { batch, taken_ms });

@@ -151,6 +151,10 @@ impl Repository {
             .ok_or_else(|| RepositoryFault::ObjectDamaged(name.to_owned()))
     }
 
+    pub(crate) async fn decoded<T: borsh::BorshDeserialize>(&self, name: &str) -> Result<T, RepositoryFault> {
+        borsh::from_slice(&self.get(name).await?).map_err(|_malformed| RepositoryFault::ObjectDamaged(name.to_owned()))
+    }
+
     pub(crate) async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), RepositoryFault> {
         let object = Bytes::from(self.seal.close(name, content));
         let attempt = || async {

@@ -5,6 +5,8 @@
 //!
 //! No single clock is trusted. Something is old only if this machine and the ledger both say so. They may be one machine, so
 //! the longest pause between snapshots does not count either, if it is unusual.
+//!
+//! Full storage gets neither the grace period nor that allowance, because it accepts no backup until something is deleted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use node::backup::BackupManifest;
 
 use crate::guards::Guard;
 use crate::snapshots::{CHUNKS, SnapshotName, chunk_names};
-use crate::{BackupPlan, Repository, RepositoryFault};
+use crate::{BackupPlan, LogRetention, Repository, RepositoryFault};
 
 pub(crate) const EXPIRED: &str = "expired";
 /// Longer than a restore takes.
@@ -40,13 +42,20 @@ impl ClockReadings {
     }
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// How long a snapshot can still be read after it has expired.
 pub(crate) fn grace(keep: Duration) -> Duration {
     if keep < GRACE_FROM_KEEP { Duration::ZERO } else { GRACE_MAX.min(keep / 2) }
+}
+
+/// Whether the storage accepts new objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Space {
+    Available,
+    Full,
 }
 
 /// The time that has passed for certain.
@@ -87,7 +96,12 @@ fn time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, clocks: C
 
 impl Repository {
     /// Removes what no moment within the plan's retention needs. Returns the number of snapshots that expired.
-    pub(crate) async fn expire(&self, plan: &BackupPlan, clocks: ClockReadings) -> Result<usize, RepositoryFault> {
+    pub(crate) async fn expire(
+        &self,
+        plan: &BackupPlan,
+        clocks: ClockReadings,
+        space: Space,
+    ) -> Result<usize, RepositoryFault> {
         let pinned = self.pinned().await?;
         let Some(keep) = plan.keep else { return Ok(0) };
         if clocks.local_ms.abs_diff(clocks.ledger_ms) > SKEW_MAX_MS {
@@ -102,7 +116,7 @@ impl Repository {
             let manifest = self.intact_manifest(&snapshot).await?;
             snapshots.push((snapshot, time_ms(&snapshot, manifest.as_ref(), clocks), manifest));
         }
-        let times = snapshots.iter().map(|(_, time_ms, _)| *time_ms).collect();
+        let times = snapshots.iter().filter(|_| space == Space::Available).map(|(_, time_ms, _)| *time_ms).collect();
         let timeline = Timeline::new(clocks.earlier_ms(), times, plan.snapshot_interval);
         // the oldest moment begins with the last intact snapshot before it
         let old = snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= timeline.before(keep)).count();
@@ -116,29 +130,36 @@ impl Repository {
             );
         }
         for (snapshot, _, manifest) in &expiring {
-            if let Some(manifest) = manifest {
+            if let Some(manifest) = manifest.as_ref().filter(|_| space == Space::Available) {
                 let content = [&clocks.ledger_ms.to_le_bytes()[..], manifest.to_json().to_string().as_bytes()].concat();
                 self.put(&snapshot.path_in(EXPIRED), content).await?;
             }
             self.delete(vec![snapshot.path()]).await?;
         }
-        let grace = if Guard::Grace.is_enabled() { grace(keep) } else { Duration::ZERO };
+        let grace = if Guard::Grace.is_enabled() && space == Space::Available { grace(keep) } else { Duration::ZERO };
         for snapshot in self.snapshots_in(EXPIRED).await?.into_iter().filter(is_free) {
             let expired = RepositoryFault::unless_damaged(self.expired_manifest(&snapshot).await)?;
             if grace.is_zero() || expired.is_none_or(|(since_ms, _)| since_ms <= timeline.before(grace)) {
                 self.delete(vec![snapshot.path_in(EXPIRED)]).await?;
             }
         }
-        self.sweep().await?;
+        match (self.sweep().await?, plan.keep_log) {
+            (None, _) | (_, Some(LogRetention::Forever)) => {}
+            (Some(batch), Some(LogRetention::Period(keep))) => {
+                self.expire_log(batch, Some(timeline.before(keep))).await?
+            }
+            (Some(batch), None) => self.expire_log(batch, None).await?,
+        }
         Ok(expiring.len())
     }
 
-    /// Deletes the chunks and the log that no manifest needs. No snapshot is being written: that is this task's own work.
-    async fn sweep(&self) -> Result<(), RepositoryFault> {
+    /// Deletes the chunks that no manifest needs, and returns the batch before which no restore needs the log. No snapshot is being
+    /// written, because that is this task's own work.
+    async fn sweep(&self) -> Result<Option<u64>, RepositoryFault> {
         let readable = self.readable_snapshots().await?;
         if !self.pinned().await?.is_subset(&readable) {
             tracing::info!("a reader pinned a snapshot during its deletion, so its files are retained for now");
-            return Ok(());
+            return Ok(None);
         }
         let mut manifests = Vec::new();
         for snapshot in self.snapshots().await? {
@@ -150,10 +171,10 @@ impl Repository {
         }
         let needed: BTreeSet<_> =
             manifests.iter().flat_map(|manifest| manifest.snapshot().files()).flat_map(chunk_names).collect();
-        let Some(oldest) = readable.first() else { return Ok(()) };
+        let Some(oldest) = readable.first() else { return Ok(None) };
         let chunks = self.list(CHUNKS).await?.into_iter().map(|chunk| String::from(chunk.location));
         self.delete(chunks.filter(|chunk| !needed.contains(chunk)).collect()).await?;
-        self.expire_log(oldest.batch).await
+        Ok(Some(oldest.batch))
     }
 
     /// When a snapshot expired by the ledger's clock, and its manifest.

@@ -1,12 +1,15 @@
 //! Keeps a repository current. The log is copied beside snapshots, because one of those can take hours.
 
+mod maintenance;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use node::backup::{BackupManifest, BackupProgress};
-use proto::{Problem, ProblemKind};
+use proto::convert::{batch_ranges, batch_set};
+use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -14,11 +17,11 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::guards::Guard;
 use crate::lineage::Lineage;
 use crate::log::{LogEnd, continuation};
-use crate::retention::ClockReadings;
+use crate::retention::{ClockReadings, Space};
 use crate::snapshots::announcement;
 use crate::source::{BackupNode, NodeReport};
 use crate::store::WRITER_RETRY_TIMEOUT;
-use crate::{BackupMetrics, Repository, RepositoryFault};
+use crate::{BackupMetrics, LogRetention, PreviousRepository, Repository, RepositoryFault};
 
 /// How long the nodes are tried again if none can be used: enough for one to restart.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,6 +43,8 @@ pub struct BackupPlan {
     pub log_interval: Duration,
     /// How far back a restore can go. Without it, nothing is deleted.
     pub keep: Option<Duration>,
+    /// The log's own retention, which makes the repository the ledger's archive. Without it, the log expires with the snapshots.
+    pub keep_log: Option<LogRetention>,
 }
 
 /// What one snapshot has changed in the repository.
@@ -67,8 +72,11 @@ pub struct BackupJob<N> {
     lineage: Mutex<Option<Lineage>>,
     has_found_ledger: AtomicBool,
     metrics: watch::Sender<BackupMetrics>,
-    gap_found: Notify,
-    snapshot_stored: Notify,
+    snapshot_due: Notify,
+    log_due: Notify,
+    maintenance_due: Notify,
+    contents: watch::Sender<wire::RepositoryReport>,
+    previous: Option<PreviousRepository>,
 }
 
 /// Where the log continues, and from which node it last came.
@@ -76,6 +84,8 @@ pub struct BackupJob<N> {
 struct LogCursor {
     end: Option<LogEnd>,
     node: usize,
+    /// The last signed head that was stored.
+    signed: Option<ledger::Head>,
 }
 
 impl<N: BackupNode> BackupJob<N> {
@@ -90,9 +100,38 @@ impl<N: BackupNode> BackupJob<N> {
             lineage: Mutex::new(None),
             has_found_ledger: AtomicBool::new(false),
             metrics: watch::Sender::new(BackupMetrics { snapshot_interval, log_interval, ..BackupMetrics::default() }),
-            gap_found: Notify::new(),
-            snapshot_stored: Notify::new(),
+            snapshot_due: Notify::new(),
+            log_due: Notify::new(),
+            maintenance_due: Notify::new(),
+            contents: watch::Sender::default(),
+            previous: None,
         }
+    }
+
+    /// Also copies the log of the repository that this one continues.
+    #[must_use]
+    pub fn continuing(self, previous: Option<PreviousRepository>) -> Self {
+        Self { previous, ..self }
+    }
+
+    /// What the repository holds. The key check is empty until the repository has been inspected.
+    pub fn contents(&self) -> watch::Receiver<wire::RepositoryReport> {
+        self.contents.subscribe()
+    }
+
+    /// Deletes what has expired without storing anything, for storage that is full. The repository need not have a claim.
+    ///
+    /// # Errors
+    /// If the storage fails, or no node of the ledger can confirm the time.
+    pub async fn free_space(&self) -> Result<(), RepositoryFault> {
+        let (_, ledger_ms) = self.with_node(0, async |node: &N| Ok(self.admit(node).await?.1.time_ms)).await?;
+        let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms };
+        let expired_snapshots = self.repository.expire(&self.plan, clocks, Space::Full).await?;
+        tracing::warn!(
+            expired_snapshots,
+            "the repository's storage is full. If this persists, add space or shorten --keep"
+        );
+        Ok(())
     }
 
     /// The job's metrics, which change while it runs.
@@ -108,6 +147,14 @@ impl<N: BackupNode> BackupJob<N> {
         let summary = self.snapshot(progress).await?;
         let mut cursor = LogCursor::default();
         while_catching_up(async || self.copy_log(&mut cursor).await).await?;
+        // the backup is complete even if earlier batches cannot be copied
+        if let Err(fault) = Box::pin(self.maintain(&mut None)).await {
+            self.count_failure("archive", fault)?;
+        }
+        if self.plan.keep_log.is_some() {
+            // confirms the batches that were backfilled
+            while_catching_up(async || self.copy_log(&mut cursor).await).await?;
+        }
         Ok(summary)
     }
 
@@ -120,6 +167,7 @@ impl<N: BackupNode> BackupJob<N> {
             biased;
             ended = self.snapshot_loop() => ended,
             ended = self.log_loop() => ended,
+            ended = Box::pin(self.maintenance_loop()) => ended,
         }
     }
 
@@ -151,7 +199,7 @@ impl<N: BackupNode> BackupJob<N> {
         loop {
             let age = self.now().saturating_sub(self.metrics.borrow().snapshot_time);
             let _due_or_needed =
-                timeout(self.plan.snapshot_interval.saturating_sub(age), self.gap_found.notified()).await;
+                timeout(self.plan.snapshot_interval.saturating_sub(age), self.snapshot_due.notified()).await;
             let mut pause = RETRY.0;
             while let Err(fault) = self.snapshot(&|_, _| {}).await {
                 self.metrics.send_modify(|metrics| metrics.snapshot_storage_failed |= fault.is_of_storage());
@@ -159,7 +207,7 @@ impl<N: BackupNode> BackupJob<N> {
                 sleep(pause).await;
                 pause = RETRY.1.min(2 * pause);
             }
-            self.snapshot_stored.notify_one();
+            self.log_due.notify_one();
         }
     }
 
@@ -167,13 +215,14 @@ impl<N: BackupNode> BackupJob<N> {
         let mut cursor = LogCursor::default();
         loop {
             if let Err(fault) = self.copy_log(&mut cursor).await {
-                if matches!(fault, RepositoryFault::LogGap(_)) {
-                    self.gap_found.notify_waiters();
+                // a snapshot resumes the log after a gap, and frees full storage
+                if matches!(fault, RepositoryFault::LogGap(_)) || (fault.is_full() && self.plan.keep.is_some()) {
+                    self.snapshot_due.notify_waiters();
                 }
                 self.metrics.send_modify(|metrics| metrics.log_storage_failed |= fault.is_of_storage());
                 self.count_failure("log", fault)?;
             }
-            let _due_or_possible = timeout(self.plan.log_interval, self.snapshot_stored.notified()).await;
+            let _due_or_possible = timeout(self.plan.log_interval, self.log_due.notified()).await;
         }
     }
 
@@ -237,6 +286,14 @@ impl<N: BackupNode> BackupJob<N> {
     }
 
     async fn snapshot(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
+        match self.store_snapshot(progress).await {
+            Err(fault) if fault.is_full() && self.plan.keep.is_some() => self.free_space().await?,
+            result => return result,
+        }
+        self.store_snapshot(progress).await
+    }
+
+    async fn store_snapshot(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
         self.repository.require_present().await?;
         let (started, request) = (self.now(), self.repository.snapshot_request().await?);
         tracing::info!("taking a snapshot");
@@ -256,7 +313,7 @@ impl<N: BackupNode> BackupJob<N> {
             while_catching_up(async || self.complete(&self.nodes[index], &report, &manifest, taken_ms).await).await?;
         self.metrics.send_modify(|metrics| (metrics.snapshot_time, metrics.snapshot_storage_failed) = (started, false));
         // storage that forbids deleting must not cause one snapshot after another
-        let expired = self.repository.expire(&self.plan, clocks).await;
+        let expired = self.repository.expire(&self.plan, clocks, Space::Available).await;
         let expired_snapshots = expired.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
         let (batch, bytes) = (manifest.head().batch, manifest.snapshot().total_bytes());
         tracing::info!(node = manifest.origin().node, batch, bytes, new_bytes, expired_snapshots, "snapshot stored");
@@ -297,8 +354,10 @@ impl<N: BackupNode> BackupJob<N> {
     async fn copy_log(&self, cursor: &mut LogCursor) -> Result<(), RepositoryFault> {
         let started = self.now();
         self.repository.require_present().await?;
-        let end = &mut cursor.end;
+        let LogCursor { end, signed: last_signed, .. } = cursor;
         let copy = async |node: &N| {
+            // read before the report, so that the log reaches this head
+            let signed = node.signed_head().await?;
             let (mut guard, report) = self.admit(node).await?;
             if end.is_none() {
                 *end = self.log_end(node).await?;
@@ -308,19 +367,36 @@ impl<N: BackupNode> BackupJob<N> {
             self.repository.record(&mut lineage, &report).await?;
             self.append_over_gaps(node, &report, end).await?;
             *guard = Some(lineage.extended(end.head));
+            drop(guard);
+            if self.metrics.borrow().log_time.is_zero() {
+                self.maintenance_due.notify_one();
+            }
             self.metrics.send_modify(|metrics| {
                 (metrics.log_time, metrics.batch) = (started, end.head.batch);
                 metrics.incarnation = report.identity.incarnation.as_slice().try_into().ok();
                 metrics.log_storage_failed = false;
             });
-            Ok(())
+            let unsigned = last_signed.map_or(0, |head| head.batch) + 1..=end.head.batch;
+            if let Some(signed) = signed.filter(|signed| unsigned.contains(&signed.head.batch)) {
+                self.repository.add_signed_head(&signed, *last_signed).await?;
+                *last_signed = Some(signed.head);
+            }
+            self.confirm(node, &report, end).await
         };
         (cursor.node, ()) = self.with_node(cursor.node, copy).await?;
         Ok(())
     }
 
+    async fn append(&self, node: &N, report: &NodeReport, end: &mut LogEnd) -> Result<(), RepositoryFault> {
+        let first = end.head.batch + 1;
+        let result = self.repository.append_log(node, report, end).await;
+        self.contents
+            .send_modify(|it| it.log = batch_ranges(&batch_set(&it.log).union(&(first..=end.head.batch).into())));
+        result
+    }
+
     async fn append_over_gaps(&self, node: &N, report: &NodeReport, end: &mut LogEnd) -> Result<(), RepositoryFault> {
-        while let Err(fault) = self.repository.append_log(node, report, end).await {
+        while let Err(fault) = self.append(node, report, end).await {
             let RepositoryFault::LogGap(batch) = fault else { return Err(fault) };
             *end = self.snapshot_from(node, batch.max(end.head.batch + 1)).await?.ok_or(fault)?;
             tracing::warn!(

@@ -81,7 +81,7 @@ impl Repository {
     }
 
     /// A test of whether a file has all its chunks now, at their full length.
-    async fn stored_files(&self) -> Result<impl Fn(&FileEntry) -> bool, RepositoryFault> {
+    pub(crate) async fn stored_files(&self) -> Result<impl Fn(&FileEntry) -> bool, RepositoryFault> {
         let chunks = self.list(CHUNKS).await?.into_iter();
         let lengths: BTreeMap<String, u64> =
             chunks.map(|chunk| (chunk.location.into(), chunk.size.saturating_sub(self.seal.overhead()))).collect();

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::Numbered;
 use futures::stream::BoxStream;
-use ledger::Head;
 use ledger::batch::BatchRecord;
+use ledger::coverage::Coverage;
+use ledger::merkle::assembly::{Subtree, SubtreeHashes};
+use ledger::{Head, SignedHead};
 use proto::{Problem, ProblemKind, wire};
 
 use crate::guards::Guard;
@@ -56,10 +58,18 @@ pub trait BackupNode {
     async fn report(&self) -> Result<NodeReport, Problem>;
     /// The batches from this one on.
     async fn records(&self, from_batch: u64) -> Result<Records, Problem>;
-    /// The attestations from this number on.
+    /// A page of the attestations from this number on, which is empty only if there are none.
     async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem>;
     /// The number of the first attestation about a batch, or else of the newest.
     async fn attestation_near(&self, batch: u64) -> Result<u64, Problem>;
     /// A new snapshot, without the files that the request lists as known.
     async fn snapshot(&self, request: wire::BackupRequest) -> Result<Parts, Problem>;
+    /// Its current head, if a majority of the voters sign it soon.
+    async fn signed_head(&self) -> Result<Option<SignedHead>, Problem>;
+    /// The roots of those subtrees of the Merkle log that it retains.
+    async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
+    /// Which batches are proved and archived.
+    async fn coverage(&self) -> Result<Coverage, Problem>;
+    /// Tells the ledger what the archive has stored.
+    async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem>;
 }

@@ -40,6 +40,15 @@ pub(crate) trait Objects: Debug + Send + Sync {
     fn store<'a>(&'a self, name: &'a str, content: Bytes) -> Request<'a, ()>;
     fn listing<'a>(&'a self, folder: &'a str) -> Request<'a, Vec<ObjectMeta>>;
     fn remove<'a>(&'a self, names: &'a [String]) -> Request<'a, ()>;
+    /// At least the objects whose names are between `after` and `until`. `until` may be set only if listings are sorted.
+    fn partial_listing<'a>(
+        &'a self,
+        folder: &'a str,
+        _after: &'a str,
+        _until: Option<&'a str>,
+    ) -> Request<'a, Vec<ObjectMeta>> {
+        self.listing(folder)
+    }
 }
 
 impl Objects for Arc<dyn ObjectStore> {
@@ -59,6 +68,19 @@ impl Objects for Arc<dyn ObjectStore> {
 
     fn listing<'a>(&'a self, folder: &'a str) -> Request<'a, Vec<ObjectMeta>> {
         async move { Ok(self.list(Some(&folder.into())).try_collect().await?) }.boxed()
+    }
+
+    fn partial_listing<'a>(
+        &'a self,
+        folder: &'a str,
+        after: &'a str,
+        until: Option<&'a str>,
+    ) -> Request<'a, Vec<ObjectMeta>> {
+        let is_wanted = move |object: &ObjectMeta| {
+            std::future::ready(Ok(until.is_none_or(|until| object.location.as_ref() < until)))
+        };
+        let objects = self.list_with_offset(Some(&folder.into()), &after.into()).try_take_while(is_wanted);
+        async move { Ok(objects.try_collect().await?) }.boxed()
     }
 
     fn remove<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {

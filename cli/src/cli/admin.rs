@@ -194,11 +194,32 @@ enum AdminCommand {
     /// Allow or deny pruning of batches that the required provers have not attested
     ///
     /// By default, nodes retain such batches beyond the retention period, so disk usage grows during a prover outage.
-    /// Pruned batches CAN NEVER BE PROVED, and a prover that needs them cannot continue without a newer checkpoint.
+    /// Pruned batches CAN NEVER BE PROVED, unless the archive has them.
     /// See docs/runbooks/pruning.md.
     PruneUnattested {
         /// Whether pruning may delete unattested batches
-        policy: UnattestedPruning,
+        policy: PruningPolicy,
+        #[command(flatten)]
+        preparation: Preparation,
+    },
+    /// Allow or deny pruning of batches that the archive has not stored
+    ///
+    /// The archive is the repository of `seriatim backups run --keep-log`. By default, pruning does not wait for it, but
+    /// `seriatim init` sets `deny`. Disk usage then grows during a backup outage. With `allow`, such an outage can LOSE
+    /// BATCHES PERMANENTLY. See docs/runbooks/archive.md.
+    PruneUnarchived {
+        /// Whether pruning may delete unarchived batches
+        policy: PruningPolicy,
+        #[command(flatten)]
+        preparation: Preparation,
+    },
+    /// Let attestation and pruning continue past batches that can no longer be proved
+    ///
+    /// This cannot be undone. Status and audits list the batches as unproved. See docs/runbooks/proof-gaps.md.
+    AcknowledgeGap {
+        /// The gap as `seriatim admin status` shows it, such as 38 or 38-41
+        #[arg(value_name = "FIRST-LAST", value_parser = batch_range)]
+        batches: wire::BatchRange,
         #[command(flatten)]
         preparation: Preparation,
     },
@@ -309,11 +330,19 @@ fn required(argument: clap::Arg) -> clap::Arg {
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum UnattestedPruning {
-    /// Prune by the retention period alone, starting immediately
+enum PruningPolicy {
+    /// Stop waiting, which takes effect immediately
     Allow,
-    /// Wait for the required provers, as a ledger does by default
+    /// Retain these batches beyond the retention period
     Deny,
+}
+
+fn batch_range(text: &str) -> Result<wire::BatchRange, &'static str> {
+    let (first, last) = text.split_once(['-', '–']).unwrap_or((text, text));
+    match (first.trim().parse(), last.trim().parse()) {
+        (Ok(first), Ok(last)) if (1..=last).contains(&first) => Ok(wire::BatchRange { first, last }),
+        _ => Err("expected a batch number or an ascending range, such as 38 or 38-41"),
+    }
 }
 
 /// How long something is kept; `None` means for ever.
@@ -427,7 +456,13 @@ impl AdminCommand {
                 (preparation, Edit::KeepReferences { keep_ms: time.millis(), allow_repeats: *allow_repeats })
             }
             Self::PruneUnattested { policy, preparation } => {
-                (preparation, Edit::PruneUnattested(*policy == UnattestedPruning::Allow))
+                (preparation, Edit::PruneUnattested(*policy == PruningPolicy::Allow))
+            }
+            Self::PruneUnarchived { policy, preparation } => {
+                (preparation, Edit::PruneUnarchived(*policy == PruningPolicy::Allow))
+            }
+            Self::AcknowledgeGap { batches, preparation } => {
+                (preparation, Edit::AcknowledgeGap(batches.first..=batches.last))
             }
             Self::MakePrivate { preparation, .. } => (preparation, Edit::MakePrivate),
             Self::AppointGovernors { keys, required, preparation } => {
@@ -638,8 +673,15 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
             endpoints.ask(ask).await
         }
         AdminCommand::PruneUnattested { policy, .. } => {
-            let request = wire::PruneUnattestedRequest { is_allowed: policy == UnattestedPruning::Allow };
+            let request = wire::PruneUnattestedRequest { is_allowed: policy == PruningPolicy::Allow };
             endpoints.ask(|mut admin: AdminConnection| async move { admin.prune_unattested(request).await }).await
+        }
+        AdminCommand::PruneUnarchived { policy, .. } => {
+            let request = wire::PruneUnarchivedRequest { is_allowed: policy == PruningPolicy::Allow };
+            endpoints.ask(|mut admin: AdminConnection| async move { admin.prune_unarchived(request).await }).await
+        }
+        AdminCommand::AcknowledgeGap { batches, .. } => {
+            endpoints.ask(|mut admin: AdminConnection| async move { admin.acknowledge_gap(batches).await }).await
         }
         AdminCommand::MakePrivate { confirm, .. } => {
             let request = wire::MakePrivateRequest { is_confirmed: confirm };

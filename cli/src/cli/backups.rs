@@ -1,5 +1,6 @@
 //! `seriatim backups`, and the options with which other commands read a repository.
 
+mod find;
 mod remote;
 mod reporting;
 
@@ -10,13 +11,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use ::backup::{
-    BackupJob, BackupMetrics, BackupPlan, RecoveryTarget, Repository, RepositoryFault, RepositoryRecord, SnapshotPin,
-    WriterClaim, recover, restorable,
+    BackupJob, BackupMetrics, BackupPlan, LogRetention, PreviousRepository, RecoveryTarget, Repository,
+    RepositoryFault, RepositoryRecord, SnapshotPin, WriterClaim, recover, restorable,
 };
 use ::node::backup::{Backup, BackupFault, FILES, MANIFEST};
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
+use client::archive::ArchivedRestore;
+use json::proofs::batch_ranges;
 use ledger::Head;
+use ledger::coverage::BatchSet;
 use seams::SystemClock;
 use serde_json::json;
 use service::health::{HealthMonitor, ProcessHealth};
@@ -34,8 +38,9 @@ use reporting::Reporter;
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupsCommand {
     Run(Box<BackupsRunArguments>),
-    /// List a repository's snapshots and the points in time that can be restored
+    /// List a repository's snapshots, the points in time that can be restored, and the archived batches
     List(RepositoryArguments),
+    Find(Box<find::FindArguments>),
 }
 
 #[derive(Debug, Args)]
@@ -51,6 +56,12 @@ pub(super) struct RepositoryArguments {
     json: bool,
 }
 
+impl RepositoryArguments {
+    async fn open(&self) -> Result<Repository, RepositoryFault> {
+        Repository::open(&self.repository, self.key_file.as_deref()).await
+    }
+}
+
 /// Back up a running ledger continuously: take periodic snapshots, and copy every batch between them
 ///
 /// The repository is created if the location is empty. Backups are incremental, and failures are retried. Only one
@@ -59,7 +70,7 @@ pub(super) struct RepositoryArguments {
 #[command(after_help = "\
 Examples:
   seriatim backups run /backups/venue --endpoint b:7400,c:7400
-  seriatim backups run s3://backups/venue --key-file backup.key --every 6h --keep 30days
+  seriatim backups run s3://backups/venue --key-file backup.key --keep 30days --keep-log forever
   seriatim backups run /backups/venue --once
 
 Object storage is configured by environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
@@ -77,6 +88,16 @@ pub(super) struct BackupsRunArguments {
     /// Retention period: how far back a restore can go. Older backups are deleted [default: nothing is deleted]
     #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = retention)]
     keep: Option<Duration>,
+    /// How long to keep the log of batches and attestations: `forever`, or a period. This makes the repository the ledger's
+    /// archive, and is remembered by the repository [default: the log expires with the snapshots]
+    #[arg(long, env = "SERIATIM_BACKUP_KEEP_LOG", value_name = "TIME", value_parser = log_retention)]
+    keep_log: Option<LogRetention>,
+    /// Copy the earlier log from this repository: the one that the ledger was restored from, or one that is being replaced
+    #[arg(long, env = "SERIATIM_BACKUP_CONTINUE_FROM", value_name = "REPOSITORY")]
+    continue_from: Option<String>,
+    /// File with the key of the --continue-from repository, or `none` if it is not encrypted [default: --key-file]
+    #[arg(long, env = "SERIATIM_BACKUP_PREVIOUS_KEY_FILE", value_name = "FILE")]
+    previous_key_file: Option<PathBuf>,
     /// Take one snapshot, copy the batches since the last run, and exit
     #[arg(long)]
     once: bool,
@@ -112,6 +133,13 @@ pub(super) fn retention(text: &str) -> Result<Duration, String> {
         return Err("the unit is ambiguous: write min or months".to_owned());
     }
     period(text)
+}
+
+pub(super) fn log_retention(text: &str) -> Result<LogRetention, String> {
+    if ["forever", "for ever", "everything"].contains(&text.trim().to_ascii_lowercase().as_str()) {
+        return Ok(LogRetention::Forever);
+    }
+    retention(text).map(LogRetention::Period).map_err(|why| format!("{why}. To delete nothing, write `forever`"))
 }
 
 // Which backup of a repository to read. This is no doc comment, because that would replace the command's description.
@@ -154,6 +182,14 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
             list(&place).await.map_err(|fault| failed(fault.into(), place.json))?;
             Ok(ExitCode::SUCCESS)
         }
+        BackupsCommand::Find(arguments) => {
+            super::signals::end_by_signals();
+            service::telemetry::init(LogFormat::Text);
+            Box::pin(arguments.run())
+                .await
+                .inspect_err(|fault| super::trust::print_fault(fault, arguments.place.json))?;
+            Ok(ExitCode::SUCCESS)
+        }
         BackupsCommand::Run(arguments) => {
             let (once, claim) = (arguments.once, OnceLock::new());
             let backing_up = Box::pin(back_up(*arguments, &claim));
@@ -180,6 +216,9 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         every,
         log_every,
         keep,
+        keep_log,
+        continue_from,
+        previous_key_file,
         once,
         state_dir,
         accept_lost,
@@ -190,18 +229,43 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
     let explained = |fault: RepositoryFault| failed(fault.into(), place.json);
     service::telemetry::init(if place.json { LogFormat::Json } else { log_format });
     let access = endpoints.access()?;
-    let nodes = access.addresses.iter().map(|address| RemoteNode::at(&access, address)).collect::<Result<_, _>>()?;
+    let nodes: Vec<_> =
+        access.addresses.iter().map(|address| RemoteNode::at(&access, address)).collect::<Result<_, _>>()?;
     let record = RepositoryRecord { state_dir: state_dir.as_deref(), accept_lost: accept_lost.as_deref() };
     let repository = record.open_or_create(&place.repository, place.key_file.as_deref()).await.map_err(explained)?;
-    let taken = WriterClaim::take(repository).await.map_err(explained)?;
-    let repository = claim.get_or_init(|| taken).repository();
-    let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep };
-    let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
+    let keep_log = keep_log.or(repository.log_retention().await.map_err(explained)?);
+    let key_file = previous_key_file.or(place.key_file.clone()).filter(|file| file != Path::new("none"));
+    let previous =
+        continue_from.filter(|location| !location.is_empty()).map(|location| PreviousRepository { location, key_file });
+    anyhow::ensure!(
+        previous.is_none() || keep_log.is_some() || keep.is_none(),
+        "the copied log would expire with the snapshots: use --continue-from together with --keep-log"
+    );
+    let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep, keep_log };
+    let job = |repository| BackupJob::new(repository, nodes.clone(), Arc::new(SystemClock), plan);
+    let start = async || {
+        if claim.get().is_none() {
+            let taken = WriterClaim::take(repository.clone()).await?;
+            claim.get_or_init(|| taken);
+        }
+        let repository = claim.get().expect("it was set above").repository();
+        if let Some(retention) = keep_log {
+            repository.set_log_retention(retention).await?;
+        }
+        Ok::<_, RepositoryFault>(repository)
+    };
+    let mut started = start().await;
+    // Full storage may refuse even the claim. No other writer is running, because that is checked first.
+    if started.as_ref().is_err_and(RepositoryFault::is_full) {
+        job(repository.clone()).free_space().await.map_err(explained)?;
+        started = start().await;
+    }
+    let job = job(started.map_err(explained)?).continuing(previous);
     if !once {
         let (health, routes) = monitor(&repository, job.metrics(), access.tls.clone())?;
         let server = HttpServer::serve(http_listen, routes, None).await?;
         tracing::info!(repository = place.repository, encrypted = place.key_file.is_some(), http = %server.address(), "backing up");
-        let reporter = Reporter { access, metrics: job.metrics(), health: Some(health) };
+        let reporter = Reporter { access, metrics: job.metrics(), contents: job.contents(), health: Some(health) };
         // both run until the job fails, and either can be dropped at any time
         let Err(fault) = tokio::select! {
             ended = job.run() => ended,
@@ -210,7 +274,7 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         return Err(explained(fault));
     }
     let summary = job.once(&progress::backup("Taking a backup")).await.map_err(explained)?;
-    Reporter { access, metrics: job.metrics(), health: None }.report().await;
+    Reporter { access, metrics: job.metrics(), contents: job.contents(), health: None }.report().await;
     if place.json {
         println!("{:#}", json!(summary));
     } else {
@@ -253,7 +317,7 @@ pub(super) fn time_of(head: &Head) -> String {
 }
 
 async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
-    let repository = Repository::open(&place.repository, place.key_file.as_deref()).await?;
+    let repository = place.open().await?;
     let (mut rows, mut snapshots) =
         (vec![["SNAPSHOT", "LEDGER", "NODE", "BATCH", "SIZE"].map(str::to_owned).to_vec()], Vec::new());
     for snapshot in repository.snapshots().await? {
@@ -270,15 +334,33 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
             .push(json!({ "cluster": manifest.cluster(), "origin": origin, "batch": snapshot.batch, "bytes": bytes }));
     }
     let ranges = restorable(&repository).await?;
+    let (contents, restores) = (repository.inspect().await?, repository.restores().await?);
+    let log = proto::convert::batch_set(&contents.log);
+    let missing = BatchSet::from(1..=log.last().max(contents.snapshot_batch).unwrap_or(0)).without(&log);
     if place.json {
         let moment = |head: &Head| json!({ "batch": head.batch, "time": time_of(head) });
         let ranges: Vec<_> =
             ranges.iter().map(|(first, last)| json!({ "from": moment(first), "to": moment(last) })).collect();
-        println!("{:#}", json!({ "snapshots": snapshots, "restorable": ranges }));
+        let log = json!({
+            "batches": batch_ranges(&log),
+            "missing": batch_ranges(&missing),
+            "archive": contents.is_archive,
+            "keep_ms": contents.keep_log_ms,
+            "restores": restores.iter().map(restore_view).collect::<Vec<_>>(),
+        });
+        println!("{:#}", json!({ "snapshots": snapshots, "restorable": ranges, "log": log }));
     } else if snapshots.is_empty() {
         println!("the repository has no complete snapshot yet");
     } else {
         println!("{}", columns(&rows).trim_end());
+        let kept = match (contents.is_archive, contents.keep_log_ms) {
+            (false, _) => "as long as the snapshots".to_owned(),
+            (true, None) => "forever".to_owned(),
+            (true, Some(keep_ms)) => format!("for {}", humantime::format_duration(Duration::from_millis(keep_ms))),
+        };
+        let lacks = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };
+        println!("log: {log}, kept {kept}{lacks}");
+        restores.iter().for_each(|restore| println!("{}", restore_line(restore)));
         for (first, last) in &ranges {
             println!(
                 "restorable: from batch {} ({}) to batch {} ({})",
@@ -290,6 +372,18 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
         }
     }
     Ok(())
+}
+
+pub(super) fn restore_view(restore: &ArchivedRestore) -> serde_json::Value {
+    json!({ "restored_batch": restore.restored_batch, "discarded": batch_ranges(&restore.discarded()) })
+}
+
+pub(super) fn restore_line(restore: &ArchivedRestore) -> String {
+    format!(
+        "restored: to batch {}, which discarded {} of the archive, and any that were not archived yet",
+        restore.restored_batch,
+        restore.discarded()
+    )
 }
 
 /// Converts a fault to the error of a command. With `--json`, also prints it as JSON to standard output.

@@ -86,11 +86,23 @@ impl EvidenceWriter {
 /// The replay with which a verification starts: from a copy, or of the empty ledger. A long past moves to the directory for
 /// temporary files.
 pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::Result<Replay> {
-    let (archive, seed) = (state::open_archive(&std::env::temp_dir(), None)?, seams::next_u64(&seams::OsEntropy));
-    let Some(file) = file else { return Ok(Replay::genesis(cluster, 0, seed).with_archive(archive, RECENT_ROWS)) };
+    let Some(file) = file else {
+        let (archive, seed) = scratch()?;
+        return Ok(Replay::genesis(cluster, 0, seed).with_archive(archive, RECENT_ROWS));
+    };
     let named = || format!("reading the checkpoint {}", file.display());
-    let memory = File::open(file).and_then(|file| copy::read(file, &*archive)).with_context(named)?;
-    memory.replay(cluster, seed, archive, RECENT_ROWS).with_context(named)
+    read_replay(File::open(file).with_context(named)?, cluster).with_context(named)
+}
+
+/// Reads a checkpoint.
+pub(crate) fn read_replay(checkpoint: impl Read, cluster: ClusterId) -> anyhow::Result<Replay> {
+    let (archive, seed) = scratch()?;
+    Ok(copy::read(checkpoint, &*archive)?.replay(cluster, seed, archive, RECENT_ROWS)?)
+}
+
+/// A new replay's disk storage and hash seed.
+fn scratch() -> std::io::Result<(std::sync::Arc<dyn checker::archive::Archive>, u64)> {
+    Ok((state::open_archive(&std::env::temp_dir(), None)?, seams::next_u64(&seams::OsEntropy)))
 }
 
 /// Saves a copy of a replay, from which a later verification can continue.

@@ -25,9 +25,12 @@ const ADMIN: Groups = &[
     ("MEMBERSHIP", "init join add-learner promote remove replace-node transfer-leader undo-removal"),
     (
         "VALIDATORS AND PROVERS",
-        "add-validator remove-validator require-certificates add-prover remove-prover require-provers",
+        "add-validator remove-validator require-certificates add-prover remove-prover require-provers acknowledge-gap",
     ),
-    ("LEDGER SETTINGS", "keep-history keep-references prune-unattested make-private raise-protocol"),
+    (
+        "LEDGER SETTINGS",
+        "keep-history keep-references prune-unattested prune-unarchived make-private raise-protocol",
+    ),
     ("GOVERNORS", "appoint-governors replace-governor show-change sign submit void-changes"),
     ("STORAGE AND RECOVERY", "backup snapshot scrub approve-restore reapply resume"),
     ("GET HELP", ""),

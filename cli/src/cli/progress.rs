@@ -1,5 +1,7 @@
 //! Progress bars for long tasks. If standard error is not a terminal, only one line is printed when the task begins.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// A bar for the task `what`, which is counted in `unit`.
@@ -19,9 +21,15 @@ pub fn bar(what: &'static str, unit: &'static str) -> ProgressBar {
 /// Progress of a verification of proofs. Call the result with the replayed batches and their total.
 pub fn proofs() -> impl Fn(u64, u64) + Sync {
     let bar = bar("Replaying the evidence and verifying attestations", "batches");
+    let lines = AtomicU64::new(0);
     move |done, of| {
         bar.set_length(of);
         bar.set_position(done);
+        // an audit can take hours, so a log file gets a line from time to time
+        let due = bar.elapsed().as_secs() / 10;
+        if bar.is_hidden() && lines.swap(due, Ordering::Relaxed) != due {
+            eprintln!("Replayed {done} of {of} batches");
+        }
     }
 }
 

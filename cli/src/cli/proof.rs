@@ -335,6 +335,12 @@ fn describe(change: &ConfigurationChange) -> String {
     if let DecodedChange::Setting(Setting::PruneUnattested(is_allowed)) = decoded {
         return format!("pruning of unattested batches is {}", if is_allowed { "allowed" } else { "denied" });
     }
+    if let DecodedChange::Setting(Setting::PruneUnarchived(is_allowed)) = decoded {
+        return format!("pruning of unarchived batches is {}", if is_allowed { "allowed" } else { "denied" });
+    }
+    if let DecodedChange::Setting(Setting::AcknowledgeGap { first_batch, last_batch }) = decoded {
+        return format!("batches {first_batch} to {last_batch} are acknowledged as unproved");
+    }
     if decoded == DecodedChange::Setting(Setting::MakePrivate) {
         return "the ledger is made private".to_owned();
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use checker::attestation::{BATCHES_MAX, agreed};
 use checker::{Attestation, Verdict};
+use ledger::coverage::BatchSet;
 use ledger::{Hash, Party};
 use proto::Problem;
 
@@ -22,6 +23,14 @@ pub(super) struct ReplayedHistory<'a> {
     pub(super) ends_early: bool,
     /// The provers after those later batches, and the source of that list. Looked up only if a verdict may depend on it.
     pub(super) current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
+    /// Set if the attestations are only those of one segment. Those that end after this batch are reported with a later segment.
+    pub(super) segment_end: Option<u64>,
+}
+
+impl ReplayedHistory<'_> {
+    fn reports(&self, attestation: &Attestation) -> bool {
+        self.segment_end.is_none_or(|end| attestation.findings.statement.last_batch <= end)
+    }
 }
 
 /// What one node's attestations say about the range of an audit.
@@ -32,6 +41,7 @@ pub(super) struct AttestedRange {
     pub(super) with_signatures: u64,
     pub(super) superseded: Vec<UnprovedVerdict>,
     pub(super) unresolved: Vec<UnprovedVerdict>,
+    pub(super) unattested: BatchSet,
 }
 
 impl AttestedRange {
@@ -56,10 +66,7 @@ impl Client {
             !attestation.findings.verdict.is_proved() && !history.dismissed.0.contains_key(&attestation.prover)
         };
         if history.ends_early && first.iter().any(needs_removal) {
-            history.current_provers = match history.trust {
-                Some(trust) => Some((trust.keys().provers.keys.clone(), ProverRemoval::TrustFile)),
-                None => self.configured_provers(options.nodes.required).await.zip(Some(ProverRemoval::ReportedByNodes)),
-            };
+            history.current_provers = self.current_provers(history.trust, options).await;
         }
         let found = check_attestations(options, last_batch, &first, &history);
         if found.is_complete() || options.provers.is_empty() {
@@ -90,7 +97,7 @@ impl Client {
     }
 }
 
-fn check_attestations(
+pub(super) fn check_attestations(
     options: &AuditOptions,
     last_batch: u64,
     attestations: &[Numbered],
@@ -111,7 +118,7 @@ fn check_attestations(
         let (provers, evidence) = agreed(batch, about.filter(|it| counts(it)));
         history.batches.get(&batch).is_some_and(|here| provers >= required(here) && evidence == Some(here.evidence))
     };
-    let mut with_signatures = 0;
+    let (mut with_signatures, mut unattested) = (0, BatchSet::default());
     for batch in options.first_batch..=last_batch {
         match history.batches.get(&batch) {
             Some(here) if is_proved(batch, |_| true) => {
@@ -120,14 +127,16 @@ fn check_attestations(
                 with_signatures += u64::from(is_proved(batch, Attestation::covers_signatures));
             }
             Some(here) if required(here) == 0 => {}
-            Some(_) | None => audit.missing_batches += 1,
+            Some(_) | None => unattested.insert(batch..=batch),
         }
     }
+    audit.missing_batches = unattested.count();
     let (mut superseded, mut unresolved) = (Vec::new(), Vec::new());
     for found in attestations.iter().filter(|found| !found.attestation.findings.verdict.is_proved()) {
         let Numbered { number, attestation } = found;
         if attestation.verify_signature(&[attestation.prover]).is_err()
             || history.dismissed.permit(attestation).is_err()
+            || !history.reports(attestation)
         {
             continue;
         }
@@ -141,14 +150,14 @@ fn check_attestations(
             unresolved.push(unproved);
         }
     }
-    AttestedRange { audit, with_signatures, superseded, unresolved }
+    AttestedRange { audit, with_signatures, superseded, unresolved, unattested }
 }
 
 /// The attestations that trusted provers signed. Counts them, and reports false proofs and broken chains.
 fn trusted_attestations<'a>(
     options: &AuditOptions,
     attestations: &'a [Numbered],
-    ReplayedHistory { batches: replayed, dismissed, trust, .. }: &ReplayedHistory<'_>,
+    history @ ReplayedHistory { batches: replayed, dismissed, trust, .. }: &ReplayedHistory<'_>,
     audit: &mut Audit,
 ) -> Vec<&'a Attestation> {
     let mut chains: BTreeMap<Party, Vec<&Attestation>> = BTreeMap::new();
@@ -167,6 +176,10 @@ fn trusted_attestations<'a>(
                 .push(format!("attestation {number} cannot be trusted: its prover was retired before its last batch"));
             continue;
         }
+        chains.entry(attestation.prover).or_default().push(attestation);
+        if !history.reports(attestation) {
+            continue;
+        }
         audit.attestations += 1;
         match &attestation.findings.verdict {
             Verdict::Proved => {}
@@ -180,26 +193,40 @@ fn trusted_attestations<'a>(
         {
             audit.problems.push(format!("attestation {number} does not hold: {reason}"));
         }
-        chains.entry(attestation.prover).or_default().push(attestation);
     }
-    audit.problems.extend(chains.iter().filter_map(|(prover, chain)| chain_problem(prover, chain)));
+    // An archive has both branches of a chain that a restore has cut short.
+    if history.segment_end.is_none() {
+        audit.problems.extend(chains.iter().filter_map(|(prover, chain)| chain_problem(prover, chain)));
+    }
     chains.into_values().flatten().collect()
 }
 
 /// Checks that a prover's attestations form a chain, whatever their verdicts. Returns what is wrong.
-fn chain_problem(prover: &Party, chain: &[&Attestation]) -> Option<String> {
-    let first = &chain.first()?.findings;
+fn chain_problem(prover: &Party, attestations: &[&Attestation]) -> Option<String> {
+    let first = &attestations.first()?.findings;
     if first.statement.first_batch == 1 && first.predecessor != Attestation::NONE {
         return Some(format!("the chain of prover {prover} begins with batch 1, but refers to a predecessor"));
     }
-    let (mut before, mut predecessor) = (None, first.predecessor);
-    for attestation in chain {
-        let findings = &attestation.findings;
-        if let Err(fault) = attestation.verify_link(before.unwrap_or(&findings.statement.before), predecessor) {
+    let mut previous = *attestations.first()?;
+    for attestation in attestations.iter().skip(1) {
+        let (earlier, next) = (&previous.findings, &attestation.findings);
+        // A backfill has no predecessor and is not part of the chain. It comes first if the chain's earlier part is pruned.
+        if next.predecessor == Attestation::NONE && next.statement.last_batch < earlier.statement.first_batch {
+            continue;
+        }
+        let skips = next.statement.before.batch > earlier.statement.last_batch;
+        let follows_backfill = earlier.predecessor == Attestation::NONE
+            && earlier.statement.first_batch > 1
+            && (skips || next.predecessor == Attestation::NONE);
+        // an unproved batch may end at a frontier that only a faulty node claimed
+        let before =
+            if earlier.verdict.is_proved() && !skips { &earlier.statement.after } else { &next.statement.before };
+        if let Err(fault) = attestation.verify_link(before, previous.hash())
+            && !follows_backfill
+        {
             return Some(format!("the chain of prover {prover} is broken: {fault}"));
         }
-        // an unproved batch may end at a frontier that only a faulty node claimed
-        (before, predecessor) = (findings.verdict.is_proved().then_some(&findings.statement.after), attestation.hash());
+        previous = attestation;
     }
     None
 }

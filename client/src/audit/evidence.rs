@@ -147,6 +147,26 @@ impl<'a> EvidenceReader<'a> {
         Ok(())
     }
 
+    /// Replays batches from an archive, about which no second node can be asked.
+    pub(super) fn replay_archived(
+        &mut self,
+        records: &[BatchRecord],
+        replay: &mut Replay,
+        accepted: &mut impl FnMut(&BatchRecord, Replayed),
+    ) -> Result<(), AuditFault> {
+        let mut bytes = 0;
+        let ends_group = |record: &BatchRecord| {
+            bytes = unpacked_bytes(&record.bundle).saturating_add(if bytes < GROUP_BYTES_MAX { bytes } else { 0 });
+            bytes >= GROUP_BYTES_MAX
+        };
+        for group in records.split_inclusive(ends_group) {
+            for (record, screened) in group.iter().zip(screen(group)) {
+                accepted(record, self.replay(record, screened, replay, Undo::Never)?);
+            }
+        }
+        Ok(())
+    }
+
     async fn next_record(
         &mut self,
         evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,

@@ -14,15 +14,17 @@ use futures::future::join_all;
 use ledger::Party;
 use proto::convert::Consistency;
 
+use super::AuditOptions;
 use super::attestations::ReplayedHistory;
 use crate::client::{Client, Numbered};
 use crate::text::visible_text;
+use crate::trust::Trust;
 
 /// How long a node may take to list its provers.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A REFUTED or INCONCLUSIVE attestation, and what an audit established about it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, borsh::BorshSerialize, borsh::BorshDeserialize)]
 #[non_exhaustive]
 pub struct UnprovedVerdict {
     /// The number of the attestation.
@@ -46,7 +48,7 @@ pub struct UnprovedVerdict {
 }
 
 /// How an audit knows that a prover's key was removed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, borsh::BorshSerialize, borsh::BorshDeserialize)]
 #[non_exhaustive]
 pub enum ProverRemoval {
     /// The audit replayed this batch, which removes the key.
@@ -125,8 +127,20 @@ impl fmt::Display for UnprovedVerdict {
 }
 
 impl Client {
+    /// The provers at the end of the ledger, and the source of that list.
+    pub(super) async fn current_provers(
+        &self,
+        trust: Option<&Trust>,
+        options: &AuditOptions,
+    ) -> Option<(BTreeSet<Party>, ProverRemoval)> {
+        match trust {
+            Some(trust) => Some((trust.keys().provers.keys.clone(), ProverRemoval::TrustFile)),
+            None => self.configured_provers(options.nodes.required).await.zip(Some(ProverRemoval::ReportedByNodes)),
+        }
+    }
+
     /// Every prover that any node lists. `None` unless `quorum` nodes respond, or all if the client has fewer.
-    pub(super) async fn configured_provers(&self, quorum: usize) -> Option<BTreeSet<Party>> {
+    async fn configured_provers(&self, quorum: usize) -> Option<BTreeSet<Party>> {
         let nodes = self.each(STATUS_TIMEOUT);
         let responses = join_all(nodes.iter().map(|node| node.proof_status(Consistency::Linearizable))).await;
         let statuses: Vec<_> = responses.into_iter().flatten().collect();

@@ -195,7 +195,7 @@ impl Client {
     /// takes a transaction of theirs for one that has not happened.
     #[must_use]
     pub fn reading_as(&self, parties: impl IntoIterator<Item = Party>) -> Self {
-        Self { shared: Arc::clone(&self.shared), readers: Some(parties.into_iter().collect()) }
+        Self { readers: Some(parties.into_iter().collect()), ..self.clone() }
     }
 
     /// Whether the ledger is private. Unless the client knows that it is, it asks.

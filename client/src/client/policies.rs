@@ -356,7 +356,9 @@ async fn watch(client: Weak<ClientInner>) {
         sleep(WATCH_INTERVAL).await;
         let Some(shared) = client.upgrade() else { return };
         let parties: Vec<Party> = shared.policies.lock().watched.keys().copied().collect();
-        if let Err(problem) = (Client { shared, readers: None }).policies(&parties, Consistency::Linearizable).await {
+        if let Err(problem) =
+            (Client { shared, readers: None, archive: None }).policies(&parties, Consistency::Linearizable).await
+        {
             tracing::warn!(%problem, "cannot check the signing policies for pending recoveries");
         }
     }

@@ -1,6 +1,7 @@
 //! Evidence and attestations, for verifiers and provers.
 
 use seams::compiled_once;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,12 +9,15 @@ use checker::Attestation;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::batch::BatchRecord;
+use ledger::coverage::Coverage;
 use ledger::identifier::canonical_bytes;
+use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::convert::{self, Consistency, ProofStatus};
 use proto::{Problem, ProblemKind, wire};
 
 use super::{Client, invalid_answer};
 use crate::api::{EvidenceStream, LedgerApi};
+use crate::archive::LogArchive;
 
 /// An attestation and its number in the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,13 +97,7 @@ impl Client {
     pub async fn for_each_attestation(&self, from: u64, mut visit: impl FnMut(Numbered)) -> Result<(), Problem> {
         let mut next = from;
         loop {
-            let attempt = |node: Arc<dyn LedgerApi>| async move {
-                let request = wire::ListAttestationsRequest { from: next, limit: 0, consistency: None };
-                let page = node.list_attestations(request).await?;
-                let found = page.attestations.iter().map(numbered).collect::<Result<Vec<_>, _>>()?;
-                Ok((found, page.next))
-            };
-            let (found, more) = self.call(attempt).await?;
+            let (found, more) = self.attestation_page(next).await?;
             let advances = more > next && !found.is_empty();
             found.into_iter().for_each(&mut visit);
             if more == 0 {
@@ -113,6 +111,61 @@ impl Client {
             }
             next = more;
         }
+    }
+
+    /// One page of attestations from this number on, and the number with which the next page begins (0 if there is none).
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn attestation_page(&self, from: u64) -> Result<(Vec<Numbered>, u64), Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let page =
+                node.list_attestations(wire::ListAttestationsRequest { from, limit: 0, consistency: None }).await?;
+            Ok((page.attestations.iter().map(numbered).collect::<Result<_, _>>()?, page.next))
+        };
+        self.call(attempt).await
+    }
+
+    /// Which batches are proved and archived. Nodes before release 0.5.0 report nothing.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn coverage(&self, consistency: Consistency) -> Result<Coverage, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::GetProofStatusRequest { consistency: Some(consistency.into()) };
+            Coverage::try_from(&empty_if_unsupported(node.get_coverage(request).await)?)
+                .map_err(|fault| invalid_answer(&fault))
+        };
+        self.call(attempt).await
+    }
+
+    /// The roots of those subtrees of the Merkle log that a node retains. None of them has been verified.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let subtrees = wanted.iter().map(|it| wire::Subtree { height: it.height, index: it.index }).collect();
+            async move { empty_if_unsupported(node.get_subtrees(wire::GetSubtreesRequest { subtrees }).await) }
+        };
+        let roots = self.call(attempt).await?.roots;
+        let found = wanted.iter().zip(roots).filter(|(_, root)| !root.is_empty());
+        found
+            .map(|(subtree, root)| Ok((*subtree, convert::canonical("root", &root).map_err(|it| invalid_answer(&it))?)))
+            .collect()
+    }
+
+    /// This client, completing consistency proofs from an archive where the nodes have pruned them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_archive(self, archive: Option<Arc<dyn LogArchive>>) -> Self {
+        Self { archive, ..self }
     }
 
     /// Streams attestations as they are ordered, starting with a number; 0 starts with the next one. The stream ends with the
@@ -161,6 +214,10 @@ pub(super) fn records(evidence: EvidenceStream, from_batch: u64) -> BoxStream<'s
         Ok(record)
     };
     evidence.map(read).boxed()
+}
+
+fn empty_if_unsupported<T: Default>(response: Result<T, Problem>) -> Result<T, Problem> {
+    response.or_else(|problem| if problem.kind == ProblemKind::Unsupported { Ok(T::default()) } else { Err(problem) })
 }
 
 fn numbered(wire: &wire::NumberedAttestation) -> Result<Numbered, Problem> {

@@ -133,7 +133,12 @@ impl Client {
             let answer = node.get_consistency(request).await?;
             read_consistency(&answer).map_err(|fault| invalid_answer(&fault))
         };
-        self.call(attempt).await
+        match (self.call(attempt).await, &self.archive) {
+            (Err(pruned), Some(archive)) if pruned.kind == proto::ProblemKind::PositionUnavailable => {
+                crate::archive::consistency((old_size, new_size), &**archive, Some(self)).await
+            }
+            (response, _) => response,
+        }
     }
 
     /// A page of an owner's live outputs: the first one, or the one after a page whose `next` is `after`.

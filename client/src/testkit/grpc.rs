@@ -129,6 +129,9 @@ impl<N: LedgerApi> Proofs for NodeService<N> {
         get_attestation(GetAttestationRequest) -> wire::GetAttestationResponse;
         list_attestations(ListAttestationsRequest) -> wire::ListAttestationsResponse;
         get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
+        get_coverage(GetProofStatusRequest) -> wire::Coverage;
+        get_subtrees(GetSubtreesRequest) -> wire::GetSubtreesResponse;
+        report_prover(ProverReport) -> wire::AdminResponse;
         watch_evidence(WatchEvidenceRequest) -> Self::WatchEvidenceStream, messages;
         watch_attestations(WatchAttestationsRequest) -> Self::WatchAttestationsStream, messages;
     }

@@ -1,8 +1,8 @@
 //! An audit against a trust: up to its newest head, with the provers of each epoch, and under its governors.
 
+use ledger::Head;
 use ledger::batch::BatchRecord;
 use ledger::change::DecodedChange;
-use ledger::{Hash, Head};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 
@@ -40,20 +40,27 @@ impl Trust {
         client: &Client,
         options: &AuditOptions,
         start: AuditStart,
-        mut seen: impl FnMut(&BatchRecord, u64),
+        seen: impl FnMut(&BatchRecord, u64),
     ) -> Result<AuditReport, AuditFault> {
-        self.refuse_conflict().map_err(doubtful)?;
-        let mut changes: Vec<(Head, Hash)> = Vec::new();
-        let note = |record: &BatchRecord, last_batch| {
+        let mut report = client.audit_trusting(Some(self), options, start, seen).await?;
+        self.check_governance(&mut report);
+        Ok(report)
+    }
+
+    /// The newest head, unless a conflict stands.
+    pub(crate) fn undisputed_head(&self) -> Result<Head, Problem> {
+        self.refuse_conflict().map(|()| self.newest.head).map_err(doubtful)
+    }
+
+    /// Adds a problem for each difference between the replayed governance and what this trust has followed.
+    pub(crate) fn check_governance(&self, report: &mut AuditReport) {
+        let unknown = report.changes.iter().filter(|record| {
             let signed = record.change.as_ref().map(DecodedChange::claimed).and_then(DecodedChange::signed);
-            changes.extend(signed.map(|signed| (record.head, signed.change.hash())));
-            seen(record, last_batch);
-        };
-        let mut report = client.audit_trusting(Some(self), options, start, note).await?;
-        let unknown = changes.iter().filter(|(_, hash)| !self.change_hashes().contains(hash));
+            signed.is_some_and(|signed| !self.change_hashes().contains(&signed.change.hash()))
+        });
         let problems = &mut report.audit.problems;
-        problems.extend(unknown.map(|(head, _)| {
-            format!("batch {} contains a governor-signed change that is not in the trust file", head.batch)
+        problems.extend(unknown.map(|record| {
+            format!("batch {} contains a governor-signed change that is not in the trust file", record.head.batch)
         }));
         let replayed = report.replay.governed_settings().map(LedgerKeys::of);
         if self.has_present_keys_in(report.replay.frontier().epoch) {
@@ -71,7 +78,6 @@ impl Trust {
                 ),
             }
         }
-        Ok(report)
     }
 
     /// Whether no change that was followed came after this epoch. Only then can an audit that ends in it compare the governors.

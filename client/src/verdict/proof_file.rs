@@ -42,6 +42,13 @@ impl ProofFile {
         Self { transactions, subject: Some(subject), descriptions, policies: Vec::new() }
     }
 
+    /// The subject of a proof about this event's settlement.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn subject_of(event: &ledger::SettlementEvent) -> Hash {
+        id_of(event)
+    }
+
     /// Adds the result of [`crate::Client::policy_statements`]. Unless that is empty, the file then has version 3.
     #[must_use]
     pub fn with_policies(self, policies: Vec<SignedPolicyStatement>) -> Self {

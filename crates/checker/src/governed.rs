@@ -51,6 +51,10 @@ fn check_binding(chunk: &Chunk, change: &GovernedChange, settings: Option<&Gover
         ),
         (before.protocol >= Protocol::GOVERNORS, "its protocol has no governors"),
         (after.is_private || !before.is_private, "it opens a private ledger"),
+        (
+            before.acknowledged_gaps.without(&after.acknowledged_gaps).is_empty(),
+            "it withdraws an acknowledgement",
+        ),
         (!after.is_private || before.protocol >= Protocol::PRIVACY, "its protocol has no private ledgers"),
         (
             [Some(before.protocol), before.protocol.next()].contains(&Some(after.protocol)),

@@ -96,6 +96,12 @@ flaws! {
     AttestationLinkUnchecked;
     /// Pruning deletes batches that the required provers have not attested.
     UnattestedPruned;
+    /// Batches that a prover key has skipped count as proved by it.
+    SkippedBatchesAttested;
+    /// Pruning deletes batches that the archive has not confirmed.
+    UnarchivedPruned;
+    /// The backup process confirms the end of its log although earlier batches are missing.
+    ArchiveGapConfirmed;
     /// A prover deletes a checkpoint from which it would resume after an attestation that is still in flight.
     NeededCheckpointDeleted;
     /// A prover attests a batch although the ledger may then prune the batches after its newest checkpoint.

@@ -51,6 +51,10 @@ pub struct GovernedSettingsView {
     private: bool,
     /// Whether pruning of unattested batches has been allowed. Before protocol 10, pruning never waits for provers.
     prunes_unattested: bool,
+    /// Whether pruning retains batches until the archive has stored them.
+    waits_for_archive: bool,
+    /// The batches that attestation and pruning may pass without proofs.
+    acknowledged_gaps: Vec<crate::proofs::BatchRangeView>,
     /// The minimum number of keys that an attacker must steal to move funds without the owner's key.
     stolen_keys_needed: u16,
 }
@@ -68,6 +72,8 @@ impl From<&GovernedSettings> for GovernedSettingsView {
             protocol: settings.protocol.number(),
             private: settings.is_private,
             prunes_unattested: settings.prunes_unattested,
+            waits_for_archive: settings.waits_for_archive,
+            acknowledged_gaps: crate::proofs::batch_ranges(&settings.acknowledged_gaps),
             stolen_keys_needed: settings.stolen_keys_needed(),
         }
     }
@@ -182,6 +188,14 @@ pub fn effects(change: &GovernedChange) -> Vec<String> {
             if after.prunes_unattested { "allows" } else { "denies" }
         ));
     }
+    if before.waits_for_archive != after.waits_for_archive {
+        effects.push(format!(
+            "{} pruning of unarchived batches",
+            if after.waits_for_archive { "denies" } else { "allows" }
+        ));
+    }
+    let gaps = after.acknowledged_gaps.without(&before.acknowledged_gaps);
+    effects.extend((!gaps.is_empty()).then(|| format!("acknowledges {gaps} as unproved")));
     effects.extend((after.is_private && !before.is_private).then(|| "makes the ledger private".to_owned()));
     effects.extend((before.protocol != after.protocol).then(|| format!("activates protocol {}", after.protocol)));
     if effects.is_empty() {

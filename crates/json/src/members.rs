@@ -180,6 +180,8 @@ pub struct NodeStatusView {
     earliest_evidence_batch: u64,
     /// Whether pruning of unattested batches has been allowed. Before protocol 10, pruning never waits for provers.
     prunes_unattested: bool,
+    /// The last batch that the archive has confirmed. Absent if pruning does not wait for an archive.
+    archived_batch: Option<u64>,
     queued_transactions: u32,
     keep_history_ms: Option<u64>,
     /// The reference retention period. References are retained at least as long as history. Absent if unlimited.
@@ -259,6 +261,8 @@ impl From<&wire::IntegrityStatus> for IntegrityView {
 
 impl From<&wire::NodeStatus> for NodeStatusView {
     fn from(status: &wire::NodeStatus) -> Self {
+        let coverage =
+            status.coverage.as_ref().and_then(|it| ledger::coverage::Coverage::try_from(it).ok()).unwrap_or_default();
         Self {
             node: status.node,
             role: status.role.clone(),
@@ -278,6 +282,7 @@ impl From<&wire::NodeStatus> for NodeStatusView {
                 batch => batch,
             },
             prunes_unattested: status.prunes_unattested,
+            archived_batch: coverage.archived_batch,
             queued_transactions: status.queued_transactions,
             keep_history_ms: status.keep_history_ms,
             keep_references_ms: match status.protocol < u32::from(ledger::protocol::Protocol::REFERENCES.number()) {
@@ -305,7 +310,11 @@ impl From<&wire::NodeStatus> for NodeStatusView {
             head: canonical::<Head>("head", &status.head).ok().as_ref().map(Into::into),
             members: views(&status.members),
             validators: status.validators.as_ref().map(Into::into),
-            proofs: status.proofs.as_ref().and_then(|it| ProofStatus::try_from(it).ok()).as_ref().map(Into::into),
+            proofs: status
+                .proofs
+                .as_ref()
+                .and_then(|it| ProofStatus::try_from(it).ok())
+                .map(|it| ProofStatusView::new(&it, &coverage)),
         }
     }
 }

@@ -3,6 +3,7 @@
 use checker::attestation::ProofStatistics;
 use checker::attestation::Versions;
 use checker::{Attestation, Frontier};
+use ledger::coverage::{BatchSet, Coverage};
 use proto::convert::{ProofStatus, ProverStatus};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -209,11 +210,33 @@ pub struct ProofStatusView {
     attested_batch: u64,
     required: u16,
     provers: Vec<ProverView>,
+    /// Unproved batches that were skipped or pruned. They hold back attestation and pruning. Empty before protocol 12.
+    gaps: Vec<BatchRangeView>,
+    /// Unproved batches that the operator or the governors have acknowledged.
+    acknowledged_gaps: Vec<BatchRangeView>,
 }
 
-impl From<&ProofStatus> for ProofStatusView {
-    fn from(status: &ProofStatus) -> Self {
+/// Consecutive batches, including the first and the last.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = BatchRange)]
+pub struct BatchRangeView {
+    first_batch: u64,
+    last_batch: u64,
+}
+
+/// The ranges of a set of batches.
+#[must_use]
+pub fn batch_ranges(batches: &BatchSet) -> Vec<BatchRangeView> {
+    batches.ranges().map(|range| BatchRangeView { first_batch: *range.start(), last_batch: *range.end() }).collect()
+}
+
+impl ProofStatusView {
+    /// The provers' progress together with the ledger's gaps.
+    #[must_use]
+    pub fn new(status: &ProofStatus, coverage: &Coverage) -> Self {
         Self {
+            gaps: batch_ranges(&coverage.gaps),
+            acknowledged_gaps: batch_ranges(&coverage.acknowledged),
             attestations: status.attestations,
             attested_batch: status.attested_batch,
             required: status.required,

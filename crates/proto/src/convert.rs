@@ -10,9 +10,11 @@ mod references;
 mod assets;
 mod cluster;
 mod proofs;
+mod coverage;
 
 pub use assets::{AssetStatus, UndescribedUse};
 pub use cluster::{Cluster, Member, limits, limits_to_wire};
+pub use coverage::{batch_ranges, batch_set};
 pub use events::{BatchEvents, asset, asset_to_wire, description, event_to_wire};
 pub use fields::{Identifier, canonical, identifier, parsed};
 pub use outcomes::{Answer, Decision, SubmissionResult, TransactionStatus, members};

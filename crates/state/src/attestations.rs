@@ -3,6 +3,9 @@
 //! Every replica decides alike which ones to keep: a configured prover signed it, it continues that prover's last
 //! one, and it covers existing batches. Verifying the statement itself is left to clients. But an alarm is raised if
 //! a prover reports an error, or if its proof contradicts this ledger or another prover.
+//!
+//! From protocol 12 on, a key's chain may skip batches, and the key may attest skipped batches later. Such a *backfill* has no
+//! predecessor and is not part of the chain, so the chain stays intact when old batches are pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +16,11 @@ use checker::{Attestation, Statement, Verdict};
 use flaws::{Flaw, is_planted};
 use ledger::check::LedgerIdentity;
 use ledger::entry::Configuration;
-use ledger::{Hash, Head, Limits, Party};
+use ledger::{Hash, Limits, Party};
 use storage::Table;
 
 use super::codec;
+use super::coverage::KEY_RANGES_MAX;
 use super::tables::View;
 use super::{CoreRow, LedgerState, ProofGap, StateFault};
 
@@ -64,6 +68,11 @@ pub enum AttestationRefusal {
         /// The hash of the prover's last attestation.
         predecessor: Hash,
     },
+    /// Its key has skipped batches too often.
+    #[error(
+        "this prover's key has proved {KEY_RANGES_MAX} separate ranges of batches, which is the limit: replace the key"
+    )]
+    TooManyRanges,
     /// It covers batches that do not exist yet.
     #[error("the attestation covers batches up to {last}, but the ledger ends with {newest}")]
     Ahead {
@@ -83,8 +92,8 @@ pub struct ProverProgress {
     pub number: u64,
     /// The last batch that it covers.
     pub last_batch: u64,
-    /// The prover has proved every batch from the first that it covered up to this one. 0 if it did not prove that
-    /// first one.
+    /// Equal to `last_batch` while every verdict is a proof, and from then on the batch before the first other verdict. 0 if that
+    /// was the prover's first verdict.
     pub proved_batch: u64,
     /// Number of batches that it reported as proved.
     pub proved: u64,
@@ -137,7 +146,7 @@ pub struct Alarm {
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct Proofs {
     /// Number of attestations so far, which is also the number of the last one.
-    count: u64,
+    pub(super) count: u64,
     pub(super) provers: BTreeMap<Party, ProverProgress>,
 }
 
@@ -146,8 +155,8 @@ pub(super) struct Proofs {
 pub struct ProofProgress {
     /// Number of attestations so far, which is also the number of the last one.
     pub attestations: u64,
-    /// The required number of provers have proved every batch up to this one, each from the first that it covered.
-    /// It is always before the open gaps.
+    /// The required number of provers have proved every batch up to this one, except acknowledged gaps. Before protocol 12,
+    /// batches that a new key has skipped go unnoticed.
     pub attested_batch: u64,
     /// Number of provers that have to agree.
     pub required: u16,
@@ -162,6 +171,7 @@ pub(super) struct Admitted {
     pub(super) prover: Party,
     pub(super) progress: ProverProgress,
     pub(super) first_batch: u64,
+    pub(super) last_batch: u64,
     /// Whether it proves its batches of this ledger.
     pub(super) is_proof: bool,
     /// The alarm raised by this attestation, if any.
@@ -190,12 +200,19 @@ impl CoreRow {
         let set = &self.configuration.provers;
         let ends = set.keys.iter().filter_map(|key| self.proofs.provers.get(key)).map(|progress| progress.proved_batch);
         let before_gaps = self.proof_gaps().map(|(_, gap)| gap.first_batch.saturating_sub(1));
-        before_gaps.fold(reached_by(set.required, ends).unwrap_or_default(), u64::min)
+        before_gaps.fold(self.covered_batch().or_else(|| reached_by(set.required, ends)).unwrap_or_default(), u64::min)
+    }
+
+    pub(super) fn attestation_retention(&self) -> AttestationRetention {
+        AttestationRetention {
+            first_batch: self.evidence_boundary().batch,
+            last_released: self.released_attestations(),
+        }
     }
 }
 
 /// The highest batch that the required number of provers have reached.
-pub(super) fn reached_by(required: u16, batches: impl Iterator<Item = u64>) -> Option<u64> {
+fn reached_by(required: u16, batches: impl Iterator<Item = u64>) -> Option<u64> {
     let mut batches: Vec<u64> = batches.collect();
     batches.sort_unstable_by(|one, other| other.cmp(one));
     batches.get(usize::from(required).checked_sub(1)?).copied()
@@ -208,8 +225,7 @@ pub(super) fn admit(
     bytes: &[u8],
 ) -> Result<Result<Admitted, AttestationRefusal>, StateFault> {
     let core = &view.memory.core;
-    let (configuration, head) = (&core.configuration, core.commitments.head());
-    let attestation = match decide(&core.proofs, configuration, identity, head, bytes) {
+    let attestation = match decide(core, identity, bytes) {
         Ok(attestation) => attestation,
         Err(refusal) => return Ok(Err(refusal)),
     };
@@ -231,16 +247,19 @@ pub(super) fn admit(
         None => contradiction(view, &attestation)?,
     };
     let alarm = alarm.map(|words| Alarm { batch: first_batch, words });
+    // a backfill does not move the end of the chain
+    let later = before.filter(|before| core.coverage.is_some() && last_batch < before.last_batch);
+    let (last, chain_end) = later.map_or_else(|| (attestation.hash(), last_batch), |it| (it.last, it.last_batch));
     let proved_batch = match before {
         // after a gap, further proofs do not extend the proved range
         Some(before) if before.proved_batch < before.last_batch => before.proved_batch,
-        Some(_) | None if is_proof => last_batch,
-        before => before.map_or(0, |before| before.proved_batch),
+        Some(_) | None if is_proof => chain_end,
+        before => before.map_or(0, |_| first_batch - 1),
     };
     let progress = ProverProgress {
-        last: attestation.hash(),
+        last,
         number,
-        last_batch,
+        last_batch: chain_end,
         proved_batch,
         proved: before.map_or(0, |before| before.proved) + proved,
         inconclusive: before.map_or(0, |before| before.inconclusive) + inconclusive,
@@ -249,16 +268,11 @@ pub(super) fn admit(
     };
     let rows =
         [(number_key(number), bytes.to_vec()), (batch_key(last_batch, Some(prover)), number.to_be_bytes().to_vec())];
-    Ok(Ok(Admitted { prover: *prover, progress, first_batch, is_proof, raised: alarm, rows }))
+    Ok(Ok(Admitted { prover: *prover, progress, first_batch, last_batch, is_proof, raised: alarm, rows }))
 }
 
-fn decide(
-    proofs: &Proofs,
-    configuration: &Configuration,
-    identity: &LedgerIdentity,
-    head: &Head,
-    bytes: &[u8],
-) -> Result<Attestation, AttestationRefusal> {
+fn decide(core: &CoreRow, identity: &LedgerIdentity, bytes: &[u8]) -> Result<Attestation, AttestationRefusal> {
+    let (proofs, configuration, head) = (&core.proofs, &core.configuration, core.commitments.head());
     if bytes.len() > ATTESTATION_BYTES_MAX {
         return Err(AttestationRefusal::Unreadable);
     }
@@ -272,7 +286,20 @@ fn decide(
     let last = proofs.provers.get(&attestation.prover);
     let predecessor = last.map_or(Attestation::NONE, |last| last.last);
     let expected = last.map_or(statement.first_batch, |last| last.last_batch + 1);
-    let is_next = (statement.first_batch, attestation.findings.predecessor) == (expected, predecessor);
+    let named = attestation.findings.predecessor;
+    let is_next = match core.coverage.as_ref().map(|coverage| coverage.proved_by(&attestation.prover)) {
+        None => (statement.first_batch, named) == (expected, predecessor),
+        Some(proved) => {
+            let batches = (statement.first_batch..=statement.last_batch).into();
+            if proved.union(&batches).ranges().len() > KEY_RANGES_MAX {
+                return Err(AttestationRefusal::TooManyRanges);
+            }
+            let is_backfill = named == Attestation::NONE
+                && last.is_some_and(|last| statement.last_batch < last.last_batch && last.first_unproved().is_none())
+                && proved.intersection(&batches).is_empty();
+            is_backfill || (named == predecessor && statement.first_batch >= expected)
+        }
+    };
     if !is_next && !is_planted(Flaw::AttestationLinkUnchecked) {
         return Err(AttestationRefusal::NotNext { first: statement.first_batch, expected, predecessor });
     }
@@ -354,14 +381,30 @@ fn rows_by_batch(
     Ok(rows)
 }
 
-/// The keys of attestations that cover no batch from `batch` on: about `limit` at most.
-pub(super) fn keys_before(kv: &dyn storage::KvStore, batch: u64, limit: usize) -> Result<Vec<Bytes>, StateFault> {
-    let mut keys = Vec::new();
-    for (key, value) in rows_by_batch(kv, batch_key(0, None), &batch_key(batch, None), limit / 2)? {
-        keys.push(Bytes::from(number_key(read_number(&value)?)));
-        keys.push(key);
+/// An attestation is retained while its last batch is, and until the archive has released it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AttestationRetention {
+    first_batch: u64,
+    last_released: u64,
+}
+
+impl AttestationRetention {
+    /// Whether a row of either kind is retained.
+    pub(super) fn retains(self, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
+        let number = read_number(key.strip_prefix(&[BY_NUMBER]).unwrap_or(value))?;
+        Ok(last_batch_of(key, value)? >= self.first_batch || number > self.last_released)
     }
-    Ok(keys)
+
+    /// The keys of the rows that are not retained: about `limit` at most.
+    pub(super) fn pruned_keys(self, kv: &dyn storage::KvStore, limit: usize) -> Result<Vec<Bytes>, StateFault> {
+        let mut keys = Vec::new();
+        for (key, value) in rows_by_batch(kv, batch_key(0, None), &batch_key(self.first_batch, None), limit / 2)? {
+            if !self.retains(&key, &value)? {
+                keys.extend([Bytes::from(number_key(read_number(&value)?)), key]);
+            }
+        }
+        Ok(keys)
+    }
 }
 
 impl View<'_> {
@@ -405,7 +448,7 @@ impl View<'_> {
                 overlay.attestations.range(from.clone()..end.clone()).map(|(key, row)| (key.clone(), row.clone())),
             );
         }
-        // a prover's attestations follow one another: after its first one that reaches `last`, all begin too late
+        // a prover's attestations do not overlap: after its first one that reaches `last`, all begin too late
         let (mut covering, mut beyond) = (Vec::new(), BTreeSet::new());
         for (key, row) in rows {
             let (last_batch, prover) = read_batch_key(&key).ok_or(StateFault::Row("attestations (key)"))?;
@@ -510,7 +553,7 @@ impl LedgerState {
 }
 
 /// The last batch that the attestation of a row covers.
-pub(super) fn last_batch_of(key: &[u8], value: &[u8]) -> Result<u64, StateFault> {
+fn last_batch_of(key: &[u8], value: &[u8]) -> Result<u64, StateFault> {
     let in_value = || Some(Attestation::try_from_slice(value).ok()?.findings.statement.last_batch);
     read_batch_key(key).map(|(last_batch, _)| last_batch).or_else(in_value).ok_or(StateFault::Row("attestations"))
 }

@@ -3,6 +3,7 @@
 //! The beginning of history decides outcomes, so it must follow from the batches alone and cannot wait for attestations. Evidence
 //! (batch records, their heads and Merkle tiles, and attestations) therefore has a second replicated boundary. That boundary is where
 //! history began when the last attested batch was applied, because a prover that crashes resumes from an earlier checkpoint.
+//! If pruning waits for the archive, the last archived batch limits the boundary in the same way.
 //!
 //! Invariants: the evidence boundary never moves back, never passes the beginning of history, and affects no outcome.
 
@@ -11,9 +12,10 @@ use std::collections::{BTreeMap, VecDeque};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
 use ledger::Party;
+use ledger::coverage::BatchSet;
 use ledger::protocol::Protocol;
 
-use super::attestations::{Admitted, ProverProgress, reached_by};
+use super::attestations::{Admitted, ProverProgress};
 use super::remnants::FirstWhole;
 use super::{CoreRow, LedgerState};
 
@@ -57,17 +59,16 @@ impl EvidenceRetention {
         [self.boundary].into_iter().chain(self.deferred.iter().map(|(_, step)| *step)).chain([history]).is_sorted()
     }
 
+    /// The one range that each key can have proved before protocol 12.
+    pub(super) fn proved_ranges(&self, provers: &BTreeMap<Party, ProverProgress>) -> BTreeMap<Party, BatchSet> {
+        let range = |(key, first): (&Party, &u64)| Some((*key, (*first..=provers.get(key)?.proved_batch).into()));
+        self.first_batches.iter().filter_map(range).collect()
+    }
+
     /// Moves each gap past the batches that enough keys have proved. Proofs of removed keys count, as they do in an audit.
-    fn close_gaps(&mut self, provers: &BTreeMap<Party, ProverProgress>, required: u16, newest_batch: u64) {
-        let proved_until = |batch: u64| {
-            let started = self.first_batches.iter().filter(|(_, first)| **first <= batch);
-            let ends = started.filter_map(|(key, _)| provers.get(key)).map(|progress| progress.proved_batch);
-            reached_by(required, ends).filter(|end| *end >= batch)
-        };
+    fn close_gaps(&mut self, proved: &BatchSet, newest_batch: u64) {
         self.gaps.retain(|_, gap| {
-            while let Some(end) = proved_until(gap.first_batch) {
-                gap.first_batch = end + 1;
-            }
+            gap.first_batch = proved.first_missing(gap.first_batch);
             let is_open = gap.first_batch <= gap.last_batch;
             if !is_open && gap.is_first {
                 // auditors need time to replay the disputed batch
@@ -77,9 +78,9 @@ impl EvidenceRetention {
         });
     }
 
-    /// The latest deferred step that these attestations allow.
-    fn attested_step(&self, attested_batch: u64) -> Option<FirstWhole> {
-        let due = self.deferred.iter().rev().filter(|(batch, _)| *batch <= attested_batch);
+    /// The latest deferred step that is allowed once this batch is attested and archived.
+    fn step_allowed_by(&self, reached_batch: u64) -> Option<FirstWhole> {
+        let due = self.deferred.iter().rev().filter(|(batch, _)| *batch <= reached_batch);
         due.map(|(_, step)| *step)
             .find(|step| !self.grace.iter().any(|(first, last)| *first < step.batch && step.batch <= *last))
     }
@@ -143,9 +144,14 @@ impl CoreRow {
 
     /// Records an admitted attestation, and releases the evidence that is no longer needed.
     pub(super) fn record_attestation(&mut self, admitted: &Admitted) {
-        let Admitted { prover, first_batch, is_proof, .. } = *admitted;
+        let Admitted { prover, first_batch, last_batch, is_proof, .. } = *admitted;
+        if let Some(coverage) =
+            self.coverage.as_mut().filter(|_| is_proof && admitted.progress.first_unproved().is_none())
+        {
+            coverage.add_proof(prover, first_batch..=last_batch);
+        }
         if let Some(evidence) = &mut self.evidence {
-            let (before, last_batch) = (self.proofs.provers.get(&prover), admitted.progress.last_batch);
+            let before = self.proofs.provers.get(&prover);
             evidence.first_batches.entry(prover).or_insert(first_batch);
             if before.is_none() && first_batch >= evidence.boundary.batch {
                 // a new prover may get through its whole backlog before it writes a checkpoint
@@ -164,30 +170,44 @@ impl CoreRow {
         self.release_evidence();
     }
 
-    /// Moves the evidence boundary as far as the attestations and the settings allow.
+    /// Moves the evidence boundary as far as the attestations, the archive and the settings allow.
     pub(super) fn release_evidence(&mut self) {
+        self.update_coverage();
         let provers = &self.configuration.provers;
         if let Some(evidence) = &mut self.evidence {
             let newest_batch = self.commitments.head().batch;
-            evidence.close_gaps(&self.proofs.provers, provers.required, newest_batch);
+            let proved = match &self.coverage {
+                Some(coverage) => coverage.proved.clone(),
+                None => {
+                    BatchSet::quorum(evidence.proved_ranges(&self.proofs.provers).values(), provers.required.into())
+                }
+            };
+            evidence.close_gaps(&proved, newest_batch);
             // a configuration change is activated before its batch is added
             let if_removed = evidence.provers_until.min(newest_batch + 1);
             evidence.provers_until = if provers.keys.is_empty() { if_removed } else { u64::MAX };
         }
-        // an operator who removes the last key has one retention period to add its replacement
-        let had_provers = self.evidence.as_ref().is_some_and(|it| it.provers_until >= self.history.beginning().batch);
-        let waits =
-            (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_planted(Flaw::UnattestedPruned);
-        let attested_batch = self.attested_batch();
+        let awaited = self
+            .waits_for_provers()
+            .then(|| self.attested_batch())
+            .into_iter()
+            .chain(self.awaited_archive_batch())
+            .min();
         let Some(evidence) = &mut self.evidence else { return };
-        let next = if waits { evidence.attested_step(attested_batch) } else { Some(self.history.beginning().into()) };
+        let next = awaited.map_or(Some(self.history.beginning().into()), |batch| evidence.step_allowed_by(batch));
         if let Some(next) = next {
             evidence.move_to(next);
         }
     }
 
+    fn waits_for_provers(&self) -> bool {
+        // an operator who removes the last key has one retention period to add its replacement
+        let had_provers = self.evidence.as_ref().is_some_and(|it| it.provers_until >= self.history.beginning().batch);
+        (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_planted(Flaw::UnattestedPruned)
+    }
+
     /// An open gap counts even without provers, because the operator may be replacing the only key.
-    fn expects_proofs(&self) -> bool {
+    pub(super) fn expects_proofs(&self) -> bool {
         !self.configuration.provers.keys.is_empty() || self.proof_gaps().next().is_some()
     }
 
@@ -213,14 +233,18 @@ impl LedgerState {
     #[must_use]
     pub fn held_back_batches(&self) -> u64 {
         let core = &self.read().core;
-        core.history.beginning().batch.saturating_sub(core.first_unattested_retained())
+        if core.waits_for_provers() {
+            core.history.beginning().batch.saturating_sub(core.first_unattested_retained())
+        } else {
+            0
+        }
     }
 
     /// The oldest retained batch that is waiting for proofs.
     #[must_use]
     pub fn oldest_unattested(&self) -> Option<u64> {
         let core = &self.read().core;
-        Some(core.first_unattested_retained())
+        Some(core.first_needed(core.first_unattested_retained()))
             .filter(|batch| core.expects_proofs() && *batch <= core.commitments.head().batch)
     }
 }

@@ -117,8 +117,8 @@ impl LedgerState {
         let began = Instant::now();
         // deletions come first, because their reads may fail and be retried; once the overlay is taken below, it has
         // to be written
-        let evidence = self.read().next_flushed().evidence_boundary();
-        let deletions = prune::Deletions::find(&*self.kv, evidence)?;
+        let retention = self.read().next_flushed().attestation_retention();
+        let deletions = prune::Deletions::find(&*self.kv, retention)?;
         let remnants = Remnants::find(self)?;
         let (overlay, core, before, is_sealed, stored_ids) = {
             let mut memory = self.write();

@@ -5,6 +5,7 @@
 //! | `governance` | the settings that the governors signed last, and the number of their changes |
 //! | `private` | 1, if the ledger is private |
 //! | `prune-unattested` | from protocol 10 on: 1 if pruning ignores the provers, otherwise 0 |
+//! | `coverage-settings` | from protocol 12 on: whether pruning waits for the archive, and the acknowledged gaps |
 //! | `restored` | the head and the hash of the state that was restored last |
 //! | `change`, its number from 1 | a signed change. These outlast history, because trust files follow them |
 //!
@@ -17,10 +18,10 @@ use ledger::entry::{Configuration, ConfigurationChange};
 use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange, GovernedSettings, SignedChange};
 use ledger::memory::ReferenceMemory;
 use ledger::protocol::Protocol;
-use ledger::setting::Setting;
+use ledger::setting::{ACKNOWLEDGED_GAPS_MAX, Setting};
 use storage::Table;
 
-use super::{CoreRow, LedgerState, StateFault};
+use super::{CoreRow, CoverageSettings, LedgerState, StateFault};
 
 /// Most signed changes in one answer.
 pub const PAGE_MAX: usize = 64;
@@ -50,6 +51,7 @@ pub(super) struct AcceptedChange {
     keep_references_ms: Option<u64>,
     is_private: bool,
     prunes_unattested: bool,
+    coverage: CoverageSettings,
     signed: Option<SignedChange>,
 }
 
@@ -80,6 +82,8 @@ impl CoreRow {
                 GovernedSettings::ungoverned(&self.configuration, incarnation, voters, self.keep_references_ms());
             settings.is_private = self.is_private;
             settings.prunes_unattested = self.prunes_unattested;
+            settings.waits_for_archive = self.coverage_settings.waits_for_archive;
+            settings.acknowledged_gaps = self.coverage_settings.acknowledged_gaps.clone();
             return GovernanceStatus::new(head, settings, incarnation, 0);
         };
         let mut status = GovernanceStatus::new(head, settings, incarnation, changes);
@@ -123,6 +127,7 @@ impl CoreRow {
         let governance = self.governance.as_ref().filter(|_| !is_planted(Flaw::UnsignedChangeApplied));
         let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.keep_references_ms());
         let (mut is_private, mut prunes_unattested) = (self.is_private, self.prunes_unattested);
+        let mut coverage = self.coverage_settings.clone();
         match (&decoded, governance, change) {
             (DecodedChange::Signed(signed), ..) => {
                 self.check_signed(signed, source).ok()?;
@@ -132,6 +137,8 @@ impl CoreRow {
                 (next.keep_history_ms, keep_references_ms) = (after.keep_history_ms, after.keep_references_ms);
                 (next.protocol, is_private) = (after.protocol, after.is_private);
                 prunes_unattested = after.prunes_unattested;
+                (coverage.waits_for_archive, coverage.acknowledged_gaps) =
+                    (after.waits_for_archive, after.acknowledged_gaps);
             }
             // a voter whom the governors have admitted reports that it has taken part
             (DecodedChange::Plain(_), Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
@@ -153,16 +160,35 @@ impl CoreRow {
                 (Some(Setting::PruneUnattested(is_allowed)), _) if is_allowed != prunes_unattested => {
                     prunes_unattested = is_allowed
                 }
+                (Some(Setting::PruneUnarchived(is_allowed)), _) if is_allowed == coverage.waits_for_archive => {
+                    coverage.waits_for_archive = !is_allowed;
+                }
+                (Some(Setting::AcknowledgeGap { first_batch, last_batch }), _)
+                    if coverage.acknowledged_gaps.first_missing(first_batch) <= last_batch =>
+                {
+                    coverage.acknowledged_gaps.insert(first_batch..=last_batch);
+                }
                 _ => next = self.configuration.after(change)?,
             },
         }
+        let gaps = &coverage.acknowledged_gaps;
+        if gaps.last() >= Some(self.history.beginning().batch) || gaps.ranges().len() > ACKNOWLEDGED_GAPS_MAX {
+            return None;
+        }
         next.validators.epoch = self.configuration.validators.epoch.checked_add(1)?;
-        Some(AcceptedChange { next, keep_references_ms, is_private, prunes_unattested, signed: decoded.signed() })
+        Some(AcceptedChange {
+            next,
+            keep_references_ms,
+            is_private,
+            prunes_unattested,
+            coverage,
+            signed: decoded.signed(),
+        })
     }
 
     /// Activates a change. Returns the row of a signed one.
     pub(super) fn activate(&mut self, accepted: AcceptedChange) -> Option<(u64, SignedChange)> {
-        let AcceptedChange { next, keep_references_ms, is_private, prunes_unattested, signed } = accepted;
+        let AcceptedChange { next, keep_references_ms, is_private, prunes_unattested, coverage, signed } = accepted;
         self.proofs.clear_removed(&next);
         if let Some(references) = self.references.as_ref().and_then(|it| it.keeping(keep_references_ms)) {
             self.references = Some(references);
@@ -172,7 +198,9 @@ impl CoreRow {
             self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
         }
         (self.configuration, self.is_private, self.prunes_unattested) = (next, is_private, prunes_unattested);
+        self.coverage_settings = coverage;
         self.activate_evidence_retention();
+        self.activate_coverage();
         self.release_evidence();
         let signed = signed?;
         let changes = self.governance.as_ref().map_or(0, |governance| governance.changes) + 1;

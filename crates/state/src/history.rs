@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ledger::batch::BatchUpdate;
-use ledger::merkle::LogFault;
+use ledger::merkle::assembly::Subtree;
+use ledger::merkle::{LogFault, TILE_HEIGHT};
 use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
 use ledger::{
@@ -263,6 +264,27 @@ impl LedgerState {
                 old_root: log.root_at(view, old.get()).map_err(log_fault)?,
                 new_root: log.root_at(view, new.get()).map_err(log_fault)?,
             })
+        })
+    }
+
+    /// The roots of complete subtrees of the Merkle log, or `None` for those that are pruned or not complete yet. Only the lowest
+    /// level of tiles is ever pruned.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn subtrees(&self, subtrees: &[Subtree]) -> Result<Vec<Option<ledger::Hash>>, StateFault> {
+        self.view(|view| {
+            let log = view.memory.core.commitments.log();
+            let (mut reader, first_tile) =
+                (log.reader(view), view.memory.core.evidence_boundary().sequence.get() >> TILE_HEIGHT);
+            let root = |subtree: &Subtree| {
+                let is_retained = subtree.leaves().is_some_and(|leaves| {
+                    leaves.end <= log.size()
+                        && (subtree.height >= TILE_HEIGHT || leaves.start >> TILE_HEIGHT >= first_tile)
+                });
+                is_retained.then(|| reader.subtree_root(*subtree).map_err(log_fault)).transpose()
+            };
+            subtrees.iter().map(root).collect()
         })
     }
 }

@@ -16,6 +16,7 @@ mod assets;
 mod attestations;
 mod bundles;
 mod codec;
+mod coverage;
 mod evidence;
 mod export;
 mod first_use;
@@ -73,6 +74,8 @@ use attestations::Proofs;
 pub use attestations::{
     ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_MAX as ATTESTATIONS_MAX, ProofProgress, ProverProgress,
 };
+pub use coverage::ArchiveConfirmation;
+use coverage::{CoverageRow, CoverageSettings};
 use evidence::EvidenceRetention;
 pub use evidence::ProofGap;
 pub use export::{ChunkEntry, ChunkList, StateCopy, StateHashes, part_hash};
@@ -241,7 +244,8 @@ pub enum EntryResult {
     Attested(Result<Option<Alarm>, AttestationRefusal>),
     /// The registry was updated.
     RegistryUpdated,
-    /// The entry was empty, [`SEAL_ENTRY`], a [`HoldUpdate`], or a bundle while a restore waits for the governors.
+    /// The entry was empty, [`SEAL_ENTRY`], a [`HoldUpdate`], an [`ArchiveConfirmation`], or a bundle
+    /// ordered while a restore waits for the governors.
     Nothing,
 }
 
@@ -378,6 +382,12 @@ struct CoreRow {
     /// Has a row of its own too, once a restore has been held.
     #[borsh(skip)]
     hold: Option<Arc<RestoreHold>>,
+    /// From protocol 12 on. Has a row of its own too.
+    #[borsh(skip)]
+    coverage: Option<CoverageRow>,
+    /// Has a row of its own from protocol 12 on.
+    #[borsh(skip)]
+    coverage_settings: CoverageSettings,
 }
 
 impl CoreRow {
@@ -400,6 +410,8 @@ impl CoreRow {
             prunes_unattested: false,
             policies: None,
             hold: None,
+            coverage: None,
+            coverage_settings: CoverageSettings::default(),
         }
     }
 
@@ -599,6 +611,10 @@ impl LedgerState {
         }
         if let Some(update) = HoldUpdate::decode(bytes).filter(|_| self.protocol_newest >= Protocol::POLICIES) {
             return self.update_hold(&update.map_err(unreadable)?, &position);
+        }
+        if let Some(update) = ArchiveConfirmation::decode(bytes).filter(|_| self.protocol_newest >= Protocol::COVERAGE)
+        {
+            return Ok(self.confirm_archive(&update.map_err(unreadable)?, &position));
         }
         let entry = LogEntry::decode(bytes, self.protocol_newest).map_err(unreadable)?;
         match entry.payload {

@@ -8,7 +8,7 @@ use ledger::effects::Refund;
 use storage::{DetachedTables, StorageFault, Table};
 
 use super::remnants::FirstWhole;
-use super::{CoreRow, StateFault, attestations, codec, first_use, hold, proposals, prune, remnants, tables};
+use super::{CoreRow, StateFault, codec, first_use, hold, proposals, prune, remnants, tables};
 
 /// Keys in `Meta` of two fields of the core, which travel apart from it.
 pub(super) const POSITION: &[u8] = b"position";
@@ -77,7 +77,7 @@ impl StatePart {
                 prune::FIRST_STORED | remnants::FIRST_WHOLE => return None,
                 _ if key.starts_with(SCRATCH) => return None,
                 POSITION | tables::REGISTRY | tables::RESTORED | hold::HOLD => Self::Cluster,
-                PROOFS | tables::EVIDENCE => Self::Proofs,
+                PROOFS | tables::EVIDENCE | tables::COVERAGE => Self::Proofs,
                 _ if proposals::owns(key) => Self::Proposals,
                 _ if first_use::owns(key) => Self::FirstUses,
                 _ => Self::Ledger,
@@ -105,7 +105,7 @@ pub(super) fn first_key(boundary: FirstWhole, table: Table) -> Vec<u8> {
 pub(super) fn is_kept(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
     let (beginning, remembered) = (core.history.beginning(), core.remembered_from());
     if table == Table::Attestations {
-        return Ok(attestations::last_batch_of(key, value)? >= core.evidence_boundary().batch);
+        return core.attestation_retention().retains(key, value);
     }
     if table != Table::Transactions {
         return Ok(true);

@@ -30,8 +30,8 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    pub(super) fn find(kv: &dyn KvStore, evidence: FirstWhole) -> Result<Self, StateFault> {
-        Ok(Self { attestations: attestations::keys_before(kv, evidence.batch, ROWS_MAX)? })
+    pub(super) fn find(kv: &dyn KvStore, retention: attestations::AttestationRetention) -> Result<Self, StateFault> {
+        Ok(Self { attestations: retention.pruned_keys(kv, ROWS_MAX)? })
     }
 
     /// Passes on the deletions, for a state whose history has this beginning.

@@ -191,6 +191,10 @@ impl LedgerState {
         let mut memory = self.write();
         memory.move_to(&position);
         memory.core.restored = restored;
+        if let Some(coverage) = &mut memory.core.coverage {
+            // a restored ledger gets a new repository
+            coverage.archived_batch = 0;
+        }
         if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_planted(Flaw::IncarnationKept) {
             memory.core.registry = Some(Registry::new(incarnation, memory.core.commitments.head().batch));
         }

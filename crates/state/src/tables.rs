@@ -43,6 +43,10 @@ pub(super) const RESTORED: &[u8] = b"restored";
 pub(super) const EVIDENCE: &[u8] = b"evidence";
 /// Key in `Meta` of the setting that lets pruning ignore the provers.
 const PRUNE_UNATTESTED: &[u8] = b"prune-unattested";
+/// Key in `Meta` of the proved and archived batches.
+pub(super) const COVERAGE: &[u8] = b"coverage";
+/// Key in `Meta` of the acknowledged gaps, and of whether pruning waits for the archive.
+const COVERAGE_SETTINGS: &[u8] = b"coverage-settings";
 
 pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
     read_core_from(&|key| kv.get(Table::Meta, key), identity)
@@ -76,6 +80,12 @@ pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> 
     if (Protocol::POLICIES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
         let summary = meta(policies::SUMMARY)?.and_then(|row| borsh::from_slice(&row).ok());
         core.policies = Some(summary.ok_or(StateFault::PoliciesCorrupt("their digest is missing"))?);
+    }
+    if (Protocol::COVERAGE..=Protocol::NEWEST).contains(&core.configuration.protocol) {
+        let coverage = meta(COVERAGE)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.coverage = Some(coverage.ok_or(StateFault::Row("meta/coverage"))?);
+        let settings = meta(COVERAGE_SETTINGS)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.coverage_settings = settings.ok_or(StateFault::Row("meta/coverage-settings"))?;
     }
     let hold = meta(hold::HOLD)?.map(|row| borsh::from_slice(&row).map(Arc::new));
     core.hold = hold.transpose().map_err(|_reason| StateFault::Row("meta/restore-hold"))?;
@@ -198,6 +208,10 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     if let Some(evidence) = &core.evidence {
         encode(&|row| append_canonical_bytes(row, evidence), changes, Table::Meta, EVIDENCE);
         encode(&|row| row.push(core.prunes_unattested.into()), changes, Table::Meta, PRUNE_UNATTESTED);
+    }
+    if let Some(coverage) = &core.coverage {
+        encode(&|row| append_canonical_bytes(row, coverage), changes, Table::Meta, COVERAGE);
+        encode(&|row| append_canonical_bytes(row, &core.coverage_settings), changes, Table::Meta, COVERAGE_SETTINGS);
     }
     overlay.policies.emit(changes);
     if let Some(summary) = &core.policies {

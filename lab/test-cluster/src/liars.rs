@@ -189,6 +189,18 @@ impl Proofs for LyingEvidence {
         unreachable!("it goes to the node")
     }
 
+    async fn get_coverage(&self, _: Request<wire::GetProofStatusRequest>) -> Answer<wire::Coverage> {
+        unreachable!("it goes to the node")
+    }
+
+    async fn get_subtrees(&self, _: Request<wire::GetSubtreesRequest>) -> Answer<wire::GetSubtreesResponse> {
+        unreachable!("it goes to the node")
+    }
+
+    async fn report_prover(&self, _: Request<wire::ProverReport>) -> Answer<wire::AdminResponse> {
+        unreachable!("it goes to the node")
+    }
+
     async fn get_proof_status(&self, _: Request<wire::GetProofStatusRequest>) -> Answer<wire::ProofStatus> {
         unreachable!("it goes to the node")
     }

@@ -171,6 +171,14 @@ impl GovernedChange {
                 "pruning waits for provers only from protocol 10 on: run `seriatim admin raise-protocol`".to_owned(),
             ));
         }
+        if (after.waits_for_archive || !after.acknowledged_gaps.is_empty()) && before.protocol < Protocol::COVERAGE {
+            return Err(ChangeFault::NotAllowed(
+                "this setting needs protocol 12: run `seriatim admin raise-protocol`".to_owned(),
+            ));
+        }
+        if !before.acknowledged_gaps.without(&after.acknowledged_gaps).is_empty() {
+            return Err(ChangeFault::NotAllowed("the acknowledgement of a gap cannot be withdrawn".to_owned()));
+        }
         let is_restore = before.incarnation != after.incarnation;
         let is_here = |RestorePoint { head, .. }: RestorePoint| {
             (head.cluster, head.group, head.epoch) == (self.cluster, self.group, self.epoch)

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use crate::coverage::BatchSet;
 use crate::entry::{Configuration, ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use crate::identifier::Party;
 use crate::protocol::Protocol;
@@ -61,6 +62,11 @@ pub struct GovernedSettings {
     pub is_private: bool,
     /// Whether pruning may delete batches that the required provers have not attested.
     pub prunes_unattested: bool,
+    /// Whether pruning retains batches until the archive has stored them.
+    pub waits_for_archive: bool,
+    /// The batches that attestation and pruning may pass without proofs.
+    #[doc(hidden)]
+    pub acknowledged_gaps: BatchSet,
 }
 
 impl BorshSerialize for GovernedSettings {
@@ -69,6 +75,10 @@ impl BorshSerialize for GovernedSettings {
             self;
         let mut provers = provers.clone();
         provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED.key()));
+        // The settings of protocol 12 are encoded as validator keys, which do not affect an earlier release's trust fingerprint.
+        let mut validators = validators.clone();
+        validators.keys.extend(self.waits_for_archive.then(|| Setting::PruneUnarchived(false).key()));
+        validators.keys.extend(Setting::acknowledgements(&self.acknowledged_gaps).map(|setting| setting.key()));
         let last = self.protocol.number() | if self.is_private { PRIVATE_BIT } else { 0 };
         (incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, last)
             .serialize(writer)
@@ -77,12 +87,24 @@ impl BorshSerialize for GovernedSettings {
 
 impl BorshDeserialize for GovernedSettings {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
-        let (incarnation, governors, voters, validators) = BorshDeserialize::deserialize_reader(reader)?;
+        let (incarnation, governors, voters) = BorshDeserialize::deserialize_reader(reader)?;
+        let mut validators = Quorum::deserialize_reader(reader)?;
         let mut provers = Quorum::deserialize_reader(reader)?;
         let (keep_history_ms, keep_references_ms) = BorshDeserialize::deserialize_reader(reader)?;
         let last = u8::deserialize_reader(reader)?;
         let (protocol, is_private) = (Protocol::try_from_slice(&[last & !PRIVATE_BIT])?, last & PRIVATE_BIT != 0);
         let prunes_unattested = protocol >= Protocol::PRUNING_WAITS && provers.keys.remove(&PRUNE_UNATTESTED.key());
+        let (mut waits_for_archive, mut acknowledged_gaps) = (false, BatchSet::default());
+        validators.keys.retain(|key| {
+            match Setting::of(&ConfigurationChange::RemoveProvers(vec![*key])).filter(|it| protocol >= it.protocol()) {
+                Some(Setting::PruneUnarchived(false)) => waits_for_archive = true,
+                Some(Setting::AcknowledgeGap { first_batch, last_batch }) => {
+                    acknowledged_gaps.insert(first_batch..=last_batch)
+                }
+                _ => return true,
+            }
+            false
+        });
         Ok(Self {
             incarnation,
             governors,
@@ -94,6 +116,8 @@ impl BorshDeserialize for GovernedSettings {
             protocol,
             is_private,
             prunes_unattested,
+            waits_for_archive,
+            acknowledged_gaps,
         })
     }
 }
@@ -119,6 +143,8 @@ impl GovernedSettings {
             protocol: *protocol,
             is_private: false,
             prunes_unattested: false,
+            waits_for_archive: false,
+            acknowledged_gaps: BatchSet::default(),
         }
     }
 
@@ -187,7 +213,10 @@ impl GovernedSettings {
             (self.protocol != after.protocol).then_some(Change::RaiseProtocol(after.protocol)),
             (self.prunes_unattested != after.prunes_unattested)
                 .then(|| Setting::PruneUnattested(after.prunes_unattested).change()),
+            (self.waits_for_archive != after.waits_for_archive)
+                .then(|| Setting::PruneUnarchived(!after.waits_for_archive).change()),
         ];
-        changes.into_iter().flatten().collect()
+        let gaps = after.acknowledged_gaps.without(&self.acknowledged_gaps);
+        changes.into_iter().flatten().chain(Setting::acknowledgements(&gaps).map(|setting| setting.change())).collect()
     }
 }

@@ -23,6 +23,10 @@ impl MerkleFrontier {
         Self::default()
     }
 
+    pub(super) const fn of_peaks(size: u64, peaks: Vec<Hash>) -> Self {
+        Self { size, peaks }
+    }
+
     /// Number of leaves.
     #[must_use]
     pub fn size(&self) -> u64 {

@@ -153,6 +153,17 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         self.fold(0..tree_size)
     }
 
+    /// The root of a complete subtree.
+    ///
+    /// # Errors
+    ///
+    /// If the subtree reaches beyond the log or a tile cannot be read.
+    #[doc(hidden)]
+    pub fn subtree_root(&mut self, subtree: Subtree) -> Result<Hash, LogFault<S::Error>> {
+        self.check_size(subtree.leaves().map_or(u64::MAX, |leaves| leaves.end))?;
+        self.subtree(subtree)
+    }
+
     fn check_size(&self, requested: u64) -> Result<(), LogFault<S::Error>> {
         let size = self.log.size();
         if requested > size {

@@ -7,10 +7,22 @@ use std::iter;
 use std::ops::Range;
 
 /// A complete subtree: leaves `index * 2^height .. (index + 1) * 2^height`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Subtree {
-    pub(super) height: u32,
-    pub(super) index: u64,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Subtree {
+    /// 0 for a leaf.
+    pub height: u32,
+    /// The position among the subtrees of this height.
+    pub index: u64,
+}
+
+impl Subtree {
+    /// The subtree's leaves; `None` if no tree is that large.
+    #[must_use]
+    pub fn leaves(self) -> Option<Range<u64>> {
+        let length = 1_u64.checked_shl(self.height)?;
+        let start = self.index.checked_mul(length)?;
+        Some(start..start.checked_add(length)?)
+    }
 }
 
 /// The side of the path on which a sibling lies.

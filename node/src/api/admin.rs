@@ -7,8 +7,6 @@ use flaws::{Flaw, is_planted};
 use ledger::Party;
 use ledger::certificate::ValidatorSet;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
-use ledger::protocol::Protocol;
-use ledger::setting::Setting;
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::Address;
@@ -173,33 +171,6 @@ impl Api {
         let valid = Duration::from_millis(limits.validity_ms_max.min(keep_ms.unwrap_or(u64::MAX)));
         let valid = humantime::format_duration(valid);
         Ok(format!("history is kept for {kept}; transactions may be valid for {valid}"))
-    }
-
-    /// Sets whether pruning may delete batches that the required provers have not attested. Safe to repeat.
-    ///
-    /// # Errors
-    /// If protocol 10 is not active, the change needs governors, or no leader confirms it.
-    pub async fn prune_unattested(&self, is_allowed: bool) -> Result<String, Problem> {
-        self.await_formation().await?;
-        self.refuse_clock_leap()?;
-        self.await_freshness(Consistency::Linearizable).await?;
-        let (active, needed) = (self.replica()?.state().protocol(), Protocol::PRUNING_WAITS);
-        if active < needed {
-            let why = format!(
-                "pruning waits for provers only from protocol {needed} on, but this ledger uses {active}: run \
-                 `seriatim admin raise-protocol`"
-            );
-            return Err(Problem::new(ProblemKind::MembershipUnsafe, why));
-        }
-        self.ensure(Setting::PruneUnattested(is_allowed).change()).await?;
-        let summary = match is_allowed {
-            true => {
-                "pruning no longer waits for provers: unattested and refuted batches older than the retention period are \
-                 deleted permanently. To wait again, run `seriatim admin prune-unattested deny`"
-            }
-            false => "pruning waits for the required provers",
-        };
-        Ok(summary.to_owned())
     }
 
     /// Adds and removes provers, and sets how many must agree on a batch. Safe to repeat.

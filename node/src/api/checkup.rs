@@ -1,7 +1,9 @@
-//! What `seriatim doctor` reads through one node: the status of every member, and the latest report of a backup process.
+//! What `seriatim doctor` reads through one node: the status of every member, and the latest reports of the backup process and the
+//! provers.
 //!
-//! Reports are held in memory only. A backup process repeats its report every few seconds, so a restarted node soon has one again.
+//! Reports are held in memory only. Each process repeats its report every few seconds, so a restarted node soon has one again.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
@@ -51,7 +53,31 @@ impl BackupReports {
     }
 }
 
+/// The latest report of each configured prover, and when it arrived.
+#[derive(Debug, Default)]
+pub(super) struct ProverReports(Mutex<BTreeMap<ledger::Party, (wire::ProverReport, Instant)>>);
+
+impl ProverReports {
+    fn held(&self) -> MutexGuard<'_, BTreeMap<ledger::Party, (wire::ProverReport, Instant)>> {
+        self.0.lock().expect("no holder panics")
+    }
+}
+
 impl Api {
+    /// Records the state of a prover, if its key is configured.
+    pub(crate) fn report_prover(&self, report: wire::ProverReport) -> Result<(), Problem> {
+        let configured = self.replica()?.state().configuration().provers.keys;
+        let mut reports = self.0.prover_reports.held();
+        reports.insert(proto::convert::canonical("key", &report.key)?, (report, Instant::now()));
+        reports.retain(|key, _| configured.contains(key));
+        Ok(())
+    }
+
+    pub(crate) fn prover_reports(&self) -> Vec<wire::ProverReport> {
+        let reports = self.0.prover_reports.held().clone().into_values();
+        reports.map(|(report, received)| wire::ProverReport { age_ms: millis(received.elapsed()), ..report }).collect()
+    }
+
     /// Records the state of a backup process.
     ///
     /// # Errors

@@ -70,6 +70,7 @@ impl Api {
         let replica = self.replica()?;
         replica.state().check_change(signed).map_err(refused)?;
         let (before, after) = (&signed.change.before, &signed.change.after);
+        self.check_acknowledgement(&after.acknowledged_gaps)?;
         if !before.has_governors() {
             self.check_appointment(signed, submitter)?;
         }

@@ -1,25 +1,33 @@
-//! Health conditions of the proof service. All are warnings: provers share code, so a bug in it must not stop settlement.
+//! Health conditions of the proof service and the archive. All are warnings, because neither may stop settlement.
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use ledger::LogTime;
+use ledger::protocol::Protocol;
 use seams::offload;
 use service::health::HealthReport;
 use state::{LedgerState, ProofProgress};
 
 use super::Api;
 
-/// The age at which an unattested batch raises a warning. The alert `SeriatimProofLags` has the same threshold.
-const UNATTESTED_AGE_MAX: Duration = Duration::from_secs(300);
+/// The age at which an unattested or unarchived batch raises a warning. The alert `SeriatimProofLags` has the same threshold.
+const WAITING_AGE_MAX: Duration = Duration::from_secs(300);
 const RUNBOOK: &str = "docs/runbooks/proof-alarms.md";
 
-/// The oldest unattested batch as of the last check. Probes must not wait for the disk, so its log time is read in the background.
+/// The oldest waiting batch as of the last check. Probes must not wait for the disk, so its log time is read in the background.
 /// The health monitor checks once per second.
 #[derive(Debug, Default)]
-pub(super) struct UnattestedCache {
+pub(super) struct WaitingBatch {
     batch: Option<(u64, LogTime)>,
     is_loading: bool,
+}
+
+/// What a batch waits for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Awaited {
+    Proofs,
+    Archive,
 }
 
 impl Api {
@@ -29,14 +37,19 @@ impl Api {
         report.warning("proof_refuted", proofs.as_ref().and_then(refuted));
         report.warning("proof_inconclusive", proofs.as_ref().and_then(inconclusive));
         report.warning("proof_overdue", state.zip(proofs).and_then(|(state, proofs)| self.overdue(state, &proofs)));
+        report.warning("proof_gap", state.and_then(|state| gaps(state)));
+        report.warning("archive_overdue", self.archive_overdue());
         report.warning("pruning_held_back", state.and_then(|state| held_back(state)));
     }
 
-    /// The oldest retained batch that is waiting for proofs, and its age, which also grows while the ledger is idle.
-    pub(crate) fn oldest_unattested(&self) -> Option<(u64, Duration)> {
+    /// The oldest retained batch that is waiting, and its age, which also grows while the ledger is idle.
+    pub(crate) fn oldest_waiting(&self, awaited: Awaited) -> Option<(u64, Duration)> {
         let replica = self.replica().ok()?;
-        let oldest = replica.state().oldest_unattested();
-        let mut cache = self.unattested_cache();
+        let oldest = match awaited {
+            Awaited::Proofs => replica.state().oldest_unattested(),
+            Awaited::Archive => replica.state().oldest_unarchived(),
+        };
+        let mut cache = self.waiting_batch(awaited);
         let Some(oldest) = oldest else {
             cache.batch = None;
             return None;
@@ -46,8 +59,8 @@ impl Api {
             self.spawn(async move {
                 // a failing disk has conditions of its own
                 let record = offload(replica.compute(), move || state.evidence(oldest)).await.ok().flatten();
-                *api.unattested_cache() =
-                    UnattestedCache { batch: record.map(|it| (oldest, it.head.log_time)), is_loading: false };
+                *api.waiting_batch(awaited) =
+                    WaitingBatch { batch: record.map(|it| (oldest, it.head.log_time)), is_loading: false };
             });
         }
         let (batch, since) = cache.batch?;
@@ -58,24 +71,41 @@ impl Api {
         ))
     }
 
-    fn unattested_cache(&self) -> MutexGuard<'_, UnattestedCache> {
-        self.0.unattested.lock().expect("no holder panics")
+    fn waiting_batch(&self, awaited: Awaited) -> MutexGuard<'_, WaitingBatch> {
+        let cache = match awaited {
+            Awaited::Proofs => &self.0.unattested,
+            Awaited::Archive => &self.0.unarchived,
+        };
+        cache.lock().expect("no holder panics")
+    }
+
+    fn archive_overdue(&self) -> Option<String> {
+        let (batch, _) = self.oldest_waiting(Awaited::Archive).filter(|(_, age)| *age > WAITING_AGE_MAX)?;
+        Some(format!(
+            "batch {batch} has been waiting for the archive for more than {} minutes. Check that `seriatim backups run` \
+             is running with --keep-log. See docs/runbooks/archive.md",
+            WAITING_AGE_MAX.as_secs() / 60
+        ))
     }
 
     fn overdue(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
-        let oldest = self.oldest_unattested();
+        let oldest = self.oldest_waiting(Awaited::Proofs);
         // a ledger that gets its first prover after pruning has begun has lost nothing
         let may_be_stranded = state.prunes_unattested() || proofs.attested_batch > 0;
-        if may_be_stranded && state.oldest_unattested()? > proofs.attested_batch + 1 {
+        // from protocol 12 on, `proof_gap` reports this
+        if may_be_stranded
+            && state.protocol() < Protocol::COVERAGE
+            && state.oldest_unattested()? > proofs.attested_batch + 1
+        {
             let remedy = "Start a prover with a new key from a recent checkpoint. See docs/runbooks/pruning.md";
             return Some(format!("unattested batches have been pruned, so the provers cannot continue. {remedy}"));
         }
         let (batch, age) = oldest?;
-        (age > UNATTESTED_AGE_MAX).then(|| {
+        (age > WAITING_AGE_MAX).then(|| {
             format!(
                 "batch {batch} has been waiting for attestation for more than {} minutes. Check that the required \
                  provers are running and keeping up. See {RUNBOOK}",
-                UNATTESTED_AGE_MAX.as_secs() / 60
+                WAITING_AGE_MAX.as_secs() / 60
             )
         })
     }
@@ -101,13 +131,30 @@ fn inconclusive(proofs: &ProofProgress) -> Option<String> {
     ))
 }
 
-fn held_back(state: &LedgerState) -> Option<String> {
-    (state.held_back_batches() > 0).then(|| {
+fn gaps(state: &LedgerState) -> Option<String> {
+    let gaps = state.coverage().gaps;
+    (!gaps.is_empty()).then(|| {
         format!(
-            "pruning is waiting for the provers, so disk usage is growing: batches are retained from batch {} on. \
-             Restore the provers ({RUNBOOK}), or give up these proofs with `seriatim admin prune-unattested allow` \
-             (docs/runbooks/pruning.md)",
-            state.earliest_evidence_batch()
+            "the required provers have not proved {gaps}, and the attested position cannot pass a gap. Provers close a \
+             gap by themselves if they can read its batches. Otherwise, follow docs/runbooks/proof-gaps.md"
         )
     })
+}
+
+fn held_back(state: &LedgerState) -> Option<String> {
+    let provers = format!(
+        "Restore the provers ({RUNBOOK}), or give up these proofs with `seriatim admin prune-unattested allow`"
+    );
+    let archive = "Restore the backup process, or give up these batches with `seriatim admin prune-unarchived allow`";
+    let (cause, remedy) = match (state.held_back_batches() > 0, state.batches_held_for_archive() > 0) {
+        (false, false) => return None,
+        (true, false) => ("the provers", provers),
+        (false, true) => ("the archive", archive.to_owned()),
+        (true, true) => ("the provers and the archive", format!("{provers}. {archive}")),
+    };
+    Some(format!(
+        "pruning is waiting for {cause}, so disk usage is growing: batches are retained from batch {} on. {remedy} \
+         (docs/runbooks/pruning.md)",
+        state.earliest_evidence_batch()
+    ))
 }

@@ -85,8 +85,11 @@ impl Api {
         let unknown = Problem::not_found("transaction", id.to_string());
         match self.replica().map(|replica| replica.state().earliest_batch()) {
             Ok(earliest) if earliest > 1 => {
-                let message =
-                    format!("{}, or it has been pruned: history begins with batch {earliest}", unknown.message);
+                let message = format!(
+                    "{}, or it has been pruned: history begins with batch {earliest}. To search the archive, run \
+                     `seriatim backups find REPOSITORY {id}`",
+                    unknown.message
+                );
                 Problem { message, earliest_batch: Some(earliest), ..unknown }
             }
             Ok(_) | Err(_) => unknown,

@@ -12,6 +12,7 @@ use sequencer::{RaftRole, Status};
 use state::{Incarnation, LedgerState};
 use validator::ValidatorState;
 
+use super::proof_health::Awaited;
 use super::proofs::proof_status;
 use super::{Api, faults};
 use crate::clocks::ClockLeap;
@@ -243,6 +244,8 @@ impl Api {
             earliest_evidence_batch: state.earliest_evidence_batch(),
             restore_hold: state.restore_hold().as_deref().map(super::hold::hold_status),
             prunes_unattested: state.prunes_unattested(),
+            coverage: Some((&state.coverage()).into()),
+            prover_reports: self.prover_reports(),
             keep_history_ms: state.configuration().keep_history_ms,
             keep_references_ms: state.keep_references_ms(),
             forgotten_references: state.forgotten_references().1.map(Into::into),
@@ -258,7 +261,7 @@ impl Api {
             is_private: state.is_private(),
             health_details: Some(self.health_details()),
             backup: self.backup_report(),
-            unattested_age_ms: self.oldest_unattested().map_or(0, |(_, age)| super::checkup::millis(age)),
+            unattested_age_ms: self.oldest_waiting(Awaited::Proofs).map_or(0, |(_, age)| super::checkup::millis(age)),
         })
     }
 

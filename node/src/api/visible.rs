@@ -262,6 +262,16 @@ impl VisibleLedger<'_> {
         Ok(visible_status(sight, self.state.proposal_reference(terms).map_err(faults::state)?))
     }
 
+    pub(super) fn subtrees(
+        &self,
+        subtrees: &[ledger::merkle::assembly::Subtree],
+    ) -> Result<Vec<Option<ledger::Hash>>, Problem> {
+        if self.is_private {
+            permit_reading_everything(self.reader.peer, EVIDENCE)?;
+        }
+        self.state.subtrees(subtrees).map_err(faults::state)
+    }
+
     pub(super) fn evidence(&self, batch: u64) -> Result<Option<Bytes>, Problem> {
         if self.is_private {
             permit_reading_everything(self.reader.peer, EVIDENCE)?;

@@ -206,6 +206,14 @@ impl Backup {
         Ok(records)
     }
 
+    /// Copies the snapshot into an empty directory and opens it, without replaying later batches or verifying signatures.
+    ///
+    /// # Errors
+    /// If a file differs from the manifest, or the directory cannot be written.
+    pub fn open_state(&self, directory: &Path) -> Result<LedgerState, BackupFault> {
+        self.open_snapshot(directory, SCRATCH_OWNER, &|_, _| {})
+    }
+
     pub(super) fn lost_changes(&self, restored: &Head) -> Result<LostChanges, BackupFault> {
         self.source.lost_changes(restored)
     }

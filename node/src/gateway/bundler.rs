@@ -375,7 +375,8 @@ fn sequenced(
         MemberResult::Rejected => None,
         MemberResult::ValidityTooLong { latest } => valid_for_too_long(member, *latest),
         MemberResult::Forgotten => {
-            let why = "the transaction expired before the retained history begins, so any outcome has been pruned";
+            let why = "the transaction expired before the retained history begins, so any outcome has been pruned. \
+                 `seriatim backups find` looks it up in the archive";
             Some(Decision::Unknown(Problem::new(ProblemKind::PositionUnavailable, why).with_unknown_outcome()))
         }
         MemberResult::Sequenced(record) => {

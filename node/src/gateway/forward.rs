@@ -17,7 +17,7 @@ use ledger::transaction::ReceivedTransaction;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{CallError, Method, Transport};
 use sequencer::{EntryId, Leader, MemberFault, Members, ProposeFault, Sequencer};
-use state::{HoldUpdate, LedgerState};
+use state::{ArchiveConfirmation, HoldUpdate, LedgerState};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -39,6 +39,8 @@ pub enum ForwardRequest {
     Attest(Vec<u8>),
     /// A change of the restore hold.
     Hold(HoldUpdate),
+    /// The progress of the archive.
+    Archive(ArchiveConfirmation),
 }
 
 /// The leader's response.
@@ -72,7 +74,7 @@ impl ForwardRequest {
     pub fn encode(&self) -> Bytes {
         let content_bytes = match self {
             Self::Bundle(certified) => certified.bundle.len(),
-            Self::Configure(_) | Self::Hold(_) => 0,
+            Self::Configure(_) | Self::Hold(_) | Self::Archive(_) => 0,
             Self::Attest(attestation) => attestation.len(),
         };
         encode(self, content_bytes)
@@ -135,6 +137,7 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
         ForwardRequest::Configure(change) => stamped(LogPayload::Configure(change)),
         ForwardRequest::Attest(attestation) => stamped(LogPayload::Attest(attestation)),
         ForwardRequest::Hold(update) => update.encode(),
+        ForwardRequest::Archive(confirmation) => confirmation.encode(),
     };
     // this span lasts until the leader has applied the entry
     let commit = Span::child("commit", SpanKind::Internal, &Parent::current());
@@ -288,13 +291,13 @@ pub(crate) async fn attest(
     order_until(dependencies, ForwardRequest::Attest(attestation), deadline).await
 }
 
-/// Orders a change of the restore hold.
-pub(crate) async fn update_hold(
+/// Orders an entry that makes no batch.
+pub(crate) async fn order_update(
     dependencies: &GatewayDependencies,
-    update: HoldUpdate,
+    request: ForwardRequest,
     deadline: Instant,
 ) -> Result<(), ConfigureFault> {
-    match order_until(dependencies, ForwardRequest::Hold(update), deadline).await {
+    match order_until(dependencies, request, deadline).await {
         // the entry never changes the ledger itself
         Ok(()) | Err(ConfigureFault::Void) => Ok(()),
         Err(fault) => Err(fault),

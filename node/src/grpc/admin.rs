@@ -202,6 +202,20 @@ impl Admin for AdminService {
         reply(self.api.prune_unattested(request.get_ref().is_allowed).await?)
     }
 
+    async fn prune_unarchived(&self, request: Request<wire::PruneUnarchivedRequest>) -> AdminReply {
+        reply(self.api.prune_unarchived(request.get_ref().is_allowed).await?)
+    }
+
+    async fn acknowledge_gap(&self, request: Request<wire::BatchRange>) -> AdminReply {
+        let wire::BatchRange { first, last } = request.into_inner();
+        reply(self.api.acknowledge_gap(first, last).await?)
+    }
+
+    async fn confirm_archive(&self, request: Request<wire::ConfirmArchiveRequest>) -> AdminReply {
+        self.api.confirm_archive(request.get_ref()).await?;
+        reply(String::new())
+    }
+
     async fn make_private(&self, request: Request<wire::MakePrivateRequest>) -> AdminReply {
         reply(self.api.make_private(request.get_ref().is_confirmed).await?)
     }

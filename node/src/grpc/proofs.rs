@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use ledger::merkle::assembly::Subtree;
 use proto::convert::Consistency;
 use proto::wire::proofs_server::Proofs;
 use proto::{Problem, wire};
-use service::access::peer_of;
+use service::access::{peer_of, refused};
+use tls::{Peer, Role};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -85,6 +87,38 @@ impl Proofs for ProofsService {
         let attestations = self.api.watch_attestations(request.into_inner().from)?;
         let to_wire = |found: Result<_, Problem>| found.map(numbered).map_err(Status::from);
         Ok(Response::new(ReceiverStream::new(attestations).map(to_wire).boxed()))
+    }
+
+    async fn get_coverage(
+        &self,
+        request: Request<wire::GetProofStatusRequest>,
+    ) -> Result<Response<wire::Coverage>, Status> {
+        let consistency = consistency_of(request.get_ref().consistency.as_ref())?;
+        Ok(Response::new((&self.api.coverage(consistency).await?).into()))
+    }
+
+    async fn get_subtrees(
+        &self,
+        request: Request<wire::GetSubtreesRequest>,
+    ) -> Result<Response<wire::GetSubtreesResponse>, Status> {
+        let subtrees =
+            request.get_ref().subtrees.iter().map(|it| Subtree { height: it.height, index: it.index }).collect();
+        let roots = self.api.subtrees(&Reader::of(peer_of(request.extensions())), subtrees).await?;
+        let roots =
+            roots.iter().map(|root| root.map(|root| Bytes::copy_from_slice(root.as_bytes())).unwrap_or_default());
+        Ok(Response::new(wire::GetSubtreesResponse { roots: roots.collect() }))
+    }
+
+    async fn report_prover(
+        &self,
+        request: Request<wire::ProverReport>,
+    ) -> Result<Response<wire::AdminResponse>, Status> {
+        let peer = peer_of(request.extensions());
+        if !matches!(peer, Peer::Plain | Peer::Known(Role::Prover)) {
+            return Err(refused(peer, "reporting a prover's health", "a prover").into());
+        }
+        self.api.report_prover(request.into_inner())?;
+        Ok(Response::new(wire::AdminResponse::default()))
     }
 
     async fn get_proof_status(

@@ -26,7 +26,8 @@ pub(super) async fn proof_status(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    respond(ProofStatusView::from(&api.proof_status(consistency(query.consistency)?).await?))
+    let status = api.proof_status(consistency(query.consistency)?).await?;
+    respond(ProofStatusView::new(&status, &api.replica()?.state().coverage()))
 }
 
 fn number(field: &'static str, text: &str) -> Result<u64, Problem> {

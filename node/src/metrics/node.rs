@@ -13,6 +13,7 @@ use state::{OverlayMetrics, ProofProgress, ProverProgress};
 use storage::{LogMetrics, Table};
 use validator::{PoolMetrics, ValidatorState, ValidatorStatus};
 
+use crate::api::proof_health::Awaited;
 use crate::api::status::{Health, role_name};
 use crate::api::{Api, RateMetrics};
 use crate::gateway::GatewayMetrics;
@@ -56,6 +57,8 @@ struct RunningMetrics {
     unattested_age: Duration,
     earliest_evidence_batch: u64,
     held_back_batches: u64,
+    gap_batches: u64,
+    unarchived_age: Duration,
 }
 
 impl NodeMetrics {
@@ -98,9 +101,11 @@ impl RunningMetrics {
             overlay: state.overlay(),
             disk: replica.disk_usage().await.ok(),
             proofs: state.proof_status(),
-            unattested_age: api.oldest_unattested().map(|(_, age)| age).unwrap_or_default(),
+            unattested_age: api.oldest_waiting(Awaited::Proofs).map(|(_, age)| age).unwrap_or_default(),
             earliest_evidence_batch: state.earliest_evidence_batch(),
-            held_back_batches: state.held_back_batches(),
+            held_back_batches: state.held_back_batches().max(state.batches_held_for_archive()),
+            gap_batches: state.coverage().gaps.count(),
+            unarchived_age: api.oldest_waiting(Awaited::Archive).map(|(_, age)| age).unwrap_or_default(),
         }
     }
 }
@@ -274,7 +279,14 @@ impl RunningMetrics {
         writer.gauge("live_outputs", "Unspent outputs", self.live_outputs)?;
         let help = "Age of the oldest retained batch that is waiting for attestation; 0 if there is none";
         writer.seconds_gauge("oldest_unattested_age", help, self.unattested_age)?;
-        let help = "Unattested batches that are retained beyond the retention period";
+        let help = "Age of the oldest retained batch that is waiting for the archive; 0 if there is none";
+        writer.seconds_gauge("oldest_unarchived_age", help, self.unarchived_age)?;
+        writer.gauge(
+            "proof_gap_batches",
+            "Unproved batches that were skipped or pruned, and are not acknowledged",
+            self.gap_batches,
+        )?;
+        let help = "Unattested or unarchived batches that are retained beyond the retention period";
         writer.gauge("pruning_held_back_batches", help, self.held_back_batches)?;
         writer.gauge("earliest_evidence_batch", "Earliest batch retained for provers", self.earliest_evidence_batch)?;
         writer.gauge("earliest_batch", "Earliest retained batch", self.earliest_batch)

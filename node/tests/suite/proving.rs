@@ -307,6 +307,27 @@ impl Proofs for FaultyProxy {
         Ok(Response::new(stream::pending().boxed()))
     }
 
+    async fn get_coverage(
+        &self,
+        request: Request<wire::GetProofStatusRequest>,
+    ) -> Result<Response<wire::Coverage>, Status> {
+        self.node.clone().get_coverage(request.into_inner()).await
+    }
+
+    async fn get_subtrees(
+        &self,
+        request: Request<wire::GetSubtreesRequest>,
+    ) -> Result<Response<wire::GetSubtreesResponse>, Status> {
+        self.node.clone().get_subtrees(request.into_inner()).await
+    }
+
+    async fn report_prover(
+        &self,
+        request: Request<wire::ProverReport>,
+    ) -> Result<Response<wire::AdminResponse>, Status> {
+        self.node.clone().report_prover(request.into_inner()).await
+    }
+
     async fn get_proof_status(
         &self,
         request: Request<wire::GetProofStatusRequest>,

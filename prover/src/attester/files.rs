@@ -3,7 +3,8 @@
 //! None of them is trusted: a copy has to be complete, and its state has to match the head that it names.
 //!
 //! `replay-N.copy` is the replay's memory after batch N. Once the replay has archived a part of its past, `replay-N.archive/`
-//! belongs to it, and is written first. `scratch/` holds the archives that are open.
+//! belongs to it, and is written first. `scratch/` holds the archives that are open. `incarnation` names the cluster
+//! that the checkpoints came from, and `discarded/` holds those whose batches a restore has undone.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,6 +28,8 @@ const COPY: &str = "replay-";
 const COPY_EXTENSION: &str = "copy";
 const ARCHIVE_EXTENSION: &str = "archive";
 const SCRATCH: &str = "scratch";
+const INCARNATION: &str = "incarnation";
+const DISCARDED: &str = "discarded";
 /// Releases up to 0.3.0 stored their pattern cache in this file.
 const PATTERNS: &str = "patterns";
 /// How many copies with an archive may be sent at once. Each takes a thread and an open archive.
@@ -131,6 +134,11 @@ impl ProverDirectory {
         if self.newest_replay(u64::MAX, 0)?.is_some() {
             return Ok(false);
         }
+        self.import_within(file, 0..=u64::MAX).map(|_| true)
+    }
+
+    /// Imports a checkpoint if its batch is in this range.
+    pub(crate) fn import_within(&self, file: &Path, batches: std::ops::RangeInclusive<u64>) -> io::Result<Frontier> {
         let replay = match self.archiving {
             Some(archiving) => {
                 let archive = self.open_archive(archiving, None)?;
@@ -138,8 +146,36 @@ impl ProverDirectory {
             }
             None => self.read_replay(file, 0)?,
         };
-        self.save_replay(&replay)?;
-        Ok(true)
+        let frontier = *replay.frontier();
+        if !batches.contains(&frontier.batch) {
+            let age = if frontier.batch < *batches.start() { "old" } else { "new" };
+            return Err(io::Error::other(format!("its checkpoint of batch {} is too {age}", frontier.batch)));
+        }
+        self.save_replay(&replay).map(|()| frontier)
+    }
+
+    /// Where another prover's checkpoint is stored until it is imported.
+    pub(crate) fn download_path(&self) -> PathBuf {
+        self.directory.join("download.partial")
+    }
+
+    /// Records the cluster's incarnation. If that has changed, first sets aside the checkpoints that the restore has undone.
+    pub(crate) fn follow_incarnation(&self, incarnation: &[u8], first_batch: u64) -> io::Result<()> {
+        let (marker, discarded) = (self.directory.join(INCARNATION), self.directory.join(DISCARDED));
+        let known = marker.try_exists()?.then(|| fs::read(&marker)).transpose()?;
+        if incarnation.is_empty() || known.as_deref() == Some(incarnation) {
+            return Ok(());
+        }
+        for (batch, path) in self.copies()?.into_iter().filter(|(batch, _)| known.is_some() && *batch >= first_batch) {
+            tracing::warn!(batch, to = %discarded.display(), "setting aside a checkpoint, because the ledger was restored to an earlier batch");
+            fs::create_dir_all(&discarded)?;
+            for part in [path.clone(), path.with_extension(ARCHIVE_EXTENSION)].iter().filter(|part| part.exists()) {
+                let target = discarded.join(part.file_name().unwrap_or_default());
+                remove(&target)?;
+                fs::rename(part, target)?;
+            }
+        }
+        seams::files::replace(&marker, incarnation)
     }
 
     /// The batch of the newest checkpoint that is not after this batch; 0 if there is none.

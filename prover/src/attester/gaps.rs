@@ -4,11 +4,11 @@
 //! removed keys, so the gaps are read from the retained attestations.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 use checker::{Statement, Verdict};
 use client::{Client, Numbered};
 use ledger::Party;
+use ledger::coverage::BatchSet;
 use proto::Problem;
 
 /// A summary of the ledger's attestations. Its size depends only on the number of keys and unproved batches.
@@ -24,17 +24,10 @@ pub(super) struct VerdictIndex {
 /// The verdicts of one key, each kind in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct KeyVerdicts {
-    proved: Vec<RangeInclusive<u64>>,
+    proved: BatchSet,
     pub(super) refuted: Vec<u64>,
     pub(super) inconclusive: Vec<u64>,
     pub(super) last_batch: u64,
-}
-
-impl KeyVerdicts {
-    fn has_proved(&self, batch: u64) -> bool {
-        let candidate = self.proved.partition_point(|range| *range.end() < batch);
-        self.proved.get(candidate).is_some_and(|range| range.contains(&batch))
-    }
 }
 
 impl VerdictIndex {
@@ -56,15 +49,17 @@ impl VerdictIndex {
         }
         let Statement { first_batch, last_batch, .. } = attestation.findings.statement;
         let key = self.provers.entry(attestation.prover).or_default();
-        key.last_batch = last_batch;
+        key.last_batch = key.last_batch.max(last_batch);
         match verdict {
-            Verdict::Proved => {
-                let adjacent = key.proved.pop_if(|range| range.end().checked_add(1) == Some(first_batch));
-                key.proved.push(adjacent.map_or(first_batch, |range| *range.start())..=last_batch);
-            }
+            Verdict::Proved => key.proved.insert(first_batch..=last_batch),
             Verdict::Refuted(_) => key.refuted.extend(first_batch..=last_batch),
             Verdict::Inconclusive(_) => key.inconclusive.extend(first_batch..=last_batch),
         }
+    }
+
+    /// The last batch that has the required number of proofs; 0 if the retained attestations show none.
+    pub(super) fn last_proved(&self, required: u16) -> u64 {
+        BatchSet::quorum(self.provers.values().map(|key| &key.proved), required.into()).last().unwrap_or(0)
     }
 
     pub(super) fn of(&self, key: &Party) -> Option<&KeyVerdicts> {
@@ -77,8 +72,8 @@ impl VerdictIndex {
     pub(super) fn gaps(&self, predecessor: Option<&Party>, required: u16) -> Vec<u64> {
         let inherited = predecessor.and_then(|key| self.of(key));
         let is_open = |batch: u64| {
-            let proofs = self.provers.values().filter(|key| key.has_proved(batch)).count();
-            proofs < usize::from(required.max(1)) && !inherited.is_some_and(|key| key.has_proved(batch))
+            let proofs = self.provers.values().filter(|key| key.proved.contains(batch)).count();
+            proofs < usize::from(required.max(1)) && !inherited.is_some_and(|key| key.proved.contains(batch))
         };
         let mut gaps = Vec::new();
         for (key, verdicts) in &self.provers {

@@ -1,20 +1,21 @@
 //! Sessions: each follows the ledger from the last attestation on, until something ends it. Then the next one starts.
 
 mod start;
+mod recovery;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use checker::{Attestation, Frontier, Verdict};
-use client::{Client, LedgerMismatch};
-use flaws::{Flaw, is_planted};
+use client::{Client, Consistency, LedgerMismatch};
+
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{self, BoxStream, StreamExt};
 use ledger::Hash;
 use ledger::batch::BatchRecord;
 use ledger::bundle::unpacked_bytes;
 use proto::{Problem, ProblemKind};
-use seams::Clock;
+
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -25,7 +26,8 @@ use super::gaps::VerdictIndex;
 use super::judge::{BatchJudgement, JudgeReply, JudgeRequest, Judged};
 use super::metrics::ProverState;
 use super::run::{self, UnattestedRun, withhold_words};
-use super::{AttesterOptions, NodeClient};
+use super::{AttesterDependencies, AttesterOptions, NodeClient};
+use recovery::{Recovery, archive_failed, require_ancestor};
 
 /// How many bytes the judge may have at once, as counted by [`bytes`]. One job may exceed it.
 const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -44,6 +46,10 @@ const _: () = assert!(
 const EVIDENCE_LINGER: Duration = Duration::from_millis(100);
 /// The shortest time between the starts of two sessions.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The longest pause between two attempts of a prover that cannot reach its next batch.
+const BLOCKED_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How often a session asks whether the ledger has a gap.
+const GAP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a session that waits for evidence checks whether other nodes have more.
 const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the followed node may send nothing while others have newer batches.
@@ -57,7 +63,9 @@ enum SessionEnd {
     Retry(String),
     /// A node has pruned a batch that the session needs.
     Pruned(Problem),
-    /// Nothing can be done until something outside the prover changes.
+    /// The prover cannot reach its next batch, until another prover or the archive can help.
+    Blocked(String),
+    /// Nothing can be done until the prover is restarted.
     Stuck(String),
     /// The prover was told to stop, and everything proved is attested.
     Stopped,
@@ -92,7 +100,7 @@ struct LedgerFollower {
     nodes: Vec<NodeClient>,
     /// The index of the node whose evidence is judged.
     current: usize,
-    clock: Arc<dyn Clock>,
+    dependencies: AttesterDependencies,
     jobs: mpsc::Sender<JudgeRequest>,
     files: ProverDirectory,
     disputes: Disputes,
@@ -102,10 +110,9 @@ struct LedgerFollower {
     first_start_batch: Option<u64>,
     /// The frontiers of copies from disk whose batches no node has confirmed yet.
     unconfirmed: Vec<Frontier>,
-    /// The last attested batch at the time when a session last found a batch pruned.
-    attested_when_pruned: Option<u64>,
     /// Whether the next session has to start from the best checkpoint, instead of the replay in memory.
     must_reload: bool,
+    recovery: Recovery,
 }
 
 /// Follows the ledger until told to stop.
@@ -113,12 +120,12 @@ pub(crate) async fn follow(
     options: AttesterOptions,
     all: Client,
     nodes: Vec<NodeClient>,
-    clock: Arc<dyn Clock>,
+    dependencies: AttesterDependencies,
     jobs: mpsc::Sender<JudgeRequest>,
     shared: Arc<ProverState>,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let files = ProverDirectory::new(options.data_dir.clone(), options.cluster);
+    let files = ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.archiving);
     let (first_start_batch, unconfirmed) = (None, Vec::new());
     let disputes = Disputes::new(&all, &nodes, files.clone(), Arc::clone(&shared));
     let mut follower = LedgerFollower {
@@ -126,7 +133,7 @@ pub(crate) async fn follow(
         all,
         nodes,
         current: 0,
-        clock,
+        dependencies,
         jobs,
         files,
         disputes,
@@ -134,8 +141,9 @@ pub(crate) async fn follow(
         shared,
         first_start_batch,
         unconfirmed,
-        attested_when_pruned: None,
+
         must_reload: false,
+        recovery: Recovery::default(),
     };
     let stop_signal = stopped.clone();
     let stop_timeout = async {
@@ -193,34 +201,54 @@ struct Session {
     submission: Option<BoxFuture<'static, Result<Attestation, Problem>>>,
     /// When the next attestation may be submitted.
     due: Instant,
+    /// The batch with which the session ends, or `u64::MAX`.
+    last_batch: u64,
+    /// Whether the session closes a gap. Its attestations are then not part of the key's chain.
+    is_backfill: bool,
+    /// Whether the evidence comes from the archive instead of the node.
+    is_archived: bool,
 }
 
 impl LedgerFollower {
     async fn run(&mut self, mut stopped: watch::Receiver<bool>) {
+        let mut blocked_pause = PAUSE;
         let why = loop {
-            let next_due = Instant::now() + PAUSE;
+            let mut next_due = Instant::now() + PAUSE;
             let begun = tokio::select! {
                 begun = self.begin() => begun,
                 () = stop_requested(&mut stopped) => return,
             };
-            let end = match begun {
-                Ok(session) => self.run_session(session, &mut stopped).await,
+            let mut end = match begun {
+                Ok(session) => {
+                    let (is_backfill, attestations) = (session.is_backfill, self.shared.metrics().attestations);
+                    let end = self.run_session(session, &mut stopped).await;
+                    if is_backfill && self.shared.metrics().attestations == attestations {
+                        self.postpone_backfill();
+                    }
+                    end
+                }
                 Err(end) => end,
             };
-            let why = match end {
+            if let SessionEnd::Pruned(problem) = &end {
+                let recovered = tokio::select! {
+                    recovered = self.recover(problem) => recovered,
+                    () = stop_requested(&mut stopped) => return,
+                };
+                end = recovered.err().unwrap_or(end);
+            }
+            match end {
                 SessionEnd::Stopped => return,
-                SessionEnd::Retry(why) => why,
-                SessionEnd::Pruned(problem) if self.prepare_reload() => problem.to_string(),
-                SessionEnd::Pruned(problem) => {
-                    break format!(
-                        "{problem}. A prover that starts after history was pruned needs a prover checkpoint. Download one \
-                         from another prover of this ledger (GET /v1/replay-copy at its HTTP address), and restart with \
-                         --replay-copy FILE"
-                    );
-                }
                 SessionEnd::Stuck(why) => break why,
-            };
-            tracing::info!(why, "following the ledger was interrupted: retrying");
+                SessionEnd::Retry(why) | SessionEnd::Pruned(Problem { message: why, .. }) => {
+                    tracing::info!(why, "following the ledger was interrupted: retrying");
+                }
+                SessionEnd::Blocked(why) => {
+                    tracing::error!(why, "the prover is stuck: retrying");
+                    self.shared.update(|metrics| metrics.stuck = Some(why));
+                    blocked_pause = BLOCKED_PAUSE_MAX.min(2 * blocked_pause);
+                    next_due = Instant::now() + blocked_pause;
+                }
+            }
             self.switch_node();
             tokio::select! {
                 () = sleep_until(next_due) => {}
@@ -230,14 +258,6 @@ impl LedgerFollower {
         tracing::error!(why, "the prover is stuck");
         self.shared.update(|metrics| metrics.stuck = Some(why));
         stop_requested(&mut stopped).await;
-    }
-
-    /// Prepares another attempt after a batch was found pruned, unless one has already failed after the same attestation. An
-    /// attestation from before a restart can commit late, and the prover then has to resume from a later checkpoint.
-    fn prepare_reload(&mut self) -> bool {
-        let attested = self.shared.metrics().attested_batch;
-        self.must_reload = self.attested_when_pruned.replace(attested) != Some(attested);
-        self.must_reload && !is_planted(Flaw::LateAttestationIgnored)
     }
 
     async fn begin(&mut self) -> Result<Session, SessionEnd> {
@@ -274,6 +294,12 @@ impl LedgerFollower {
             }
         }
         let RestoredJudge { start, since, held, replies } = restored;
+        let best_checkpoint = self.checkpoint_up_to(at_most)?;
+        if from_scratch {
+            self.recovery.unusable = (start.batch + 1..=best_checkpoint).into();
+        }
+        // the chain's own position is far ahead of a gap
+        self.must_reload = chain.backfill_until.is_some();
         self.confirm_copies().await?;
         // everything that was judged since then and is not in the ledger still has to be attested
         let first_start_batch = *self.first_start_batch.get_or_insert(start.batch);
@@ -285,7 +311,18 @@ impl LedgerFollower {
             judged = since.len(),
             "following the ledger through this node"
         );
-        let evidence = self.disputes.witnessed(self.current, node.client.evidence(start.batch + 1).await?);
+        let (evidence, archived_until) = match node.client.evidence(start.batch + 1).await {
+            Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => {
+                let (evidence, last) = self.archived_evidence(start.batch + 1).await?.ok_or(pruned)?;
+                tracing::info!(first = start.batch + 1, last, "replaying pruned batches from the archive");
+                (evidence, Some(last))
+            }
+            evidence => {
+                let evidence = self.disputes.witnessed(self.current, evidence?);
+                self.shared.update(|metrics| metrics.stuck = None);
+                (evidence, None)
+            }
+        };
         let mut session = Session {
             node,
             attested,
@@ -300,6 +337,9 @@ impl LedgerFollower {
             last: chain.last,
             submission: None,
             due: Instant::now(),
+            last_batch: chain.backfill_until.into_iter().chain(archived_until).min().unwrap_or(u64::MAX),
+            is_backfill: chain.backfill_until.is_some(),
+            is_archived: archived_until.is_some(),
         };
         for judged in since {
             if session.run.is_full() {
@@ -325,6 +365,10 @@ impl LedgerFollower {
         match replies.recv().await {
             Some(JudgeReply::Restored { start, found, since, held }) => {
                 self.unconfirmed.extend(found);
+                if std::mem::take(&mut self.recovery.has_read_archive) {
+                    // like a checkpoint, a replay of the wrong archive would make true evidence look false
+                    self.unconfirmed.push(start);
+                }
                 Ok(RestoredJudge { start, since, held, replies })
             }
             Some(JudgeReply::Failed(why)) => Err(SessionEnd::Stuck(why)),
@@ -362,7 +406,13 @@ impl LedgerFollower {
     }
 
     async fn run_session(&mut self, mut session: Session, stopped: &mut watch::Receiver<bool>) -> SessionEnd {
+        let mut gap_check_due = Instant::now() + GAP_CHECK_INTERVAL;
         loop {
+            if session.received_batch >= session.last_batch {
+                let done = format!("reached batch {}, at which a gap or the archive ends", session.last_batch);
+                return self.finish(session).await.err().unwrap_or(SessionEnd::Retry(done));
+            }
+            let follows_ledger = session.last_batch == u64::MAX;
             let Session { evidence, replies, in_flight_bytes, next_read_at, run, submission, due, .. } = &mut session;
             let stepped = tokio::select! {
                 () = stop_requested(stopped) => {
@@ -380,12 +430,18 @@ impl LedgerFollower {
                         Ok(())
                     })
                 }
-                () = sleep_until(*due), if submission.is_none() && !run.is_empty() => {
+                // a full run stops the reading, so it must not wait for the interval
+                () = sleep_until(if run.is_full() { Instant::now() } else { *due }), if submission.is_none() && !run.is_empty() => {
                     session.due = Instant::now() + self.options.interval;
-                    session.submission = Some(self.submit(session.run.take(), session.last));
+                    session.submission = Some(self.submit(session.run.take(), &session));
                     Ok(())
                 }
                 () = sleep(LAG_CHECK_INTERVAL) => self.check_lag(&mut session),
+                () = sleep_until(gap_check_due), if follows_ledger => {
+                    let checked = self.check_gaps(&mut session).await;
+                    gap_check_due = Instant::now() + GAP_CHECK_INTERVAL;
+                    checked
+                }
             };
             if let Err(end) = stepped {
                 return end;
@@ -393,11 +449,23 @@ impl LedgerFollower {
         }
     }
 
+    /// Ends the session if the ledger has a gap that this prover may be able to close. [`Self::check_lag`] notices a failed node.
+    async fn check_gaps(&self, session: &mut Session) -> Result<(), SessionEnd> {
+        let coverage = timeout(LAG_CHECK_INTERVAL, session.node.client.coverage(Consistency::Local)).await;
+        match coverage.ok().and_then(Result::ok).map(|coverage| self.closable_gaps(&coverage)) {
+            Some(gaps) if !gaps.is_empty() => {
+                self.submit_all(session).await?;
+                Err(SessionEnd::Retry(format!("the ledger lacks proofs of {gaps}")))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Ends the session if other nodes have newer batches: the node may still answer, but be cut off from the others.
     fn check_lag(&self, session: &mut Session) -> Result<(), SessionEnd> {
         let waits = session.in_flight_bytes < IN_FLIGHT_BYTES_MAX && !session.run.is_full();
         let newest = self.shared.newest_batch();
-        if !waits || newest <= session.received_batch {
+        if !waits || session.is_archived || newest <= session.received_batch {
             session.lagging_since = None;
             return Ok(());
         }
@@ -425,7 +493,7 @@ impl LedgerFollower {
             self.handle_ordered(&in_flight.await?, session);
         }
         if !session.run.is_empty() {
-            let attestation = self.submit(session.run.take(), session.last).await?;
+            let attestation = self.submit(session.run.take(), session).await?;
             self.handle_ordered(&attestation, session);
         }
         Ok(())
@@ -441,12 +509,16 @@ impl LedgerFollower {
         first: Option<Result<BatchRecord, Problem>>,
         session: &mut Session,
     ) -> Result<(), SessionEnd> {
-        let mut batches = vec![first.ok_or_else(|| SessionEnd::Retry("the evidence stream ended".to_owned()))??];
-        if take_ready(&mut session.evidence, JOB_BYTES_MAX, bytes, &mut batches) {
+        let mut batches = match first.ok_or_else(|| SessionEnd::Retry("the evidence stream ended".to_owned()))? {
+            Err(problem) if session.is_archived => return Err(archive_failed(&problem.message)),
+            first => vec![first?],
+        };
+        if take_ready(&mut session.evidence, JOB_BYTES_MAX, bytes, &mut batches) && !session.is_archived {
             session.next_read_at = Instant::now() + EVIDENCE_LINGER;
         }
+        batches.retain(|record| record.head.batch <= session.last_batch);
         let newest = batches.last().map_or(0, |record| record.head.batch);
-        self.shared.update(|it| it.newest_batch = it.newest_batch.max(newest));
+        self.shared.update(|it| (it.newest_batch, it.stuck) = (it.newest_batch.max(newest), None));
         (session.received_batch, session.lagging_since) = (newest, None);
         // count at least this much for a job, so that there is always room for all answers
         let asked = batches.iter().map(bytes).sum::<usize>().max(IN_FLIGHT_BYTES_MAX / REPLIES_MAX);
@@ -479,6 +551,7 @@ impl LedgerFollower {
     ) -> Result<(), SessionEnd> {
         let frontier = match replayed {
             Ok(frontier) => frontier,
+            Err((verdict, _)) if session.is_archived => return Err(archive_failed(&verdict.to_string())),
             Err((verdict, record)) => return Err(self.cross_check(session, &verdict, &record).await),
         };
         let attested = session.attested_after.filter(|after| after.batch == frontier.batch);
@@ -486,6 +559,9 @@ impl LedgerFollower {
             return Ok(());
         }
         let message = "its history differs from the one that this prover attested";
+        if session.is_archived {
+            return Err(archive_failed(message));
+        }
         self.shared.mark_faulty(&session.node.address, message.to_owned());
         Err(self.end_after_faulty_node(message))
     }
@@ -496,6 +572,15 @@ impl LedgerFollower {
             self.shared.record_proved(judged.head);
             session.run.add(judged);
             return Ok(());
+        }
+        if session.is_archived {
+            // no node can confirm a pruned batch, so the archive may be at fault instead of the ledger
+            self.submit_all(session).await?;
+            self.must_reload = true;
+            return Err(archive_failed(&format!(
+                "the verdict on its batch {} is {}",
+                judged.head.batch, judged.verdict
+            )));
         }
         if let Some(record) = &judged.refused {
             let end = self.cross_check(session, &judged.verdict, record).await;
@@ -510,7 +595,7 @@ impl LedgerFollower {
         let (batch, is_refuted) = (judged.head.batch, matches!(judged.verdict, Verdict::Refuted(_)));
         let (previous_batch, is_first_gap) = (judged.before.batch, self.shared.batch_before_gap().is_none());
         if judged.evidence.is_some() {
-            let attestation = self.submit(UnattestedRun::of(judged), session.last).await?;
+            let attestation = self.submit(UnattestedRun::of(judged), session).await?;
             self.handle_ordered(&attestation, session);
             self.shared.update(|metrics| {
                 let kind = if is_refuted { &mut metrics.refuted_batch } else { &mut metrics.inconclusive_batch };
@@ -551,10 +636,12 @@ impl LedgerFollower {
     /// Records that an attestation is in the ledger. The next one has to name it.
     fn handle_ordered(&self, attestation: &Attestation, session: &mut Session) {
         session.attested = attestation.findings.statement.last_batch;
-        session.last = attestation.hash();
+        if !session.is_backfill {
+            session.last = attestation.hash();
+        }
         self.shared.update(|metrics| {
             metrics.attestations += 1;
-            metrics.attested_batch = session.attested;
+            metrics.attested_batch = metrics.attested_batch.max(session.attested);
         });
     }
 
@@ -587,16 +674,20 @@ impl LedgerFollower {
     }
 
     /// Signs the attestation about a run, and submits it to be ordered.
-    fn submit(&self, run: UnattestedRun, predecessor: Hash) -> BoxFuture<'static, Result<Attestation, Problem>> {
+    fn submit(&self, run: UnattestedRun, session: &Session) -> BoxFuture<'static, Result<Attestation, Problem>> {
         let log_times = run.log_times_ms();
-        let findings = run.findings(self.options.cluster, predecessor);
+        let (findings, is_archived) = (run.findings(self.options.cluster, session.last), session.is_archived);
         let key = self.options.key.clone();
-        let (client, shared, clock) = (self.all.clone(), Arc::clone(&self.shared), Arc::clone(&self.clock));
+        let (client, shared, clock) =
+            (self.all.clone(), Arc::clone(&self.shared), Arc::clone(&self.dependencies.clock));
         async move {
             let mut findings =
                 findings.ok_or_else(|| Problem::new(ProblemKind::Internal, "there are no batches to attest"))?;
             if !findings.verdict.is_proved() && client.is_private().await? {
                 withhold_words(&mut findings.verdict);
+            }
+            if is_archived {
+                require_ancestor(&client, &findings.statement.after).await?;
             }
             let attestation = findings.sign(&key);
             client.submit_attestation(&attestation).await?;

@@ -161,6 +161,8 @@ impl ProvedLedger {
             clock: Arc::new(NodeClock::exact(&parts.world)),
             entropy: Arc::new(parts.world.branch()),
             judged_at_once: true,
+            peers: Vec::new(),
+            archive: None,
         };
         let options = AttesterOptions::new(cluster.identity().cluster, key(), self.directory.path().to_owned());
         let group = TaskGroup::new();

@@ -102,6 +102,8 @@ async fn start_prover(scenario: &Scenario, number: u8, directory: &Path) -> (Tas
         clock: Arc::new(NodeClock::exact(world)),
         entropy: Arc::new(world.branch()),
         judged_at_once: true,
+        peers: Vec::new(),
+        archive: None,
     };
     let attester = group.spawn(async move { Attester::start(options, dependencies) }).await.unwrap().unwrap();
     (group, attester)

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use client::Numbered;
 use futures::{StreamExt, stream};
 use ledger::batch::BatchRecord;
+use ledger::coverage::Coverage;
 use ledger::identifier::canonical_bytes;
+use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use ledger::{ClusterId, Hash, Head, LogTime};
 use proto::wire::backup_part::Part;
 use proto::{Problem, ProblemKind, wire};
@@ -177,6 +179,22 @@ impl BackupNode for ModelNode {
 
     async fn attestations(&self, _: u64) -> Result<Vec<Numbered>, Problem> {
         self.ask(|_| Ok(Vec::new()))
+    }
+
+    async fn signed_head(&self) -> Result<Option<ledger::SignedHead>, Problem> {
+        self.ask(|_| Ok(None))
+    }
+
+    async fn subtrees(&self, _: &std::collections::BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+        self.ask(|_| Ok(SubtreeHashes::new()))
+    }
+
+    async fn coverage(&self) -> Result<Coverage, Problem> {
+        self.ask(|_| Ok(Coverage::default()))
+    }
+
+    async fn confirm_archive(&self, _: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
+        panic!("a repository without --keep-log is not the archive")
     }
 
     async fn attestation_near(&self, _: u64) -> Result<u64, Problem> {

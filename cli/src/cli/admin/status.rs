@@ -217,6 +217,17 @@ fn status_text(
     }
     let proofs = first.proofs.as_ref().and_then(|proofs| ProofStatus::try_from(proofs).ok());
     text + &proofs.map_or_else(String::new, |proofs| proofs_text(&proofs))
+        + &first.coverage.as_ref().map_or_else(String::new, coverage_text)
+}
+
+fn coverage_text(coverage: &wire::Coverage) -> String {
+    let gaps =
+        [("open gap, see docs/runbooks/proof-gaps.md", &coverage.gaps), ("acknowledged", &coverage.acknowledged)];
+    let gaps = gaps.into_iter().filter(|(_, ranges)| !ranges.is_empty());
+    let gaps = gaps.map(|(kind, ranges)| format!("\nUNPROVED: {} ({kind})", proto::convert::batch_set(ranges)));
+    let archive =
+        coverage.archived_batch.map(|batch| format!("\narchive: confirmed up to batch {batch}; pruning waits for it"));
+    gaps.chain(archive).collect()
 }
 
 /// Whether pruning waits for provers. `None` if that makes no difference on this ledger.

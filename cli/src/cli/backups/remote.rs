@@ -1,11 +1,15 @@
 //! The connection over which backups read one node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ::backup::{BackupNode, ClusterIdentity, NodeReport, Parts, Records};
 use client::{Access, Client, ConfigurationFault, Consistency, LedgerApi, Numbered};
 use futures::StreamExt;
+use ledger::SignedHead;
+use ledger::coverage::Coverage;
+use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::{Problem, ProblemKind, wire};
 use tls::timeout_excluding_lookup;
 
@@ -14,7 +18,24 @@ use crate::cli::endpoints::{AdminConnection, ask_one};
 /// How long a node may take to report, which includes an election.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How often a head is requested until it has its signatures, and the pause in between. Nodes sign every 200 ms.
+const SIGNATURE_POLLS: (u32, Duration) = (10, Duration::from_millis(100));
+
+/// A head of this batch or a later one, if a majority of the voters sign one soon. The signatures are not verified.
+pub(super) async fn majority_head(client: &Client, batch: u64) -> Result<Option<SignedHead>, Problem> {
+    let voters = client.fetch_cluster().await?.members.iter().filter(|member| member.voter).count();
+    for _ in 0..SIGNATURE_POLLS.0 {
+        let signed = client.head(Consistency::Local).await?;
+        if signed.head.batch >= batch && 2 * signed.signatures.len() > voters {
+            return Ok(Some(signed));
+        }
+        tokio::time::sleep(SIGNATURE_POLLS.1).await;
+    }
+    Ok(None)
+}
+
 /// The node that answers at an address.
+#[derive(Clone)]
 pub(super) struct RemoteNode {
     address: String,
     access: Access,
@@ -61,7 +82,30 @@ impl BackupNode for RemoteNode {
     }
 
     async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem> {
-        self.client().attestations(from).await
+        Ok(self.client().attestation_page(from).await?.0)
+    }
+
+    async fn signed_head(&self) -> Result<Option<SignedHead>, Problem> {
+        let batch = self.report().await?.head.batch;
+        majority_head(&self.client(), batch).await
+    }
+
+    async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+        self.client().subtrees(wanted).await
+    }
+
+    async fn coverage(&self) -> Result<Coverage, Problem> {
+        self.client().coverage(Consistency::Linearizable).await
+    }
+
+    async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
+        // also true of nodes that do not know the call
+        if self.coverage().await?.archived_batch.is_none_or(|batch| batch >= request.last_batch) {
+            return Ok(());
+        }
+        let request = &request;
+        let confirm = |mut admin: AdminConnection| async move { admin.confirm_archive(request.clone()).await };
+        ask_one(&self.access, &self.address, confirm).await.map(drop)
     }
 
     async fn attestation_near(&self, batch: u64) -> Result<u64, Problem> {

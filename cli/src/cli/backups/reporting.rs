@@ -16,6 +16,7 @@ use crate::cli::endpoints::{AdminConnection, ask_one};
 pub(super) struct Reporter {
     pub(super) access: Access,
     pub(super) metrics: watch::Receiver<BackupMetrics>,
+    pub(super) contents: watch::Receiver<wire::RepositoryReport>,
     /// `None` for a single run, which has no health checks.
     pub(super) health: Option<HealthMonitor>,
 }
@@ -29,13 +30,14 @@ impl Reporter {
 
     /// A failed report does not affect the backup. Nodes may be down, or of a release that takes no reports.
     pub(super) async fn report(&self) {
-        let metrics = *self.metrics.borrow();
+        let (metrics, contents) = (*self.metrics.borrow(), self.contents.borrow().clone());
         let report = &wire::BackupReport {
             incarnation: metrics.incarnation.map(|bytes| bytes.to_vec().into()).unwrap_or_default(),
             complete_until_ms: millis(metrics.log_time),
             batch: metrics.batch,
             health: self.health.as_ref().map(|health| health_details(&health.report(), self.access.tls.as_ref())),
             age_ms: 0,
+            repository: Some(contents).filter(|contents| !contents.key_check.is_empty()),
         };
         let send = |mut admin: AdminConnection| async move { admin.report_backup(report.clone()).await };
         let reports = self.access.addresses.iter().map(|address| async move {

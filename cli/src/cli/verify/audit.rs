@@ -1,5 +1,6 @@
 //! `seriatim verify ledger`: replays a ledger, without a solver and without trusting a node.
 
+mod archived;
 mod summary;
 
 use std::path::PathBuf;
@@ -9,7 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use checker::Frontier;
 use clap::Args;
-use client::{AuditFault, AuditOptions, AuditReport, AuditStart, Client, Consistency};
+use client::archive::{ArchiveAudit, LogArchive};
+use client::{AuditFault, AuditOptions, AuditStart, Client, Consistency};
 use futures::StreamExt;
 use ledger::ClusterId;
 use ledger::batch::BatchRecord;
@@ -23,7 +25,8 @@ use crate::cli::evidence::{EvidenceWriter, save_replay, start_replay};
 use crate::cli::progress;
 use crate::cli::trust::print_fault;
 
-use summary::Summary;
+use archived::{ArchiveArguments, SavedAudit};
+use summary::{RecordFindings, Summary};
 
 /// Audit a ledger: replay its history and verify the provers' attestations
 ///
@@ -38,15 +41,17 @@ use summary::Summary;
 #[command(after_help = "\
 Examples:
   seriatim verify ledger --trust trust.toml --endpoint a:7400
+  seriatim verify ledger … --archive /backups/venue --key-file backup.key --progress-file audit
   seriatim verify ledger … --from 100 --to 200
   # saves a checkpoint for the next run
   seriatim verify ledger … --save-replay today.copy
   seriatim verify ledger … --replay-copy today.copy --resume --save-replay tomorrow.copy
 
-By default, the replay starts at the first batch. If the ledger has pruned its first batches, start
-from a checkpoint, either your own or any prover's (`curl -o replay.copy
-http://prover:7680/v1/replay-copy`). Attestations cover only the parts of the checkpoint that later
-batches use. The rest is not verified, and without provers none of the checkpoint is verified.
+By default, the replay starts at the first batch. If the ledger has pruned it, add --archive (see
+docs/runbooks/archive.md). Without an archive, start from a checkpoint, either your own or any
+prover's (`curl -o replay.copy http://prover:7680/v1/replay-copy`). Attestations cover only the
+parts of the checkpoint that later batches use. The rest is not verified, and without provers none
+of the checkpoint is verified.
 
 Exit codes: 0 all checks passed, 1 a check failed or could not be run.")]
 pub(crate) struct LedgerArguments {
@@ -54,6 +59,8 @@ pub(crate) struct LedgerArguments {
     endpoints: Endpoints,
     #[command(flatten)]
     trust: TrustArguments,
+    #[command(flatten)]
+    archive: ArchiveArguments,
     /// The first batch whose attestations are verified [default: the first one that is replayed]
     #[arg(long, value_name = "BATCH", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
@@ -100,19 +107,47 @@ pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> 
 impl LedgerArguments {
     async fn audit(&self) -> anyhow::Result<Summary> {
         let mut trusted = self.trust.load()?;
-        let client = self.client(trusted.cluster()).await?;
-        let start = start_replay(self.replay_copy.as_deref(), trusted.cluster())?;
-        let start_batch = start.frontier().batch;
+        let archive = self.archive.open().await?;
+        let client = self.client(trusted.cluster()).await?.with_archive(archive.clone());
+        let (saved, start) = match self.archive.load(trusted.cluster())? {
+            Some((saved, replay)) => (Some(saved), replay),
+            None => (None, start_replay(self.replay_copy.as_deref(), trusted.cluster())?),
+        };
+        let start_batch = saved.as_ref().map_or(start.frontier().batch, |saved| saved.start_batch);
         let update = trusted.update(&client).await?;
         let options = self.options(&trusted, start_batch, &client).await?;
-        if self.replay_copy.is_some() {
-            check_copy(&client, start.frontier()).await?;
-        }
-        let start = if self.resume { AuditStart::Resume(start) } else { AuditStart::Copy(start) };
-        let report = self.replay(&client, &trusted, &options, (start, start_batch)).await?;
+        check_copy(&client, archive.as_deref(), start.frontier()).await?;
+
+        let mut file = self.save_evidence.as_deref().map(EvidenceWriter::create).transpose()?;
+        let (progress, mut written, reached) = (progress::proofs(), Ok(()), start.frontier().batch);
+        let on_record = |record: &BatchRecord, last_batch: u64| {
+            progress(record.head.batch - reached, last_batch.saturating_sub(reached));
+            if let (Some(file), Ok(())) = (&mut file, &written) {
+                written = file.write(record);
+            }
+        };
+        let trust = trusted.file().map(client::trust::TrustFile::trust);
+        let (report, archive) = if let Some(archive) = &archive {
+            saved.iter().try_for_each(|saved| saved.require_valid_for(&options))?;
+            let earlier = saved.unwrap_or_default().progress;
+            let audit = ArchiveAudit::begin(&client, &**archive, trust, &options, (start, earlier)).await?;
+            let (report, findings) = self.archive.run(audit, SavedAudit::new(start_batch, &options), on_record).await?;
+            (report, Some(findings))
+        } else {
+            let start = if self.resume { AuditStart::Resume(start) } else { AuditStart::Copy(start) };
+            let audited = match trust {
+                Some(trust) => trust.audit(&client, &options, start, on_record).await,
+                None => client.audit_report(&options, start, on_record).await,
+            };
+            (audited.map_err(with_advice)?, None)
+        };
+        drop(progress);
+        written.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
+
         let supplies =
             if report.audit.signed { supplies(&report.replay, &client, &options.nodes).await } else { Vec::new() };
-        Ok(Summary::new(trusted, update, options, start_batch, report, supplies))
+        let record = RecordFindings { archive, coverage: client.coverage(Consistency::Local).await? };
+        Ok(Summary::new(trusted, update, options, start_batch, report, supplies, record))
     }
 
     /// A client of the endpoints, which goes on at the other members that they name.
@@ -138,44 +173,24 @@ impl LedgerArguments {
         }
         Ok(options)
     }
-
-    async fn replay(
-        &self,
-        client: &Client,
-        trusted: &Trusted,
-        options: &AuditOptions,
-        (start, start_batch): (AuditStart, u64),
-    ) -> anyhow::Result<AuditReport> {
-        let mut file = self.save_evidence.as_deref().map(EvidenceWriter::create).transpose()?;
-        let mut written = Ok(());
-        let (progress, mut done) = (progress::proofs(), 0);
-        let on_record = |record: &BatchRecord, of: u64| {
-            done += 1;
-            progress(done, of.saturating_sub(start_batch));
-            if let (Some(file), Ok(())) = (&mut file, &written) {
-                written = file.write(record);
-            }
-        };
-        let audited = match trusted.file() {
-            Some(file) => file.trust().audit(client, options, start, on_record).await,
-            None => client.audit_report(options, start, on_record).await,
-        };
-        let report = audited.map_err(with_advice)?;
-        written.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
-        Ok(report)
-    }
 }
 
 /// Refuses a copy of another history, from which a replay would accuse an honest ledger. The replay itself reports a batch that is
 /// pruned, or that no node serves.
-async fn check_copy(client: &Client, end: &Frontier) -> anyhow::Result<()> {
-    let record = async { client.evidence(end.batch).await.ok()?.next().await?.ok() };
-    let Ok(Some(record)) = timeout(COPY_TIMEOUT, record).await else { return Ok(()) };
+async fn check_copy(client: &Client, archive: Option<&dyn LogArchive>, end: &Frontier) -> anyhow::Result<()> {
+    if end.batch == 0 {
+        return Ok(());
+    }
+    let live = async { client.evidence(end.batch).await.ok()?.next().await?.ok() };
+    let record = match (timeout(COPY_TIMEOUT, live).await.ok().flatten(), archive) {
+        (None, Some(archive)) => archive.batches(end.batch).await?.into_iter().next(),
+        (live, _) => live,
+    };
     ensure!(
-        end.batch == 0 || end.agrees_with(&record.head),
+        record.is_none_or(|record| end.agrees_with(&record.head)),
         "the checkpoint and this node disagree about batch {}. Either the checkpoint belongs to another ledger \
          with the same name, the ledger was restored or has forked, or the node is faulty. Try another node, and \
-         try without --replay-copy",
+         try without --replay-copy or --progress-file",
         end.batch
     );
     Ok(())
@@ -197,6 +212,7 @@ fn with_advice(fault: AuditFault) -> anyhow::Error {
     fault.context(
         "the ledger has pruned its first batches: start with --replay-copy FILE, from a checkpoint that is recent \
          enough for its next batch to be retained. Use one that an earlier run saved with --save-replay, or download \
-         one from any prover (`curl -f -o FILE http://PROVER:7680/v1/replay-copy`)",
+         one from any prover (`curl -f -o FILE http://PROVER:7680/v1/replay-copy`). To audit from the first batch \
+         instead, name the backup repository with --archive",
     )
 }

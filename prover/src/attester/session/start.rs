@@ -1,4 +1,5 @@
-//! Decides where a session starts: after the key's last attestation, or for a new key, before the first unproved batch.
+//! Decides where a session starts: after the key's last attestation, before a gap that it can close, or for a new key,
+//! before the first unproved batch.
 
 use checker::{Attestation, Frontier};
 use client::Consistency;
@@ -17,10 +18,13 @@ pub(super) struct Chain {
     pub(super) after: Option<Frontier>,
     /// A batch that the replay has to return to, because the next one is unproved.
     pub(super) rewind_to: Option<u64>,
+    /// The last batch of the gap, if the session closes one instead of continuing the chain.
+    pub(super) backfill_until: Option<u64>,
 }
 
 impl Chain {
-    const NEW: Self = Self { last: Attestation::NONE, last_batch: None, after: None, rewind_to: None };
+    const NEW: Self =
+        Self { last: Attestation::NONE, last_batch: None, after: None, rewind_to: None, backfill_until: None };
 }
 
 impl LedgerFollower {
@@ -35,6 +39,11 @@ impl LedgerFollower {
                 "this prover's key is not configured: seriatim admin add-prover {key}"
             )));
         };
+        let coverage = self.all.coverage(Consistency::Linearizable).await.map_err(end_after_all_failed)?;
+        if let Err(fault) = self.files.follow_incarnation(&coverage.incarnation, coverage.incarnation_first_batch) {
+            tracing::warn!(%fault, "the cluster's incarnation cannot be recorded. Check the prover's disk");
+        }
+        (self.recovery.coverage, self.recovery.prefers_archive) = (coverage, status.required > 1);
         let chain = match (own.last, self.options.succeeds) {
             (Some(last), _) => {
                 self.load_own_verdicts(own).await?;
@@ -47,7 +56,14 @@ impl LedgerFollower {
             metrics.configured = true;
             metrics.attested_batch = own.last_batch;
         });
-        Ok(chain)
+        if let Some(gap) = self.next_backfill().await? {
+            let before = Some(gap.start() - 1);
+            return Ok(Chain { last_batch: before, rewind_to: before, backfill_until: Some(*gap.end()), ..Chain::NEW });
+        }
+        Ok(match self.recovery.skip_to {
+            skip_to if skip_to > chain.last_batch => Chain { last: chain.last, last_batch: skip_to, ..Chain::NEW },
+            _ => chain,
+        })
     }
 
     async fn chain_after(&self, owner: &ProverStatus) -> Chain {
@@ -106,10 +122,10 @@ impl LedgerFollower {
             };
         };
         let last_batch = end.min(gap.saturating_sub(1));
-        if !self.can_replay_to(last_batch)? {
+        if self.reach(last_batch).await?.is_none() {
             self.shared.update(|metrics| metrics.configured = true);
             let why = self.unreachable_gap(last_batch + 1);
-            return Err(SessionEnd::Stuck(format!("{why}. To leave the batch unproved, restart without --succeeds")));
+            return Err(SessionEnd::Blocked(format!("{why}. To leave the batch unproved, restart without --succeeds")));
         }
         tracing::warn!(batch = gap, "resuming before a batch that an earlier key did not prove");
         Ok(Chain { last_batch: Some(last_batch), ..Chain::NEW })
@@ -122,9 +138,13 @@ impl LedgerFollower {
             return Ok(Chain::NEW);
         }
         self.verdicts.update(&self.all).await?;
-        for gap in self.verdicts.gaps(None, status.required).into_iter().take_while(|gap| *gap <= newest) {
+        let mut gaps = self.verdicts.gaps(None, status.required);
+        // a checkpoint can be ahead of the attestations, for example if its key was removed while the prover was running
+        gaps.push(self.verdicts.last_proved(status.required).max(status.attested_batch) + 1);
+        gaps.sort_unstable();
+        for gap in gaps.into_iter().take_while(|gap| *gap <= newest) {
             let before = gap.saturating_sub(1);
-            if self.can_replay_to(before)? {
+            if self.reach(before).await?.is_some() {
                 tracing::warn!(batch = gap, "starting before a batch that an earlier key did not prove");
                 return Ok(Chain { rewind_to: Some(before), ..Chain::NEW });
             }
@@ -138,7 +158,7 @@ impl LedgerFollower {
         Ok(self.checkpoint_up_to(batch)?.saturating_add(1) >= self.verdicts.earliest_batch)
     }
 
-    fn checkpoint_up_to(&self, batch: u64) -> Result<u64, SessionEnd> {
+    pub(super) fn checkpoint_up_to(&self, batch: u64) -> Result<u64, SessionEnd> {
         let found = self.files.checkpoint_up_to(batch);
         found.map_err(|fault| SessionEnd::Stuck(format!("the prover's directory cannot be read: {fault}")))
     }
@@ -147,7 +167,7 @@ impl LedgerFollower {
         format!(
             "batch {gap} is unproved, but the ledger retains only the batches from {}, and this prover has no checkpoint \
              from which to reach it. Get one from an earlier audit or another prover (GET /v1/replay-copy?before={gap}), \
-             and start with --replay-copy FILE, an empty data directory and a key that has not attested yet",
+             and restart with --replay-copy FILE, or else with --archive",
             self.verdicts.earliest_batch
         )
     }

@@ -37,6 +37,8 @@ pub(in crate::cli::admin) enum SettingsEdit {
         allow_repeats: bool,
     },
     PruneUnattested(bool),
+    PruneUnarchived(bool),
+    AcknowledgeGap(std::ops::RangeInclusive<u64>),
     MakePrivate,
     RaiseProtocol,
     /// Also admits the listed nodes.
@@ -86,6 +88,8 @@ impl SettingsEdit {
                 after.keep_references_ms = *keep_ms;
             }
             Self::PruneUnattested(is_allowed) => after.prunes_unattested = *is_allowed,
+            Self::PruneUnarchived(is_allowed) => after.waits_for_archive = !is_allowed,
+            Self::AcknowledgeGap(batches) => after.acknowledged_gaps.insert(batches.clone()),
             Self::MakePrivate => after.is_private = true,
             Self::RaiseProtocol => {
                 let next = before.protocol.next().filter(|next| *next <= Protocol::NEWEST);

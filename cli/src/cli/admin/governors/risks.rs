@@ -119,6 +119,14 @@ fn of_history(change: &GovernedChange) -> Vec<String> {
             "Batches are deleted without waiting for the provers, and can then NEVER BE PROVED.".to_owned(),
         ),
         (
+            before.waits_for_archive && !after.waits_for_archive,
+            "Batches are deleted without waiting for the archive, and may be LOST PERMANENTLY.".to_owned(),
+        ),
+        (
+            before.acknowledged_gaps != after.acknowledged_gaps,
+            "The acknowledged batches stay UNPROVED, and every audit lists them. This cannot be undone.".to_owned(),
+        ),
+        (
             after.is_private && !before.is_private,
             "A ledger is private for ever. Programs that show no passes can never read again.".to_owned(),
         ),

@@ -70,6 +70,9 @@ fn settings(settings: &GovernedSettings) -> Vec<String> {
     lines.push(format!("  history is kept for {}", period(settings.keep_history_ms)));
     lines.push(format!("  references are remembered for {}", period(risks::references_ms(settings))));
     lines.extend(settings.prunes_unattested.then(|| "  pruning does not wait for provers".to_owned()));
+    lines.extend(settings.waits_for_archive.then(|| "  pruning waits for the archive".to_owned()));
+    let gaps = &settings.acknowledged_gaps;
+    lines.extend((!gaps.is_empty()).then(|| format!("  acknowledged as unproved: {gaps}")));
     lines.extend(settings.is_private.then(|| "  the ledger is private".to_owned()));
     lines.push(format!("  the protocol is {}", settings.protocol));
     lines

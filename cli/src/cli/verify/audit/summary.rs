@@ -2,8 +2,15 @@
 
 use client::trust::{Continuity, Trust, TrustUpdate};
 use client::{AuditOptions, AuditReport, ProverRemoval, UnprovedVerdict, quoted_text};
+use json::proofs::batch_ranges;
+use ledger::batch::BatchRecord;
+use ledger::coverage::{BatchSet, Coverage};
+use ledger::governance::{SignedChange, plain_changes};
+use ledger::setting::Setting;
 use serde_json::{Value, json};
 
+use super::archived::ArchiveFindings;
+use crate::cli::backups::{restore_line, restore_view};
 use crate::cli::trust::{update_lines, update_view};
 use crate::cli::verify::supply::AssetSupply;
 use crate::cli::verify::trust::Trusted;
@@ -18,6 +25,23 @@ pub(super) struct Summary {
     start_batch: u64,
     pub(super) report: AuditReport,
     supplies: Vec<AssetSupply>,
+    record: RecordFindings,
+}
+
+/// What the nodes and the archive say about the completeness of the record.
+#[derive(Debug)]
+pub(super) struct RecordFindings {
+    pub(super) archive: Option<ArchiveFindings>,
+    pub(super) coverage: Coverage,
+}
+
+/// The gaps that these configuration changes acknowledge.
+pub(super) fn acknowledged(changes: &[BatchRecord]) -> BatchSet {
+    let gap = |change| {
+        let Setting::AcknowledgeGap { first_batch, last_batch } = Setting::of(&change)? else { return None };
+        Some(first_batch..=last_batch)
+    };
+    changes.iter().filter_map(|record| record.change.as_ref()).flat_map(plain_changes).filter_map(gap).collect()
 }
 
 impl Summary {
@@ -28,6 +52,7 @@ impl Summary {
         start_batch: u64,
         report: AuditReport,
         supplies: Vec<AssetSupply>,
+        record: RecordFindings,
     ) -> Self {
         trusted.rely_on(&options.nodes);
         match &update {
@@ -67,7 +92,51 @@ impl Summary {
                 verdict.prover
             ));
         }
-        Self { trusted, update, options, start_batch, report, supplies }
+        if let Some(batch) = record.archive.as_ref().and_then(|archive| archive.resumed_after) {
+            trusted.also(format!("that the progress file is your own audit up to batch {batch}"));
+        }
+        Self { trusted, update, options, start_batch, report, supplies, record }
+    }
+
+    /// The acknowledged gaps that the audit found, or that the nodes report.
+    fn acknowledged_gaps(&self) -> BatchSet {
+        acknowledged(&self.report.changes)
+            .intersection(&self.report.unattested)
+            .union(&self.record.coverage.acknowledged)
+    }
+
+    /// The restores that the archive has recorded, and others that governors have approved, each as text and as JSON.
+    fn restores(&self) -> Vec<(String, Value)> {
+        let recorded = self.record.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
+        let approved = self
+            .report
+            .changes
+            .iter()
+            .filter_map(|it| Some(SignedChange::of(it.change.as_ref()?)?.change.restored?.head.batch));
+        let others =
+            approved.filter(|batch| recorded.iter().all(|restore| restore.restored_batch != *batch)).map(|batch| {
+                let line = format!(
+                    "restored: to batch {batch}; only the previous repository shows which batches that discarded"
+                );
+                (line, json!({ "restored_batch": batch, "discarded": null }))
+            });
+        recorded.iter().map(|restore| (restore_line(restore), restore_view(restore))).chain(others).collect()
+    }
+
+    fn print_record(&self) {
+        if let Some(archive) = &self.record.archive {
+            println!(
+                "archive: {} batches came from the archive, and {} from the nodes",
+                archive.batches,
+                self.report.audit.batches - archive.batches
+            );
+        }
+        self.restores().iter().for_each(|(line, _)| println!("{line}"));
+        for (kind, gaps) in [("open gap", &self.record.coverage.gaps), ("acknowledged", &self.acknowledged_gaps())] {
+            if !gaps.is_empty() {
+                println!("UNPROVED: {gaps} ({kind})");
+            }
+        }
     }
 
     fn trust(&self) -> Option<&Trust> {
@@ -78,12 +147,14 @@ impl Summary {
         let audit = &self.report.audit;
         let mut problems = audit.problems.clone();
         let needs_provers = !self.options.provers.is_empty() || self.options.required > 0;
-        if needs_provers && audit.missing_batches > 0 {
+        // only a replayed acknowledgement counts here, and not a node's report of one
+        let missing = self.report.unattested.without(&acknowledged(&self.report.changes)).count();
+        if needs_provers && missing > 0 {
             // after another problem, this advice could lead the auditor to skip a disputed batch
             let advice =
                 " (if earlier provers attested them, list every key with --prover-key, or start later with --from)";
             let advice = if problems.is_empty() { advice } else { "" };
-            problems.push(format!("{} batches are not attested by the trusted provers{advice}", audit.missing_batches));
+            problems.push(format!("{missing} batches are not attested by the trusted provers{advice}"));
         }
         if !audit.signed {
             problems.push("the replayed history is not covered by a signed head".to_owned());
@@ -135,6 +206,11 @@ impl Summary {
             "attested_batches_with_signatures": report.batches_attested_with_signatures,
             "attested_transactions": audit.attested_transactions,
             "missing_batches": audit.missing_batches,
+            "gaps": batch_ranges(&self.record.coverage.gaps),
+            "acknowledged_gaps": batch_ranges(&self.acknowledged_gaps()),
+            "archived_batches": self.record.archive.as_ref().map(|archive| archive.batches),
+            "resumed_after": self.record.archive.as_ref().and_then(|archive| archive.resumed_after),
+            "restores": self.restores().into_iter().map(|(_, view)| view).collect::<Value>(),
             "refuted": audit.refuted,
             "inconclusive": audit.inconclusive,
             "superseded": report.superseded.iter().map(verdict_view).collect::<Value>(),
@@ -158,6 +234,7 @@ impl Summary {
         }
         self.print_replay();
         self.print_attestations();
+        self.print_record();
         self.report.superseded.iter().for_each(|verdict| println!("superseded: {verdict}"));
         self.print_governors();
         if holds {

@@ -1,0 +1,74 @@
+//! Reads a repository as the ledger's archive, through its [index](crate::index). Reading needs no write access.
+
+mod catalog;
+mod search;
+
+use std::collections::BTreeSet;
+
+use client::Numbered;
+use client::archive::{ArchiveContents, ArchiveRead, LogArchive};
+use futures::FutureExt;
+use ledger::batch::BatchRecord;
+use ledger::merkle::assembly::{Subtree, SubtreeHashes};
+use proto::{Problem, ProblemKind};
+use tokio::sync::Mutex;
+
+use crate::store::Request;
+use crate::{Repository, RepositoryFault};
+use catalog::Catalog;
+pub use search::ArchivedTransaction;
+
+/// A reader of a repository's log. Its memory does not depend on the length of the indexed log.
+#[derive(Debug)]
+pub struct ArchiveReader {
+    repository: Repository,
+    catalog: Mutex<Catalog>,
+}
+
+impl ArchiveReader {
+    /// Reads nothing yet.
+    #[must_use]
+    pub fn new(repository: Repository) -> Self {
+        Self { catalog: Mutex::new(Catalog::new(repository.clone())), repository }
+    }
+
+    /// Reads through the catalog. A missing object is looked up once more, because the writer may have merged its run.
+    async fn read<T>(&self, read: impl Fn(&mut Catalog) -> Request<'_, T>) -> Result<T, Problem> {
+        let mut catalog = self.catalog.lock().await;
+        if catalog.is_empty() {
+            catalog.refresh().await.map_err(problem)?;
+        }
+        match read(&mut catalog).await {
+            Err(RepositoryFault::ObjectDamaged(_)) => {}
+            result => return result.map_err(problem),
+        }
+        catalog.refresh().await.map_err(problem)?;
+        read(&mut catalog).await.map_err(problem)
+    }
+}
+
+impl LogArchive for ArchiveReader {
+    fn contents(&self) -> ArchiveRead<'_, ArchiveContents> {
+        self.read(|catalog| catalog.contents().boxed()).boxed()
+    }
+
+    fn batches(&self, first: u64) -> ArchiveRead<'_, Vec<BatchRecord>> {
+        self.read(move |catalog| catalog.batches(first).boxed()).boxed()
+    }
+
+    fn attestations(&self, first: u64, last: u64) -> ArchiveRead<'_, Vec<Numbered>> {
+        self.read(move |catalog| catalog.attestations(first, last).boxed()).boxed()
+    }
+
+    fn subtrees(&self, wanted: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes> {
+        self.read(move |catalog| catalog.subtrees(wanted.clone()).boxed()).boxed()
+    }
+}
+
+fn problem(fault: RepositoryFault) -> Problem {
+    let RepositoryFault::ObjectDamaged(name) = &fault else {
+        return Problem::new(ProblemKind::StorageFailed, fault.to_string());
+    };
+    let why = format!("{name} in the archive has expired, is missing or is corrupt. See docs/runbooks/archive.md");
+    Problem::new(ProblemKind::StorageFailed, why)
+}

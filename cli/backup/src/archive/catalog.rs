@@ -1,0 +1,266 @@
+//! Finds the log objects that a read needs, and caches the most recent ones.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use client::Numbered;
+use client::archive::ArchiveContents;
+use futures::future::try_join_all;
+use ledger::batch::BatchRecord;
+use ledger::coverage::BatchSet;
+use ledger::merkle::assembly::{self, Subtree, SubtreeHashes};
+use ledger::merkle::empty_root;
+
+use super::ArchivedTransaction;
+use crate::index::{Frontiers, IndexEntry, KeyPage, Run, SearchKey, tree_path};
+use crate::log::{self, LogObject, batches_of, continuation};
+use crate::{Repository, RepositoryFault};
+
+/// Small objects are downloaded together, up to this many objects and bytes.
+const READ_AHEAD: (usize, u64) = (32, 4 << 20);
+/// The limits of the object cache. Attestations follow their batches, so an audit reads each object twice in quick succession.
+const CACHED_OBJECTS: (usize, usize) = (128, 32 << 20);
+const CACHED_MANIFESTS: usize = 4;
+
+/// Consecutive batches of the log.
+#[derive(Debug, Clone, Copy)]
+enum Extent {
+    Indexed(Run),
+    Unindexed((u64, u64)),
+}
+
+impl Extent {
+    const fn range(&self) -> (u64, u64) {
+        match self {
+            Self::Indexed(run) => (run.first, run.last),
+            Self::Unindexed(range) => *range,
+        }
+    }
+}
+
+/// A reader's view of the log.
+pub(super) struct Catalog {
+    repository: Repository,
+    extents: Vec<Extent>,
+    unindexed: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
+    manifests: VecDeque<(Run, Arc<[IndexEntry]>)>,
+    objects: VecDeque<((u64, u64), Arc<LogObject>, usize)>,
+}
+
+impl std::fmt::Debug for Catalog {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Catalog").finish_non_exhaustive()
+    }
+}
+
+impl Catalog {
+    pub(super) fn new(repository: Repository) -> Self {
+        let (extents, unindexed, manifests, objects) = Default::default();
+        Self { repository, extents, unindexed, manifests, objects }
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.extents.is_empty()
+    }
+
+    /// Lists the runs, and the log objects between and after them.
+    pub(super) async fn refresh(&mut self) -> Result<(), RepositoryFault> {
+        let (runs, _) = self.repository.runs().await?;
+        let indexed: BatchSet = runs.iter().map(|run| run.first..=run.last).collect();
+        let mut extents: Vec<_> = runs.into_iter().map(Extent::Indexed).collect();
+        for rest in Vec::from_iter(BatchSet::from(1..=u64::MAX).without(&indexed).ranges()) {
+            let log = self.repository.log_within(rest).await?;
+            for stretch in batches_of(&log).ranges() {
+                extents.extend(continuation(&log, stretch.start() - 1).into_iter().map(Extent::Unindexed));
+            }
+        }
+        extents.sort_unstable_by_key(|extent| extent.range().1);
+        self.unindexed.retain(|(first, _), _| !indexed.contains(*first));
+        self.extents = extents;
+        Ok(())
+    }
+
+    pub(super) async fn contents(&mut self) -> Result<ArchiveContents, RepositoryFault> {
+        self.refresh().await?;
+        let newest = match self.extents.last().copied() {
+            Some(extent) => self.entries(extent).await?.last().cloned(),
+            None => None,
+        };
+        Ok(ArchiveContents {
+            last_attestation: newest.map_or(0, |entry| entry.last_attestation),
+            incarnation: self.repository.recorded_identity().await?.unwrap_or_default().incarnation,
+            restores: self.repository.restores().await?,
+            batches: self.extents.iter().map(Extent::range).map(|(first, last)| first..=last).collect(),
+        })
+    }
+
+    pub(super) async fn batches(&mut self, first: u64) -> Result<Vec<BatchRecord>, RepositoryFault> {
+        let (mut wanted, mut bytes) = (Vec::new(), 0);
+        let mut next = first;
+        while wanted.len() < READ_AHEAD.0
+            && bytes < READ_AHEAD.1
+            && let Some(entry) = self.entry_of(next).await?
+        {
+            wanted.push(entry.object);
+            (next, bytes) = (entry.object.1 + 1, bytes + entry.bytes);
+        }
+        let mut batches = Vec::<BatchRecord>::new();
+        for object in self.load(wanted).await? {
+            let next = batches.last().map_or(first, |record| record.head.batch + 1);
+            batches.extend(object.batches.iter().filter(|record| record.head.batch >= next).cloned());
+        }
+        Ok(batches)
+    }
+
+    pub(super) async fn attestations(&mut self, first: u64, last: u64) -> Result<Vec<Numbered>, RepositoryFault> {
+        let mut wanted = Vec::new();
+        // an attestation is never stored before its first batch
+        for position in self.extents.partition_point(|extent| extent.range().1 < first)..self.extents.len() {
+            let extent = self.extents[position];
+            if !matches!(extent, Extent::Indexed(run) if run.attested_from > last) {
+                let entries = self.entries(extent).await?;
+                let overlaps =
+                    |entry: &&IndexEntry| entry.attested.ranges().any(|it| *it.start() <= last && first <= *it.end());
+                wanted.extend(entries.iter().filter(overlaps).map(|entry| entry.object));
+            }
+        }
+        let mut found = Vec::new();
+        for range in wanted {
+            found.extend(self.object(range).await?.numbered().filter(|it| {
+                let statement = &it.attestation.findings.statement;
+                statement.first_batch <= last && first <= statement.last_batch
+            }));
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn find(&mut self, key: SearchKey) -> Result<Vec<ArchivedTransaction>, RepositoryFault> {
+        let (hash, mut found) = (key.hash(), BTreeMap::new());
+        for extent in self.extents.clone() {
+            for range in self.candidates(extent, hash).await? {
+                let damaged = || RepositoryFault::ObjectDamaged(log::name(range));
+                for record in &self.object(range).await?.batches {
+                    let keys = SearchKey::of_batch(record).map_err(|_malformed| damaged())?;
+                    for (_, position) in keys.into_iter().filter(|(other, _)| *other == key) {
+                        let transaction = ArchivedTransaction::at(record, position).ok_or_else(damaged)?;
+                        found.insert(transaction.outcome.sequence, transaction);
+                    }
+                }
+            }
+        }
+        Ok(found.into_values().collect())
+    }
+
+    /// The objects that may have a key with this hash.
+    async fn candidates(&mut self, extent: Extent, hash: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let Extent::Indexed(run) = extent else { return Ok(vec![extent.range()]) };
+        let Some(page) = run.page_of(hash) else { return Ok(Vec::new()) };
+        let mut keys: KeyPage = self.repository.decoded(&run.page_path(page)).await?;
+        keys.retain(|(other, _)| *other == hash);
+        let entries = if keys.is_empty() { Arc::default() } else { self.entries(extent).await? };
+        Ok(keys.into_iter().filter_map(|(_, at)| Some(entries.get(usize::try_from(at).ok()?)?.object)).collect())
+    }
+
+    pub(super) async fn subtrees(&mut self, wanted: BTreeSet<Subtree>) -> Result<SubtreeHashes, RepositoryFault> {
+        let mut hashes = SubtreeHashes::new();
+        for subtree in &wanted {
+            let Some(leaves) = subtree.leaves().filter(|_| !hashes.contains_key(subtree)) else { continue };
+            let entries = self.entries_for(leaves).await?;
+            let Some(start) = entries.front() else { continue };
+            // Without a stored frontier, placeholders stand for the earlier leaves, and only later subtrees count.
+            let (frontier, known_from) = match start.tree {
+                Some(tree) => {
+                    (self.repository.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&start.size_before), 0)
+                }
+                None => {
+                    let placeholders = assembly::peaks(start.size_before).map(|peak| (peak, empty_root())).collect();
+                    (assembly::frontier(start.size_before, &placeholders), start.size_before)
+                }
+            };
+            let Some(mut frontier) = frontier else { continue };
+            for entry in entries {
+                let object = self.object(entry.object).await?;
+                let overlap = usize::try_from(frontier.size().saturating_sub(entry.size_before)).unwrap_or(usize::MAX);
+                assembly::extend(&mut frontier, object.leaves().skip(overlap), |subtree, hash| {
+                    if wanted.contains(&subtree) && subtree.leaves().is_some_and(|leaves| leaves.start >= known_from) {
+                        hashes.insert(subtree, hash);
+                    }
+                });
+            }
+        }
+        Ok(hashes)
+    }
+
+    /// The objects from which a subtree is computed: from a stored frontier or its first leaf, up to its last leaf.
+    async fn entries_for(&mut self, leaves: std::ops::Range<u64>) -> Result<VecDeque<IndexEntry>, RepositoryFault> {
+        let (mut entries, mut next) = (VecDeque::new(), None);
+        for extent in self.extents.clone() {
+            if next.is_none() && !matches!(extent, Extent::Indexed(run) if run.size_after < leaves.end) {
+                next = self.entries(extent).await?.iter().find(|entry| entry.size_after >= leaves.end).cloned();
+            }
+        }
+        while let Some(entry) = next {
+            let (is_start, previous) = (entry.tree.is_some() || entry.size_before <= leaves.start, entry.object.0 - 1);
+            entries.push_front(entry);
+            if is_start {
+                return Ok(entries);
+            }
+            next = self.entry_of(previous).await?;
+        }
+        Ok(VecDeque::new())
+    }
+
+    async fn entry_of(&mut self, batch: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
+        let extent = self.extents.get(self.extents.partition_point(|extent| extent.range().1 < batch)).copied();
+        let Some(extent) = extent.filter(|extent| extent.range().0 <= batch) else { return Ok(None) };
+        let entries = self.entries(extent).await?;
+        Ok(entries.get(entries.partition_point(|entry| entry.object.1 < batch)).cloned())
+    }
+
+    async fn entries(&mut self, extent: Extent) -> Result<Arc<[IndexEntry]>, RepositoryFault> {
+        let Extent::Indexed(run) = extent else {
+            let range = extent.range();
+            if !self.unindexed.contains_key(&range) {
+                let entry = IndexEntry::of(range, &*self.object(range).await?);
+                self.unindexed.insert(range, [entry].into());
+            }
+            return Ok(Arc::clone(&self.unindexed[&range]));
+        };
+        if let Some((_, entries)) = self.manifests.iter().find(|(cached, _)| *cached == run) {
+            return Ok(Arc::clone(entries));
+        }
+        let entries: Arc<[IndexEntry]> = self.repository.decoded::<Vec<IndexEntry>>(&run.path()).await?.into();
+        self.manifests.push_front((run, Arc::clone(&entries)));
+        self.manifests.truncate(CACHED_MANIFESTS);
+        Ok(entries)
+    }
+
+    async fn object(&mut self, range: (u64, u64)) -> Result<Arc<LogObject>, RepositoryFault> {
+        Ok(self.load(vec![range]).await?.swap_remove(0))
+    }
+
+    async fn load(&mut self, ranges: Vec<(u64, u64)>) -> Result<Vec<Arc<LogObject>>, RepositoryFault> {
+        let Self { repository, objects, .. } = &*self;
+        let load = |range: (u64, u64)| async move {
+            match objects.iter().find(|(cached, ..)| *cached == range) {
+                Some((_, object, _)) => Ok(Arc::clone(object)),
+                None => repository.log_object(range).await.map(Arc::new),
+            }
+        };
+        let loaded = try_join_all(ranges.clone().into_iter().map(load)).await?;
+        for (range, object) in ranges.into_iter().zip(&loaded) {
+            if self.objects.iter().all(|(cached, ..)| *cached != range) {
+                self.objects.push_front((
+                    range,
+                    Arc::clone(object),
+                    borsh::object_length(&**object).unwrap_or_default(),
+                ));
+            }
+        }
+        self.objects.truncate(CACHED_OBJECTS.0);
+        while self.objects.iter().map(|(.., bytes)| bytes).sum::<usize>() > CACHED_OBJECTS.1 {
+            self.objects.pop_back();
+        }
+        Ok(loaded)
+    }
+}

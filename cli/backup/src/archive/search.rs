@@ -1,0 +1,105 @@
+//! Finds archived transactions, and assembles their receipts and proofs.
+
+use std::collections::BTreeMap;
+
+use client::archive::{LogArchive, assemble, consistency};
+use client::{Client, TransactionProof};
+use futures::FutureExt;
+use ledger::batch::BatchRecord;
+use ledger::merkle::assembly::ProofPlan;
+use ledger::merkle::verify_inclusion;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Head, Limits, OutcomeRecord, Receipt, SettlementEvent, SignedHead};
+use proto::{Problem, ProblemKind};
+
+use super::{ArchiveReader, problem};
+use crate::SearchKey;
+
+/// A transaction in the archive. It has not been verified.
+#[derive(Debug, Clone)]
+pub struct ArchivedTransaction {
+    /// The head after its batch.
+    pub head: Head,
+    /// Its id, log position and outcome.
+    pub outcome: OutcomeRecord,
+    /// What it did.
+    pub events: Vec<SettlementEvent>,
+    bytes: Vec<u8>,
+}
+
+impl ArchivedTransaction {
+    pub(super) fn at(record: &BatchRecord, position: usize) -> Option<Self> {
+        let (outcome, bytes) =
+            (record.records.get(position)?.clone(), record.transaction_bytes(position, &Limits::V1)?);
+        Some(Self {
+            head: record.head,
+            events: outcome.events(&ReceivedTransaction::decode(&bytes).ok()?),
+            outcome,
+            bytes,
+        })
+    }
+}
+
+impl ArchiveReader {
+    /// The transactions that have this key, in log order.
+    ///
+    /// # Errors
+    /// If the storage fails, or a needed object is corrupt.
+    pub async fn find(&self, key: &SearchKey) -> Result<Vec<ArchivedTransaction>, Problem> {
+        self.read(|catalog| catalog.find(key.clone()).boxed()).await
+    }
+
+    /// The newest head that the archive has stored with the nodes' signatures.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    pub async fn signed_head(&self) -> Result<Option<SignedHead>, Problem> {
+        let signed = self.repository.signed_head().await.map_err(problem)?;
+        // the head may be newer than the catalog
+        self.contents().await.map(|_| signed)
+    }
+
+    /// A transaction's receipt under a signed head, with its attestations. Without nodes, the head must be in the archive.
+    ///
+    /// # Errors
+    /// If a source fails, or the head does not include the transaction.
+    pub async fn prove(
+        &self,
+        found: &ArchivedTransaction,
+        signed: &SignedHead,
+        nodes: Option<&Client>,
+    ) -> Result<TransactionProof, Problem> {
+        let (head, batch, index) = (&signed.head, found.head.batch, found.outcome.sequence.get());
+        let inclusion = assemble(ProofPlan::inclusion(index, head.size.get()), self, nodes).await?;
+        verify_inclusion(&found.outcome.leaf(), index, head.size.get(), &inclusion, &head.log_root).map_err(|fault| {
+            let why = format!(
+                "batch {batch} of the archive is not part of the signed history ({fault}). Check that the repository belongs to \
+                 this ledger, and run `seriatim verify ledger --archive`"
+            );
+            Problem::new(ProblemKind::DoubtfulAnswer, why)
+        })?;
+        let mut all = self.attestations(batch, batch).await?;
+        if let Some(nodes) = nodes {
+            // the newest attestations are archived only with the next batch
+            all.extend(unless_unavailable(nodes.attestations_of(batch).await)?.unwrap_or_default());
+        }
+        let mut attestations = Vec::new();
+        for attestation in
+            BTreeMap::from_iter(all.into_iter().map(|it| (it.attestation.hash(), it.attestation))).into_values()
+        {
+            let attested = attestation.findings.statement.after.next;
+            let path = consistency((attested.min(head.size), attested.max(head.size)), self, nodes).await;
+            attestations.extend(unless_unavailable(path)?.map(|path| (attestation, path.hashes)));
+        }
+        let receipt = Receipt { record: found.outcome.clone(), inclusion, head: signed.clone() };
+        let proof = TransactionProof { transaction: found.bytes.clone(), receipt, attestations };
+        match nodes {
+            Some(nodes) => nodes.without_superseded(proof).await,
+            None => Ok(proof),
+        }
+    }
+}
+
+fn unless_unavailable<T>(read: Result<T, Problem>) -> Result<Option<T>, Problem> {
+    read.map(Some).or_else(|it| if it.kind == ProblemKind::PositionUnavailable { Ok(None) } else { Err(it) })
+}

@@ -1,0 +1,154 @@
+//! Fills gaps in the log from the repository's own snapshots, and from the repository that it continues.
+
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use client::Numbered;
+use client::archive::{ArchiveContents, LogArchive};
+use futures::{StreamExt, stream};
+use ledger::coverage::{BatchSet, Coverage};
+use ledger::identifier::canonical_bytes;
+use proto::{Problem, ProblemKind};
+use seams::scratch::ScratchDirectory;
+use state::{ATTESTATIONS_MAX, LedgerState};
+
+use crate::log::{LogObject, batches_of};
+use crate::{ArchiveReader, RecoveryTarget, Repository, RepositoryFault, SnapshotName, recover};
+
+/// Marks the sources whose batches have been copied, so that none is downloaded twice.
+const SEARCHED: &str = "searched";
+
+/// The repository that held the ledger's log before a restore, or before a change of bucket or key.
+#[derive(Debug, Clone)]
+pub struct PreviousRepository {
+    /// Its directory or URL.
+    pub location: String,
+    /// The file with its encryption key.
+    pub key_file: Option<PathBuf>,
+}
+
+impl Repository {
+    /// Copies the missing batches that snapshots contain. Each such snapshot is unpacked in the directory for temporary files.
+    pub(crate) async fn backfill_from_snapshots(&self, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
+        let (searched, mut previous) = (self.numbered(SEARCHED).await?, 0);
+        for snapshot in self.readable_snapshots().await? {
+            // a later snapshot never begins earlier, so only the first one after a batch can have it
+            let wanted = missing.intersection(&(previous + 1..=snapshot.batch).into());
+            previous = snapshot.batch;
+            let Some(first) = wanted.first().filter(|first| !searched.contains(&(snapshot.batch, *first))) else {
+                continue;
+            };
+            tracing::info!(snapshot = snapshot.batch, %wanted, "searching a snapshot for batches that the log lacks");
+            let copied = self.copy_from_snapshot(snapshot, &wanted).await?;
+            *missing = missing.without(&copied);
+            if missing.contains(first) {
+                self.mark(SEARCHED, (snapshot.batch, first)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_from_snapshot(&self, snapshot: SnapshotName, wanted: &BatchSet) -> Result<BatchSet, RepositoryFault> {
+        let (backup, pin) =
+            recover(self.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
+        let scratch = ScratchDirectory::below(&std::env::temp_dir()).map_err(unreadable)?;
+        let directory = scratch.path().join("snapshot");
+        std::fs::create_dir(&directory).map_err(unreadable)?;
+        let state =
+            Arc::new(tokio::task::spawn_blocking(move || backup.open_state(&directory)).await.map_err(unreadable)??);
+        let found = wanted.intersection(&(state.earliest_evidence_batch()..=snapshot.batch).into());
+        for batches in found.ranges() {
+            let source = Arc::clone(&state);
+            let record = move |batch| source.evidence(batch).map_err(unreadable).transpose();
+            let records = stream::iter(batches.clone().map_while(record)).map(|it| it.map(Arc::unwrap_or_clone));
+            self.fill_gap(batches, records.boxed(), async |from| attestations(&state, from)).await?;
+        }
+        pin.release().await;
+        Ok(found)
+    }
+
+    /// Copies the missing batches from the previous repository, and records the restore that ended it. This happens once.
+    pub(crate) async fn continue_from(
+        &self,
+        previous: &PreviousRepository,
+        cluster: &Coverage,
+        missing: &mut BatchSet,
+    ) -> Result<(), RepositoryFault> {
+        let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(previous.location.as_bytes()).as_bytes();
+        let marker = (0, u64::from_le_bytes([a, b, c, d, e, f, g, h]));
+        if self.numbered(SEARCHED).await?.contains(&marker) {
+            return Ok(());
+        }
+        let source = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
+        // the index may still list expired batches
+        let (batches, source) = (batches_of(&source.log().await?), ArchiveReader::new(source));
+        let contents = ArchiveContents { batches, ..source.contents().await? }.in_history_of(cluster);
+        let last_shared = self.require_shared_batch(&source, &contents.batches, previous).await?;
+        for restore in &contents.restores {
+            self.add_restore(restore).await?;
+        }
+        let wanted = missing.intersection(&contents.batches).intersection(&(1..=last_shared).into());
+        for batches in wanted.ranges() {
+            self.copy_from_archive(&source, batches).await?;
+        }
+        *missing = missing.without(&wanted);
+        tracing::info!(from = previous.location, copied = %wanted, "the previous repository has been copied");
+        self.mark(SEARCHED, marker).await
+    }
+
+    /// Returns the last batch that both repositories have, if its head is the same. A head commits to all earlier outcomes.
+    async fn require_shared_batch(
+        &self,
+        source: &ArchiveReader,
+        offered: &BatchSet,
+        previous: &PreviousRepository,
+    ) -> Result<u64, RepositoryFault> {
+        let own = ArchiveReader::new(self.clone());
+        let head =
+            async |archive: &ArchiveReader, batch| archive.batches(batch).await.map(|it| it.first().map(|it| it.head));
+        let why = match own.contents().await?.batches.intersection(offered).last() {
+            Some(batch) if head(&own, batch).await? == head(source, batch).await? => return Ok(batch),
+            Some(batch) => format!("its batch {batch} differs from this ledger's"),
+            None => "it has no batch in common with this repository".to_owned(),
+        };
+        Err(RepositoryFault::NotContinued(format!("{} cannot be continued: {why}", previous.location)))
+    }
+
+    async fn copy_from_archive(
+        &self,
+        source: &ArchiveReader,
+        batches: RangeInclusive<u64>,
+    ) -> Result<(), RepositoryFault> {
+        let (mut first, end) = batches.into_inner();
+        while first <= end {
+            let mut object = LogObject { batches: source.batches(first).await?, ..LogObject::default() };
+            object.batches.retain(|record| record.head.batch <= end);
+            let gone =
+                || RepositoryFault::NotContinued(format!("batch {first} has disappeared from the previous repository"));
+            let last = object.batches.last().ok_or_else(gone)?.head.batch;
+            for Numbered { number, attestation } in source.attestations(first, last).await? {
+                if attestation.findings.statement.last_batch <= last {
+                    object.attestations.push(canonical_bytes(&attestation));
+                    object.last_attestation = number;
+                }
+            }
+            self.put_log_object((first, last), &object).await?;
+            first = last + 1;
+        }
+        Ok(())
+    }
+}
+
+fn attestations(state: &LedgerState, from: u64) -> Result<Vec<Numbered>, Problem> {
+    let page = state.attestations(from, ATTESTATIONS_MAX).map_err(unreadable)?.into_iter();
+    page.map(|(number, bytes)| Ok(Numbered { number, attestation: borsh::from_slice(&bytes).map_err(unreadable)? }))
+        .collect()
+}
+
+fn unreadable(fault: impl std::fmt::Display) -> Problem {
+    let why = format!(
+        "a snapshot cannot be searched for missing batches: {fault}. Set TMPDIR to a directory with room for it"
+    );
+    Problem::new(ProblemKind::StorageFailed, why)
+}

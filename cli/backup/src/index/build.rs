@@ -1,0 +1,194 @@
+//! Keeps the index in step with the log.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use ledger::coverage::BatchSet;
+use ledger::identifier::canonical_bytes;
+use ledger::merkle::{MerkleFrontier, assembly};
+
+use super::{Frontiers, IndexEntry, KeyPage, Run, SearchKey, tree_path};
+use crate::log::{self, batches_of, continuation};
+use crate::source::BackupNode;
+use crate::{Repository, RepositoryFault};
+
+/// The number of objects in a new run, and of runs that are merged. Tests use a small one.
+const FAN_IN: usize = if cfg!(test) { 3 } else { 16 };
+/// Runs of this level describe 65,536 objects, which is a week with the default interval and a manifest of 5 MB.
+const LEVEL_MAX: u64 = 3;
+/// The limit of keys in a merged run (1.6 GB), because new objects are not indexed during a merge.
+const MERGED_KEYS_MAX: u64 = 1 << 27;
+
+impl Repository {
+    /// Indexes the objects of this listing that no run describes, except for the last few.
+    pub(crate) async fn update_index(
+        &self,
+        log: &[(u64, u64)],
+        nodes: &[impl BackupNode],
+    ) -> Result<(), RepositoryFault> {
+        let (mut runs, _) = self.runs().await?;
+        let stored = batches_of(log);
+        for pending in stored.without(&runs.iter().map(|run| run.first..=run.last).collect::<BatchSet>()).ranges() {
+            let (mut next, last) = pending.into_inner();
+            let mut objects = continuation(log, next - 1);
+            objects.truncate(objects.partition_point(|(_, end)| *end < last) + 1);
+            for objects in objects.chunks(FAN_IN) {
+                let previous = runs.iter().find(|run| run.last + 1 == next);
+                // The first frontier must be fetched before it is pruned, and readers do not list an object that begins within a run.
+                let can_wait = previous.is_some() && objects[0].0 == next && stored.last() == Some(last);
+                if can_wait && objects.len() < FAN_IN {
+                    break;
+                }
+                let end = last.min(objects[objects.len() - 1].1);
+                let run = self.add_run((next, end), objects, previous, nodes).await;
+                // one corrupt object must not stop the indexing of later ones
+                runs.extend(RepositoryFault::unless_damaged(run)?);
+                next = end + 1;
+            }
+        }
+        runs.sort_unstable_by_key(|run| run.first);
+        while let Some(start) = runs.windows(FAN_IN).position(can_merge) {
+            let merged = self.merge(&runs[start..start + FAN_IN]).await?;
+            for replaced in runs.splice(start..start + FAN_IN, [merged]).collect::<Vec<_>>() {
+                // storage may forbid this, and readers ignore the run
+                drop(self.delete_run(&replaced).await);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the runs whose objects have expired, and those that no longer match the log. The latter are then rebuilt.
+    pub(crate) async fn remove_stale_runs(&self, log: &[(u64, u64)]) -> Result<(), RepositoryFault> {
+        let first = log.first().map_or(u64::MAX, |(first, _)| *first);
+        let (runs, replaced) = self.runs().await?;
+        for run in replaced {
+            drop(self.delete_run(&run).await);
+        }
+        for run in runs {
+            let entries: Vec<IndexEntry> =
+                RepositoryFault::unless_damaged(self.decoded(&run.path()).await)?.unwrap_or_default();
+            let is_missing = |entry: &IndexEntry| entry.object.1 >= first && log.binary_search(&entry.object).is_err();
+            if run.last < first || entries.is_empty() || entries.iter().any(is_missing) {
+                let trees: BTreeSet<_> = entries.iter().filter_map(|entry| entry.tree).collect();
+                self.delete(trees.into_iter().map(tree_path).collect()).await?;
+                self.delete_run(&run).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn delete_run(&self, run: &Run) -> Result<(), RepositoryFault> {
+        self.delete((0..run.pages()).map(|page| run.page_path(page)).chain([run.path()]).collect()).await
+    }
+
+    async fn add_run(
+        &self,
+        (first, last): (u64, u64),
+        objects: &[(u64, u64)],
+        previous: Option<&Run>,
+        nodes: &[impl BackupNode],
+    ) -> Result<Run, RepositoryFault> {
+        let mut frontier = RepositoryFault::unless_damaged(self.frontier_after(previous).await)?.flatten();
+        let (mut entries, mut keys, mut frontiers) = (Vec::new(), KeyPage::new(), Frontiers::new());
+        for (position, range) in (0..).zip(objects.iter().copied()) {
+            let object = self.log_object(range).await?;
+            let mut entry = IndexEntry::of(range, &object);
+            for record in &object.batches {
+                let found = SearchKey::of_batch(record)
+                    .map_err(|_malformed| RepositoryFault::ObjectDamaged(log::name(range)))?;
+                keys.extend(found.iter().map(|(key, _)| (key.hash(), position)));
+            }
+            let before = match frontier.take().filter(|frontier| frontier.size() == entry.size_before) {
+                None => fetch_frontier(nodes, entry.size_before).await,
+                known => known,
+            };
+            if let Some(before) = before {
+                let mut after = before.clone();
+                object.leaves().for_each(|leaf| after.append(leaf));
+                if object.batches.last().is_some_and(|record| record.head.log_root == after.root()) {
+                    frontiers.extend([(before.size(), before), (after.size(), after.clone())]);
+                    (entry.tree, frontier) = (Some(first), Some(after));
+                }
+            }
+            entries.push(entry);
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        let run = Run {
+            first,
+            last,
+            size_after: entries.last().map_or(0, |entry| entry.size_after),
+            attested_from: entries.iter().filter_map(|entry| entry.attested.first()).fold(first, u64::min),
+            level: 0,
+            keys: u64::try_from(keys.len()).unwrap_or(u64::MAX),
+        };
+        let mut keys = VecDeque::from(keys);
+        for page in 0..run.pages() {
+            self.put(&run.page_path(page), canonical_bytes(&take_page(&mut keys, &run, page))).await?;
+        }
+        if !frontiers.is_empty() {
+            self.put(&tree_path(first), canonical_bytes(&frontiers)).await?;
+        }
+        self.put(&run.path(), canonical_bytes(&entries)).await.map(|()| run)
+    }
+
+    async fn frontier_after(&self, run: Option<&Run>) -> Result<Option<MerkleFrontier>, RepositoryFault> {
+        let Some(run) = run else { return Ok(None) };
+        let entries: Vec<IndexEntry> = self.decoded(&run.path()).await?;
+        let Some(tree) = entries.last().and_then(|entry| entry.tree) else { return Ok(None) };
+        Ok(self.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&run.size_after))
+    }
+
+    /// Writes one run for several, holding about one page of each in memory.
+    async fn merge(&self, runs: &[Run]) -> Result<Run, RepositoryFault> {
+        let merged = Run {
+            first: runs[0].first,
+            attested_from: runs.iter().map(|run| run.attested_from).fold(u64::MAX, u64::min),
+            level: runs[0].level + 1,
+            keys: runs.iter().map(|run| run.keys).sum(),
+            ..runs[runs.len() - 1]
+        };
+        let (mut entries, mut inputs) = (Vec::<IndexEntry>::new(), Vec::new());
+        for run in runs {
+            inputs.push((run, u32::try_from(entries.len()).unwrap_or(u32::MAX), 0..run.pages(), VecDeque::new()));
+            entries.extend(self.decoded::<Vec<IndexEntry>>(&run.path()).await?);
+        }
+        for page in 0..merged.pages() {
+            let mut keys = KeyPage::new();
+            for (run, offset, unread, buffer) in &mut inputs {
+                while buffer.back().is_none_or(|(hash, _)| merged.page_of(*hash) <= Some(page))
+                    && let Some(next) = unread.next()
+                {
+                    let read: KeyPage = self.decoded(&run.page_path(next)).await?;
+                    buffer.extend(read.into_iter().map(|(hash, position)| (hash, position + *offset)));
+                }
+                keys.extend(take_page(buffer, &merged, page));
+            }
+            keys.sort_unstable();
+            self.put(&merged.page_path(page), canonical_bytes(&keys)).await?;
+        }
+        self.put(&merged.path(), canonical_bytes(&entries)).await.map(|()| merged)
+    }
+}
+
+fn can_merge(runs: &[Run]) -> bool {
+    runs[0].level < LEVEL_MAX
+        && runs.windows(2).all(|pair| pair[0].level == pair[1].level && pair[0].last + 1 == pair[1].first)
+        && runs.iter().map(|run| run.keys).sum::<u64>() <= MERGED_KEYS_MAX
+}
+
+fn take_page(sorted: &mut VecDeque<(u64, u32)>, run: &Run, page: u64) -> KeyPage {
+    sorted.drain(..sorted.partition_point(|(hash, _)| run.page_of(*hash) <= Some(page))).collect()
+}
+
+/// The frontier at which a stretch of the log begins. Without it, receipts for that stretch need a running cluster.
+async fn fetch_frontier(nodes: &[impl BackupNode], size: u64) -> Option<MerkleFrontier> {
+    if size == 0 {
+        return Some(MerkleFrontier::new());
+    }
+    for node in nodes {
+        if let Ok(hashes) = node.subtrees(&assembly::peaks(size).collect()).await {
+            return assembly::frontier(size, &hashes);
+        }
+    }
+    None
+}

@@ -1,0 +1,37 @@
+//! Summarises what a repository holds, from listings alone. `seriatim verify backup` and `verify ledger` check the contents.
+
+use proto::convert::batch_ranges;
+use proto::wire;
+
+use crate::log::batches_of;
+use crate::repository::DESCRIPTION;
+use crate::retention::millis;
+use crate::{LogRetention, Repository, RepositoryFault};
+
+impl Repository {
+    /// Reports which batches and which snapshot the repository has now.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    pub async fn inspect(&self) -> Result<wire::RepositoryReport, RepositoryFault> {
+        self.report_on(&self.log().await?).await
+    }
+
+    pub(crate) async fn report_on(&self, log: &[(u64, u64)]) -> Result<wire::RepositoryReport, RepositoryFault> {
+        let (retention, snapshots) = (self.log_retention().await?, self.snapshots().await?);
+        let (is_stored, mut snapshot_batch) = (self.stored_files().await?, None);
+        for snapshot in snapshots.iter().rev() {
+            if self.intact_manifest(snapshot).await?.is_some_and(|it| it.snapshot().files().iter().all(&is_stored)) {
+                snapshot_batch = Some(snapshot.batch);
+                break;
+            }
+        }
+        Ok(wire::RepositoryReport {
+            log: batch_ranges(&batches_of(log)),
+            snapshot_batch,
+            is_archive: retention.is_some(),
+            keep_log_ms: if let Some(LogRetention::Period(keep)) = retention { Some(millis(keep)) } else { None },
+            key_check: self.seal.close(DESCRIPTION, Vec::new()).into(),
+        })
+    }
+}

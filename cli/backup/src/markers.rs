@@ -1,0 +1,107 @@
+//! The small objects beside the log: its retention, signed heads, and the restores in its history.
+
+use std::time::Duration;
+
+use client::archive::ArchivedRestore;
+use ledger::SignedHead;
+use ledger::identifier::canonical_bytes;
+
+use crate::retention::millis;
+use crate::{Repository, RepositoryFault};
+
+const RETENTION: &str = "retention";
+const HEADS: &str = "heads";
+const RESTORES: &str = "restores";
+
+/// How long a repository keeps its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogRetention {
+    /// The log is never deleted.
+    Forever,
+    /// Batches are deleted once they are this old and precede the oldest snapshot.
+    Period(Duration),
+}
+
+fn path(folder: &str, (major, minor): (u64, u64)) -> String {
+    format!("{folder}/{major:020}-{minor}")
+}
+
+impl Repository {
+    /// The log's own retention, which makes the repository an archive. Without it, the log expires with the snapshots.
+    ///
+    /// # Errors
+    /// If the storage fails, or the marker is corrupt.
+    pub async fn log_retention(&self) -> Result<Option<LogRetention>, RepositoryFault> {
+        let period = |keep_ms| {
+            if keep_ms == 0 { LogRetention::Forever } else { LogRetention::Period(Duration::from_millis(keep_ms)) }
+        };
+        Ok(self.markers(RETENTION).await?.pop().map(|(_, keep_ms)| period(keep_ms)))
+    }
+
+    /// Records the log's retention, so that a later run without `--keep-log` does not delete the archive.
+    ///
+    /// # Errors
+    /// As [`Self::log_retention`].
+    pub async fn set_log_retention(&self, retention: LogRetention) -> Result<(), RepositoryFault> {
+        let keep_ms = if let LogRetention::Period(keep) = retention { millis(keep) } else { 0 };
+        match self.markers(RETENTION).await?.pop() {
+            Some((_, recorded)) if recorded == keep_ms => Ok(()),
+            last => self.mark(RETENTION, (last.map_or(1, |(number, _)| number + 1), keep_ms)).await,
+        }
+    }
+
+    /// The restores in the archived history, oldest first.
+    ///
+    /// # Errors
+    /// As [`Self::log_retention`].
+    pub async fn restores(&self) -> Result<Vec<ArchivedRestore>, RepositoryFault> {
+        let markers = self.markers(RESTORES).await?.into_iter();
+        Ok(markers
+            .map(|(restored_batch, previous_last_batch)| ArchivedRestore { restored_batch, previous_last_batch })
+            .collect())
+    }
+
+    pub(crate) async fn add_restore(&self, restore: &ArchivedRestore) -> Result<(), RepositoryFault> {
+        self.mark(RESTORES, (restore.restored_batch, restore.previous_last_batch)).await
+    }
+
+    pub(crate) async fn signed_head(&self) -> Result<Option<SignedHead>, RepositoryFault> {
+        let mut missing = None;
+        // the writer may replace the head between the two requests
+        while let Some(newest) = self.numbered(HEADS).await?.pop() {
+            match self.decoded(&path(HEADS, newest)).await {
+                Err(RepositoryFault::ObjectDamaged(_)) if missing.replace(newest) != Some(newest) => {}
+                read => return read.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Stores a head, and removes the one that it replaces. The last head of each epoch stays, because keys change with epochs.
+    pub(crate) async fn add_signed_head(
+        &self,
+        signed: &SignedHead,
+        previous: Option<ledger::Head>,
+    ) -> Result<(), RepositoryFault> {
+        let name = |head: ledger::Head| path(HEADS, (head.batch, head.epoch));
+        self.put(&name(signed.head), canonical_bytes(signed)).await?;
+        let replaced = previous.filter(|previous| previous.epoch == signed.head.epoch).map(name);
+        // storage may forbid this
+        drop(self.objects.remove(replaced.as_slice()).await);
+        Ok(())
+    }
+
+    /// Stores an empty object, whose name is its content.
+    pub(crate) async fn mark(&self, folder: &str, numbers: (u64, u64)) -> Result<(), RepositoryFault> {
+        self.put(&path(folder, numbers), Vec::new()).await
+    }
+
+    /// The markers in a folder. Each is read, because only its seal authenticates its name.
+    async fn markers(&self, folder: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let markers = self.numbered(folder).await?;
+        for marker in &markers {
+            self.get(&path(folder, *marker)).await?;
+        }
+        Ok(markers)
+    }
+}

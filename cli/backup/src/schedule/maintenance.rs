@@ -1,0 +1,154 @@
+//! Keeps the log complete and searchable, and tells the ledger what it may prune. New batches never wait for this work.
+
+use std::convert::Infallible;
+
+use flaws::{Flaw, is_planted};
+use ledger::coverage::BatchSet;
+use proto::convert::{batch_ranges, batch_set};
+use proto::{ProblemKind, wire};
+use tokio::time::{Instant, timeout};
+
+use super::BackupJob;
+use crate::log::{LogEnd, batches_of};
+use crate::source::{BackupNode, NodeReport};
+use crate::{LogRetention, RepositoryFault};
+
+/// The number of log intervals between two rounds.
+const LOG_INTERVALS: u32 = 3;
+/// A round lists the whole log. The pause is at least this many times as long as the listing or a failed round.
+const PAUSE_FACTOR: u32 = 10;
+
+impl<N: BackupNode> BackupJob<N> {
+    pub(super) async fn maintenance_loop(&self) -> Result<Infallible, RepositoryFault> {
+        self.maintenance_due.notified().await;
+        let mut checked = None;
+        loop {
+            let started = Instant::now();
+            let cost = match self.maintain(&mut checked).await {
+                Ok(listing_time) => listing_time,
+                Err(fault) => self.count_failure("archive", fault).map(|()| started.elapsed())?,
+            };
+            let pause = self.plan.log_interval.saturating_mul(LOG_INTERVALS).max(cost * PAUSE_FACTOR);
+            let _due_or_needed = timeout(pause, self.maintenance_due.notified()).await;
+        }
+    }
+
+    /// Runs one round, and returns how long the listing took. `checked` has the gaps that the index was last compared with.
+    pub(super) async fn maintain(
+        &self,
+        checked: &mut Option<BatchSet>,
+    ) -> Result<std::time::Duration, RepositoryFault> {
+        let (started, newest) = (Instant::now(), self.metrics.borrow().batch);
+        let mut log = self.inspect(newest).await?;
+        let listing_time = started.elapsed();
+        let missing = self.missing_batches(&log, newest).await?;
+        let mut left = missing.clone();
+        let backfilled = self.backfill(&mut left).await;
+        if left != missing {
+            (log, *checked) = (self.inspect(newest).await?, None);
+            self.log_due.notify_one();
+        }
+        self.metrics.send_modify(|metrics| metrics.missing_batches = left.count());
+        let gaps = Some(BatchSet::from(1..=newest).without(&batches_of(&log)));
+        if *checked != gaps {
+            if !left.is_empty() {
+                tracing::warn!(missing = %left, "the log is incomplete. See docs/runbooks/archive.md");
+            }
+            self.repository.remove_stale_runs(&log).await?;
+            *checked = gaps;
+        }
+        self.repository.update_index(&log, &self.nodes).await?;
+        backfilled.map(|()| listing_time)
+    }
+
+    /// Lists the log, and publishes the result. Batches after `newest` may be stored meanwhile.
+    async fn inspect(&self, newest: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let log = self.repository.log().await?;
+        let found = self.repository.report_on(&log).await?;
+        self.contents.send_modify(|contents| {
+            let later = batch_set(&contents.log).without(&(0..=newest).into());
+            *contents = wire::RepositoryReport { log: batch_ranges(&later.union(&batch_set(&found.log))), ..found };
+        });
+        Ok(log)
+    }
+
+    /// The batches up to `newest` that the log should have, and does not.
+    async fn missing_batches(&self, log: &[(u64, u64)], newest: u64) -> Result<BatchSet, RepositoryFault> {
+        let first = match (self.plan.keep_log, self.plan.keep, log.first()) {
+            (None, Some(_), _) => return Ok(BatchSet::default()),
+            (Some(LogRetention::Period(keep)), _, Some(oldest))
+                if self
+                    .repository
+                    .ends_by(*oldest, crate::retention::millis(self.now().saturating_sub(keep)))
+                    .await? =>
+            {
+                oldest.0
+            }
+            _ => 1,
+        };
+        Ok(BatchSet::from(first..=newest).without(&batches_of(log)))
+    }
+
+    /// Removes from `missing` what it can copy. Nodes come first, because they may be about to prune.
+    async fn backfill(&self, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
+        if !missing.is_empty() {
+            self.with_node(0, async |node: &N| self.backfill_from(node, missing).await).await?;
+        }
+        let continued = async {
+            let Some(previous) = &self.previous else { return Ok(()) };
+            let coverage = async |node: &N| {
+                drop(self.admit(node).await?);
+                Ok(node.coverage().await?)
+            };
+            self.repository.continue_from(previous, &self.with_node(0, coverage).await?.1, missing).await
+        };
+        let continued = continued.await;
+        if !missing.is_empty() {
+            self.repository.backfill_from_snapshots(missing).await?;
+        }
+        continued
+    }
+
+    async fn backfill_from(&self, node: &N, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
+        let (_, report) = self.admit(node).await?;
+        let mut retained = missing.clone();
+        while let Some(batches) = { retained.ranges().next() } {
+            let first = *batches.start();
+            let done = match node.records(first).await {
+                Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => {
+                    first
+                        ..=pruned
+                            .earliest_batch
+                            .filter(|earliest| *earliest > first)
+                            .map_or(*batches.end(), |it| it - 1)
+                }
+                records => {
+                    let records = records?;
+                    report.require_incarnation(&node.report().await?.identity.incarnation)?;
+                    tracing::info!(first, last = batches.end(), "copying batches that the log lacks");
+                    self.repository
+                        .fill_gap(batches.clone(), records, async |from| node.attestations(from).await)
+                        .await?;
+                    *missing = missing.without(&batches.clone().into());
+                    batches
+                }
+            };
+            retained = retained.without(&done.into());
+        }
+        Ok(())
+    }
+
+    /// Tells the ledger which consecutive batches lead up to the end of the log, if the repository is its archive.
+    pub(super) async fn confirm(&self, node: &N, report: &NodeReport, end: &LogEnd) -> Result<(), RepositoryFault> {
+        let last_batch = end.head.batch;
+        let stored = self.contents.borrow().log.iter().copied().find(|it| (it.first..=it.last).contains(&last_batch));
+        let Some(stored) = stored.filter(|_| self.plan.keep_log.is_some()) else { return Ok(()) };
+        let request = wire::ConfirmArchiveRequest {
+            incarnation: report.identity.incarnation.clone().into(),
+            first_batch: if is_planted(Flaw::ArchiveGapConfirmed) { 1 } else { stored.first },
+            last_batch,
+            last_attestation: end.last_attestation,
+        };
+        Ok(node.confirm_archive(request).await?)
+    }
+}

@@ -1,0 +1,256 @@
+//! `seriatim backups find`: looks a transaction up in the archive, and writes its receipt or proof.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use ::backup::{ArchiveReader, ArchivedTransaction, SearchKey};
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use client::archive::LogArchive;
+use client::verdict::ProofFile;
+use client::{Client, Consistency, ReferenceForms, TransactionProof, visible_text};
+use json::receipts::ReceiptView;
+use ledger::description::{SignedDescription, assets_of};
+use ledger::policy::{Authorization, SignedPolicyStatement};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Hash, Party, RecordedOutcome, SignedHead, TransactionId};
+use serde_json::{Value, json};
+
+use super::remote::majority_head;
+use super::{RepositoryArguments, time_of};
+use crate::cli::endpoints::Endpoints;
+use crate::cli::output::refuse_key_file;
+
+/// Find a transaction in the archive, even if the nodes have pruned it, and write its receipt or proof
+///
+/// The files contain the cluster's current signed head, so they verify with a current trust file. If no node responds,
+/// they contain the archive's newest signed head instead, and no asset descriptions.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seriatim backups find /backups/venue --reference INV-1 --proof proof.json
+  seriatim verify proof proof.json --trust trust.toml
+  seriatim backups find /backups/venue TRANSACTION-ID --receipt receipt.json
+
+See docs/runbooks/archive.md.")]
+pub(in crate::cli) struct FindArguments {
+    #[command(flatten)]
+    pub(super) place: RepositoryArguments,
+    /// The transaction's id
+    #[arg(required_unless_present = "reference", conflicts_with_all = ["reference", "of"])]
+    id: Option<TransactionId>,
+    /// Find the settlement with this reference
+    #[arg(long)]
+    reference: Option<ReferenceForms>,
+    /// The party that gave the reference, if several parties have used it
+    #[arg(long, value_name = "PARTY")]
+    of: Option<Party>,
+    /// Write the receipt to this file, for `seriatim verify receipt`. For a reference, it is that of the last transaction
+    #[arg(long, value_name = "FILE")]
+    receipt: Option<PathBuf>,
+    /// Write the proof, which includes the provers' attestations, to this file, for `seriatim verify proof`
+    #[arg(long, value_name = "FILE")]
+    proof: Option<PathBuf>,
+    /// Use only the archive, and contact no node
+    #[arg(long)]
+    offline: bool,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
+/// The transactions that were found, in log order.
+struct Found {
+    /// The id of their settlement, if they belong to exactly one.
+    subject: Option<Hash>,
+    transactions: Vec<ArchivedTransaction>,
+}
+
+impl FindArguments {
+    pub(super) async fn run(&self) -> anyhow::Result<()> {
+        self.receipt.iter().chain(&self.proof).try_for_each(|file| refuse_key_file(file))?;
+        let archive = ArchiveReader::new(self.place.open().await?);
+        eprintln!("Searching the archive");
+        let found = self.search(&archive).await?;
+        let Some(last) = found.transactions.last() else {
+            bail!(
+                "the archive has no such transaction. Its log holds {}. Check the id or the reference, and ask the cluster \
+                 for a recent transaction (`seriatim wallet receipt` or `seriatim wallet proof`)",
+                archive.contents().await?.batches
+            );
+        };
+        if self.receipt.is_some() || self.proof.is_some() {
+            let (signed, nodes) = self.signed_head(&archive, last).await?;
+            let mut proofs = Vec::new();
+            for transaction in &found.transactions {
+                proofs.push(archive.prove(transaction, &signed, nodes.as_ref()).await?);
+            }
+            self.write(found.subject, proofs, nodes.as_ref()).await?;
+        }
+        self.print(&found.transactions);
+        Ok(())
+    }
+
+    async fn search(&self, archive: &ArchiveReader) -> anyhow::Result<Found> {
+        if let Some(id) = self.id {
+            let transactions = archive.find(&SearchKey::Transaction(id)).await?;
+            let subjects: BTreeSet<_> =
+                transactions.iter().flat_map(|found| &found.events).map(ProofFile::subject_of).collect();
+            return Ok(Found { subject: subjects.first().copied().filter(|_| subjects.len() == 1), transactions });
+        }
+        let (mut settlements, mut uses) = (BTreeMap::new(), Vec::new());
+        for reference in self.reference.iter().flat_map(ReferenceForms::all) {
+            for found in archive.find(&SearchKey::Reference(reference.clone())).await? {
+                for event in &found.events {
+                    let mut given = event.references.iter().filter(|(_, given)| given == reference);
+                    let Some((party, _)) = given.find(|(party, _)| self.of.is_none_or(|of| of == *party)) else {
+                        continue;
+                    };
+                    uses.push(format!("\n  {} in transaction {}", party.address(), event.transaction));
+                    // a pruned reference can be used for another payment
+                    let payment = event.terms.is_none().then_some(event.transaction);
+                    settlements.insert((ProofFile::subject_of(event), payment), (event.terms, found.clone()));
+                }
+            }
+        }
+        ensure!(
+            settlements.len() <= 1,
+            "several settlements have this reference. Choose one with --of PARTY, or by its transaction id:{}",
+            uses.concat()
+        );
+        let Some(((subject, _), (terms, found))) = settlements.pop_first() else {
+            return Ok(Found { subject: None, transactions: Vec::new() });
+        };
+        let transactions = match terms {
+            Some(terms) => archive.find(&SearchKey::Terms(terms)).await?,
+            None => vec![found],
+        };
+        Ok(Found { subject: Some(subject), transactions })
+    }
+
+    /// A signed head that includes the transaction, and the cluster if the head came from there.
+    async fn signed_head(
+        &self,
+        archive: &ArchiveReader,
+        last: &ArchivedTransaction,
+    ) -> anyhow::Result<(SignedHead, Option<Client>)> {
+        let batch = last.head.batch;
+        if !self.offline {
+            let client = self.endpoints.client()?.ledger(last.head.cluster).connect()?;
+            match client.coverage(Consistency::Linearizable).await {
+                Ok(coverage) => {
+                    ensure!(
+                        archive.contents().await?.in_history_of(&coverage).batches.contains(batch),
+                        "the transaction is in batch {batch}, which a restore has DISCARDED. To prove what the old cluster \
+                         acknowledged, add --offline"
+                    );
+                    if let Some(signed) = majority_head(&client, batch).await? {
+                        return Ok((signed, Some(client)));
+                    }
+                    eprintln!("warning: using the archive's signed head, because too few nodes signed the cluster's");
+                }
+                Err(problem) => {
+                    eprintln!("warning: using the archive's signed head, because no node can be used: {problem}")
+                }
+            }
+        }
+        let signed = archive.signed_head().await?.filter(|signed| signed.head.batch >= batch);
+        let missing =
+            || format!("the archive has no signed head of batch {batch} or later: name a running node with --endpoint");
+        Ok((signed.with_context(missing)?, None))
+    }
+
+    async fn write(
+        &self,
+        subject: Option<Hash>,
+        proofs: Vec<TransactionProof>,
+        nodes: Option<&Client>,
+    ) -> anyhow::Result<()> {
+        if let Some((file, last)) = self.receipt.as_ref().zip(proofs.last()) {
+            let view = ReceiptView::from(&last.receipt);
+            let view = match statements(std::slice::from_ref(last), nodes).await? {
+                Some((descriptions, policies)) => {
+                    view.with(&last.receipt, Some(&last.transaction)).with_policies(&policies).describing(&descriptions)
+                }
+                None => view,
+            };
+            save("receipt", file, &format!("{:#}\n", json::value(view)))?;
+        }
+        let Some(file) = &self.proof else { return Ok(()) };
+        let is_settlement = |proof: &TransactionProof| {
+            let is_payment =
+                ReceivedTransaction::decode(&proof.transaction).is_ok_and(|it| it.policy_change().is_none());
+            is_payment && proof.receipt.record.outcome.is_committed()
+        };
+        ensure!(
+            proofs.iter().all(is_settlement),
+            "a rejected transaction or a policy change has no proof: use --receipt"
+        );
+        let (descriptions, policies) = statements(&proofs, nodes).await?.context(
+            "a signer has a signing policy, which only running nodes can certify: name one with --endpoint, or use --receipt",
+        )?;
+        ensure!(
+            subject.is_some() || policies.is_empty(),
+            "the transaction does not belong to exactly one settlement: name the settlement with --reference, or use --receipt"
+        );
+        let mut proof = ProofFile::collected(subject.unwrap_or(Hash::from_bytes([0; 32])), proofs, descriptions)
+            .with_policies(policies);
+        proof.subject = subject;
+        if proof.transactions.iter().any(|it| it.attestations.is_empty()) {
+            eprintln!(
+                "warning: the proof is not fully attested. If the ledger has provers, see `seriatim admin status`"
+            );
+        }
+        save("proof", file, &proof.to_json())
+    }
+
+    fn print(&self, transactions: &[ArchivedTransaction]) {
+        let mut views = Vec::<Value>::new();
+        for ArchivedTransaction { head, outcome, .. } in transactions {
+            let (id, batch, time) = (outcome.transaction, head.batch, time_of(head));
+            let rejection =
+                if let RecordedOutcome::Rejected(why) = &outcome.outcome { Some(why.to_string()) } else { None };
+            if !self.place.json {
+                let result = rejection
+                    .as_ref()
+                    .map_or("committed".to_owned(), |why| format!("rejected ({})", visible_text(why)));
+                println!("transaction {id}: {result} in batch {batch} at {time}");
+            }
+            views.push(json!({
+                "transaction": id.to_string(),
+                "sequence": outcome.sequence.get(),
+                "batch": batch,
+                "time": time,
+                "committed": rejection.is_none(),
+                "rejection": rejection,
+            }));
+        }
+        if self.place.json {
+            let [receipt, proof] = [&self.receipt, &self.proof].map(|file| file.as_deref().map(Path::to_string_lossy));
+            println!("{:#}", json!({ "transactions": views, "receipt": receipt, "proof": proof }));
+        }
+    }
+}
+
+/// What the nodes sign about the assets and signers of these transactions. `None` if that is required, and there are no nodes.
+async fn statements(
+    proofs: &[TransactionProof],
+    nodes: Option<&Client>,
+) -> anyhow::Result<Option<(Vec<SignedDescription>, Vec<SignedPolicyStatement>)>> {
+    let received: Vec<_> =
+        proofs.iter().filter_map(|proof| ReceivedTransaction::decode(&proof.transaction).ok()).collect();
+    let Some(nodes) = nodes else {
+        let has_policy = received
+            .iter()
+            .flat_map(ReceivedTransaction::authorizations)
+            .any(|it| matches!(*it, Authorization::Policy { .. }));
+        return Ok((!has_policy).then(Default::default));
+    };
+    let assets = received.iter().flat_map(|it| assets_of(&it.transaction().body)).collect();
+    Ok(Some((nodes.signed_descriptions(assets).await?, nodes.policy_statements(proofs).await?)))
+}
+
+fn save(kind: &str, file: &Path, content: &str) -> anyhow::Result<()> {
+    std::fs::write(file, content).with_context(|| format!("writing the {kind} to {}", file.display()))?;
+    eprintln!("{kind} written to {}", file.display());
+    Ok(())
+}

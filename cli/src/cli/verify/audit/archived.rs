@@ -1,0 +1,149 @@
+//! `seriatim verify ledger --archive`, and the file from which such an audit resumes.
+//!
+//! The file has a version line, the [`SavedAudit`], its BLAKE3 hash, and a checkpoint of the replay.
+
+use std::fs::File;
+use std::io::{BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ::backup::{ArchiveReader, Repository};
+use anyhow::{Context, ensure};
+use borsh::{BorshDeserialize, BorshSerialize};
+use checker::{Replay, copy};
+use clap::Args;
+use client::archive::{ArchiveAudit, ArchivedRestore, AuditProgress, LogArchive};
+use client::{AuditFault, AuditOptions, AuditReport};
+use ledger::batch::BatchRecord;
+use ledger::identifier::{canonical_bytes, tagged_hash};
+use ledger::{ClusterId, Party};
+
+use crate::cli::evidence::read_replay;
+
+const MAGIC: [u8; 17] = *b"seriatim audit 1\n";
+/// The shortest time between two saves. A slow save lengthens it, so that saving takes at most a tenth of the time.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+pub(super) struct ArchiveArguments {
+    /// Read pruned batches and attestations from this backup repository, so that the audit needs no checkpoint
+    #[arg(long, value_name = "REPOSITORY")]
+    archive: Option<String>,
+    /// File with the key of an encrypted repository
+    #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Save the audit's progress to this file as it runs, and resume from the file if it exists
+    #[arg(long, value_name = "FILE", requires = "archive", conflicts_with_all = ["save_evidence", "from"])]
+    progress_file: Option<PathBuf>,
+}
+
+/// The findings of earlier runs, and the trust that they rest on.
+#[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct SavedAudit {
+    /// The batch of the checkpoint with which the first run began; 0 without one.
+    pub(super) start_batch: u64,
+    provers: Vec<Party>,
+    required: usize,
+    pub(super) progress: AuditProgress,
+}
+
+/// What an audit has taken from the archive.
+#[derive(Debug)]
+pub(super) struct ArchiveFindings {
+    pub(super) batches: u64,
+    /// The batch after which this run resumed.
+    pub(super) resumed_after: Option<u64>,
+    pub(super) restores: Vec<ArchivedRestore>,
+}
+
+impl SavedAudit {
+    pub(super) fn new(start_batch: u64, options: &AuditOptions) -> Self {
+        Self { start_batch, provers: options.provers.clone(), required: options.required, ..Self::default() }
+    }
+
+    /// Refuses findings that would not hold with these options.
+    pub(super) fn require_valid_for(&self, options: &AuditOptions) -> anyhow::Result<()> {
+        ensure!(
+            options.required <= self.required && self.provers.iter().all(|key| options.provers.contains(key)),
+            "the saved audit trusted other provers, or required fewer: use the same keys, or another --progress-file"
+        );
+        Ok(())
+    }
+
+    fn checksum(&self) -> [u8; 32] {
+        tagged_hash(b"seriatim audit..", &[&canonical_bytes(self)])
+    }
+}
+
+impl ArchiveArguments {
+    pub(super) async fn open(&self) -> anyhow::Result<Option<Arc<dyn LogArchive>>> {
+        let Some(location) = &self.archive else { return Ok(None) };
+        service::telemetry::init(service::settings::LogFormat::Text);
+        Ok(Some(Arc::new(ArchiveReader::new(Repository::open(location, self.key_file.as_deref()).await?))))
+    }
+
+    /// The saved audit and its replay, if the file exists.
+    pub(super) fn load(&self, cluster: ClusterId) -> anyhow::Result<Option<(SavedAudit, Replay)>> {
+        let Some(path) = self.progress_file.as_ref().filter(|path| path.exists()) else { return Ok(None) };
+        let read = || {
+            let (mut file, mut magic) = (BufReader::new(File::open(path)?), [0; MAGIC.len()]);
+            ensure!(file.read_exact(&mut magic).is_ok() && magic == MAGIC, "it is not a saved audit of this version");
+            let (saved, checksum) = <(SavedAudit, [u8; 32])>::deserialize_reader(&mut file)?;
+            ensure!(saved.checksum() == checksum, "it is corrupt");
+            Ok(Some((saved, read_replay(file, cluster)?)))
+        };
+        read().with_context(|| {
+            format!("the audit cannot resume from {}. To start again, name a new file", path.display())
+        })
+    }
+
+    /// Runs an audit to its end.
+    pub(super) async fn run(
+        &self,
+        mut audit: ArchiveAudit<'_>,
+        mut saved: SavedAudit,
+        mut seen: impl FnMut(&BatchRecord, u64) + Send,
+    ) -> anyhow::Result<(AuditReport, ArchiveFindings)> {
+        let resumed_after = Some(audit.replay.frontier().batch).filter(|batch| *batch > saved.start_batch);
+        let (last_batch, mut due) = (audit.last_batch, Instant::now());
+        while audit.advance(&mut |record| seen(record, last_batch)).await.map_err(with_advice)? {
+            let is_due = Instant::now() >= due || audit.replay.frontier().batch == last_batch;
+            // A finding may be cured, for example when a gap is closed, so the next run has to look again.
+            let acknowledged = super::summary::acknowledged(&audit.progress.changes);
+            let is_attested = saved.provers.is_empty() || audit.progress.unattested.without(&acknowledged).is_empty();
+            if let Some(path) =
+                self.progress_file.as_ref().filter(|_| is_due && is_attested && audit.progress.problems.is_empty())
+            {
+                let began = Instant::now();
+                saved.progress = audit.progress.clone();
+                save(path, &saved, &audit.replay)
+                    .with_context(|| format!("saving the progress to {}", path.display()))?;
+                due = Instant::now() + SAVE_INTERVAL.max(9 * began.elapsed());
+            }
+        }
+        let findings = ArchiveFindings {
+            batches: audit.progress.archived_batches,
+            resumed_after,
+            restores: audit.restores().to_vec(),
+        };
+        Ok((audit.finish().await?, findings))
+    }
+}
+
+fn save(path: &Path, saved: &SavedAudit, replay: &Replay) -> std::io::Result<()> {
+    seams::files::replace_by(path, 0o600, |file| {
+        file.write_all(&canonical_bytes(&(MAGIC, saved, saved.checksum())))?;
+        copy::write(replay, file)
+    })
+}
+
+fn with_advice(fault: AuditFault) -> anyhow::Error {
+    if matches!(fault, AuditFault::Problem(_)) {
+        return fault.into();
+    }
+    anyhow::Error::from(fault).context(
+        "either the ledger is incorrect, or the archive is not a true copy of it. Check that the repository belongs to this \
+         ledger, and see docs/runbooks/proof-alarms.md",
+    )
+}

@@ -1,0 +1,197 @@
+//! Tracks which batches are proved and archived, from protocol 12 on.
+//!
+//! Invariants:
+//! 1. A batch becomes proved when the number of keys required at that time have proved it, and then stays proved.
+//! 2. Every batch up to the attested batch is proved or acknowledged.
+//! 3. While pruning waits for the archive, no batch or attestation is pruned before the archive has confirmed it.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use ledger::Party;
+use ledger::coverage::{BatchSet, Coverage};
+use ledger::identifier::append_canonical_bytes;
+use ledger::protocol::Protocol;
+
+use super::{AppliedEntry, CoreRow, EntryResult, LedgerState};
+
+/// The limit of separate ranges that one key may prove, so that a stolen key cannot inflate the state.
+pub(super) const KEY_RANGES_MAX: usize = 256;
+/// The first bytes of a confirmation: the protocol version, no log time, and a tag of its own.
+const ENTRY_PREFIX: [u8; 10] = [Protocol::COVERAGE.number(), 0, 0, 0, 0, 0, 0, 0, 0, 6];
+
+/// The progress of the provers and the archive.
+#[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct CoverageRow {
+    /// The batches that each key proved before its first other verdict.
+    proved_by: BTreeMap<Party, BatchSet>,
+    pub(super) proved: BatchSet,
+    pub(super) archived_batch: u64,
+    /// Attestations with higher numbers are retained even if their batches are pruned.
+    pub(super) released_attestations: u64,
+}
+
+/// The settings of protocol 12. Unlike [`CoverageRow`], they follow from the batches alone.
+#[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct CoverageSettings {
+    pub(super) waits_for_archive: bool,
+    pub(super) acknowledged_gaps: BatchSet,
+}
+
+/// A log entry that says what the archive has stored. It makes no batch, and repeating it has no further effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ArchiveConfirmation {
+    /// The first of the consecutive batches that the archive has.
+    pub first_batch: u64,
+    /// The last of these batches.
+    pub last_batch: u64,
+    /// The number of the last attestation that the archive has.
+    pub last_attestation: u64,
+}
+
+impl ArchiveConfirmation {
+    /// The bytes of the log entry.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = ENTRY_PREFIX.to_vec();
+        append_canonical_bytes(&mut bytes, self);
+        bytes.into()
+    }
+
+    /// `None` if the entry is of another kind.
+    pub(super) fn decode(entry: &[u8]) -> Option<std::io::Result<Self>> {
+        entry.strip_prefix(&ENTRY_PREFIX).map(Self::try_from_slice)
+    }
+}
+
+impl CoverageRow {
+    pub(super) fn proved_by(&self, key: &Party) -> BatchSet {
+        self.proved_by.get(key).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn add_proof(&mut self, key: Party, batches: RangeInclusive<u64>) {
+        let first = if is_planted(Flaw::SkippedBatchesAttested) { 1 } else { *batches.start() };
+        self.proved_by.entry(key).or_default().insert(first..=*batches.end());
+    }
+}
+
+impl CoreRow {
+    /// Starts tracking when protocol 12 is activated. Each key has proved one range until then, so earlier gaps become visible
+    /// even if their batches are pruned.
+    pub(super) fn activate_coverage(&mut self) {
+        if self.coverage.is_some() || self.configuration.protocol < Protocol::COVERAGE {
+            return;
+        }
+        let proved_by =
+            self.evidence.iter().flat_map(|evidence| evidence.proved_ranges(&self.proofs.provers)).collect();
+        self.coverage =
+            Some(CoverageRow { proved_by, released_attestations: self.proofs.count, ..CoverageRow::default() });
+    }
+
+    /// Brings the derived values up to date after an attestation or a change of the settings.
+    pub(super) fn update_coverage(&mut self) {
+        let waits_for_archive = self.awaited_archive_batch().is_some();
+        let Some(coverage) = &mut self.coverage else { return };
+        let required = self.configuration.provers.required.into();
+        coverage.proved = coverage.proved.union(&BatchSet::quorum(coverage.proved_by.values(), required));
+        if !waits_for_archive {
+            coverage.released_attestations = self.proofs.count;
+        }
+    }
+
+    /// The first batch from this one on that is neither proved nor acknowledged.
+    pub(super) fn first_needed(&self, from: u64) -> u64 {
+        let acknowledged = &self.coverage_settings.acknowledged_gaps;
+        self.coverage.as_ref().map_or(from, |coverage| coverage.proved.union(acknowledged).first_missing(from))
+    }
+
+    /// The last proved batch before the first one that still needs proofs. `None` before protocol 12.
+    pub(super) fn covered_batch(&self) -> Option<u64> {
+        let proved = &self.coverage.as_ref()?.proved;
+        Some(proved.without(&(self.first_needed(1)..=u64::MAX).into()).last().unwrap_or(0))
+    }
+
+    /// The last batch that the archive has confirmed, if pruning waits for it.
+    pub(super) fn awaited_archive_batch(&self) -> Option<u64> {
+        let waits = self.coverage_settings.waits_for_archive && !is_planted(Flaw::UnarchivedPruned);
+        self.coverage.as_ref().filter(|_| waits).map(|coverage| coverage.archived_batch)
+    }
+
+    /// The number of the last attestation that may be pruned.
+    pub(super) fn released_attestations(&self) -> u64 {
+        self.coverage.as_ref().map_or(u64::MAX, |coverage| coverage.released_attestations)
+    }
+
+    fn first_unarchived_retained(&self) -> Option<u64> {
+        Some((self.awaited_archive_batch()? + 1).max(self.evidence_boundary().batch))
+    }
+
+    fn advances_archive(&self, confirmation: &ArchiveConfirmation) -> bool {
+        let ArchiveConfirmation { first_batch, last_batch, last_attestation } = *confirmation;
+        self.first_unarchived_retained().is_some_and(|next| (first_batch..=last_batch).contains(&next))
+            && last_batch <= self.commitments.head().batch
+            && last_attestation <= self.proofs.count
+    }
+}
+
+impl LedgerState {
+    /// Which batches are proved and archived.
+    #[must_use]
+    pub fn coverage(&self) -> Coverage {
+        let core = &self.read().core;
+        let CoverageRow { proved_by, proved, .. } = core.coverage.clone().unwrap_or_default();
+        let (is_tracked, earliest_evidence_batch) = (core.coverage.is_some(), core.evidence_boundary().batch);
+        let acknowledged = core.coverage_settings.acknowledged_gaps.without(&proved);
+        // a ledger without provers prunes unproved batches as a matter of course
+        let last_pruned = (is_tracked && core.expects_proofs()).then(|| earliest_evidence_batch - 1);
+        let passed = BatchSet::from(1..=proved.last().max(last_pruned).unwrap_or(0));
+        Coverage {
+            is_tracked,
+            gaps: passed.without(&proved).without(&acknowledged),
+            proved,
+            acknowledged,
+            proved_by,
+            earliest_evidence_batch,
+            incarnation: core.registry.as_ref().map(|it| it.incarnation.as_bytes().to_vec()).unwrap_or_default(),
+            incarnation_first_batch: core.registry.as_ref().map_or(0, |registry| registry.first_batch),
+            archived_batch: core.awaited_archive_batch(),
+        }
+    }
+
+    /// The number of unarchived batches that are retained beyond the retention period.
+    #[must_use]
+    pub fn batches_held_for_archive(&self) -> u64 {
+        let core = &self.read().core;
+        core.first_unarchived_retained().map_or(0, |first| core.history.beginning().batch.saturating_sub(first))
+    }
+
+    /// The oldest retained batch that is waiting for the archive.
+    #[must_use]
+    pub fn oldest_unarchived(&self) -> Option<u64> {
+        let core = &self.read().core;
+        core.first_unarchived_retained().filter(|batch| *batch <= core.commitments.head().batch)
+    }
+
+    /// Whether a confirmation would have an effect: pruning waits for the archive, and the confirmed batches leave no gap.
+    #[must_use]
+    pub fn advances_archive(&self, confirmation: &ArchiveConfirmation) -> bool {
+        self.read().core.advances_archive(confirmation)
+    }
+
+    pub(super) fn confirm_archive(&self, confirmation: &ArchiveConfirmation, position: &Bytes) -> AppliedEntry {
+        let mut memory = self.write();
+        memory.move_to(position);
+        let core = &mut memory.core;
+        if core.advances_archive(confirmation)
+            && let Some(coverage) = &mut core.coverage
+        {
+            coverage.archived_batch = confirmation.last_batch;
+            coverage.released_attestations = coverage.released_attestations.max(confirmation.last_attestation);
+            core.release_evidence();
+        }
+        AppliedEntry { bundle: None, result: EntryResult::Nothing, head: *core.commitments.head() }
+    }
+}

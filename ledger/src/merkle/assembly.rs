@@ -1,0 +1,102 @@
+//! Assembles proofs from the hashes of complete subtrees, which may come from different places, such as a node and an archive.
+//!
+//! This module is internal to the workspace, and is not covered by the compatibility promise.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+pub use super::shape::Subtree;
+use super::shape::{complete_subtrees, consistency_path, inclusion_path};
+use super::{MerkleFrontier, empty_root, node_hash};
+use crate::Hash;
+
+/// The roots of complete subtrees.
+pub type SubtreeHashes = BTreeMap<Subtree, Hash>;
+
+/// The tree nodes whose hashes make up a proof, each given by its leaves.
+#[derive(Debug, Clone)]
+pub struct ProofPlan(Vec<Range<u64>>);
+
+impl ProofPlan {
+    /// The inclusion proof of a leaf; `None` if the tree does not have it.
+    #[must_use]
+    pub fn inclusion(index: u64, size: u64) -> Option<Self> {
+        (index < size).then(|| Self(inclusion_path(index, size).into_iter().map(|it| it.leaves).collect()))
+    }
+
+    /// The consistency proof of two trees, followed by the old root and the new root; `None` if the old tree is larger.
+    #[must_use]
+    pub fn consistency(old_size: u64, new_size: u64) -> Option<Self> {
+        let path = (1..=new_size).contains(&old_size).then(|| consistency_path(old_size, new_size));
+        let nodes =
+            path.into_iter().flat_map(|it| it.seed.into_iter().chain(it.siblings.into_iter().map(|it| it.leaves)));
+        (old_size <= new_size).then(|| Self(nodes.chain([0..old_size, 0..new_size]).collect()))
+    }
+
+    /// The subtrees that [`Self::assemble`] needs.
+    #[must_use]
+    pub fn subtrees(&self) -> BTreeSet<Subtree> {
+        self.0.iter().cloned().flat_map(complete_subtrees).collect()
+    }
+
+    /// The proof's hashes; `None` if a subtree is missing.
+    #[must_use]
+    pub fn assemble(&self, hashes: &SubtreeHashes) -> Option<Vec<Hash>> {
+        let node = |leaves: &Range<u64>| {
+            let right_to_left = roots(leaves.clone(), hashes)?.into_iter().rev();
+            Some(right_to_left.reduce(|right, left| node_hash(&left, &right)).unwrap_or_else(empty_root))
+        };
+        self.0.iter().map(node).collect()
+    }
+}
+
+/// The subtrees that make up the frontier of a tree.
+pub fn peaks(size: u64) -> impl Iterator<Item = Subtree> {
+    complete_subtrees(0..size)
+}
+
+/// The frontier of a tree; `None` if one of its [`peaks`] is missing.
+#[must_use]
+pub fn frontier(size: u64, hashes: &SubtreeHashes) -> Option<MerkleFrontier> {
+    Some(MerkleFrontier::of_peaks(size, roots(0..size, hashes)?))
+}
+
+/// Appends leaves to a frontier. Reports its earlier peaks, and every subtree that a leaf completes.
+pub fn extend(frontier: &mut MerkleFrontier, leaves: impl Iterator<Item = Hash>, mut found: impl FnMut(Subtree, Hash)) {
+    peaks(frontier.size()).zip(frontier.peaks()).for_each(|(subtree, hash)| found(subtree, *hash));
+    for leaf in leaves {
+        let position = frontier.size();
+        frontier.append_observed(leaf, |height, hash| {
+            found(Subtree { height, index: position.wrapping_shr(height) }, hash)
+        });
+    }
+}
+
+fn roots(leaves: Range<u64>, hashes: &SubtreeHashes) -> Option<Vec<Hash>> {
+    complete_subtrees(leaves).map(|subtree| hashes.get(&subtree).copied()).collect()
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use crate::merkle::{leaf_hash, verify_consistency, verify_inclusion};
+
+    #[test]
+    fn assembled_proofs_verify() {
+        let leaf = |index: u64| leaf_hash(&index.to_le_bytes());
+        let (mut tree, mut hashes) = (MerkleFrontier::new(), SubtreeHashes::new());
+        for (last, size) in (0..40).zip(1..) {
+            extend(&mut tree, std::iter::once(leaf(last)), |subtree, hash| hashes.extend([(subtree, hash)]));
+            assert_eq!(frontier(size, &hashes).as_ref(), Some(&tree));
+            for index in 0..size {
+                let path = ProofPlan::inclusion(index, size).unwrap().assemble(&hashes).unwrap();
+                verify_inclusion(&leaf(index), index, size, &path, &tree.root()).unwrap();
+                let proof = ProofPlan::consistency(index, size).unwrap().assemble(&hashes).unwrap();
+                let (path, [old_root, new_root]) = proof.split_last_chunk().unwrap();
+                assert_eq!((*old_root, *new_root), (frontier(index, &hashes).unwrap().root(), tree.root()));
+                verify_consistency(index, old_root, size, new_root, path).unwrap();
+            }
+        }
+    }
+}

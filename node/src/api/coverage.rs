@@ -1,0 +1,142 @@
+//! The calls that keep the record complete: proof gaps, the archive's progress, and the settings that let pruning wait for both.
+
+use ledger::Hash;
+use ledger::coverage::{BatchSet, Coverage};
+use ledger::merkle::assembly::Subtree;
+use ledger::protocol::Protocol;
+use ledger::setting::{ACKNOWLEDGED_GAPS_MAX, Setting};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind, wire};
+use state::ArchiveConfirmation;
+use tokio::time::Instant;
+
+use super::admin::CHANGE_TIMEOUT;
+use super::{Api, Reader, faults};
+
+/// The limit of subtrees in one request. A proof needs at most three for each of the tree's 56 levels.
+const SUBTREES_MAX: usize = 256;
+
+impl Api {
+    /// Which batches are proved and archived.
+    ///
+    /// # Errors
+    /// If the requested freshness is not reached.
+    pub async fn coverage(&self, consistency: Consistency) -> Result<Coverage, Problem> {
+        self.await_freshness(consistency).await?;
+        Ok(self.replica()?.state().coverage())
+    }
+
+    /// The roots of complete subtrees of the Merkle log, or `None` for those that are pruned or not complete yet.
+    ///
+    /// # Errors
+    /// If there are too many, the reader may not read evidence, or the disk fails.
+    pub async fn subtrees(&self, reader: &Reader, subtrees: Vec<Subtree>) -> Result<Vec<Option<Hash>>, Problem> {
+        if subtrees.len() > SUBTREES_MAX {
+            return Err(Problem::bad_request("subtrees", format!("request at most {SUBTREES_MAX} at a time")));
+        }
+        self.await_freshness(Consistency::Linearizable).await?;
+        self.read(reader, move |state| state.subtrees(&subtrees)).await
+    }
+
+    /// Sets whether pruning may delete batches that the required provers have not attested. Safe to repeat.
+    ///
+    /// # Errors
+    /// If protocol 10 is not active, the change needs governors, or no leader confirms it.
+    pub async fn prune_unattested(&self, is_allowed: bool) -> Result<String, Problem> {
+        self.await_protocol(Protocol::PRUNING_WAITS, "pruning waits for provers").await?;
+        self.ensure(Setting::PruneUnattested(is_allowed).change()).await?;
+        let summary = match is_allowed {
+            true => {
+                "pruning no longer waits for provers: unattested and refuted batches older than the retention period are \
+                 deleted permanently. To wait again, run `seriatim admin prune-unattested deny`"
+            }
+            false => "pruning waits for the required provers",
+        };
+        Ok(summary.to_owned())
+    }
+
+    /// Sets whether pruning may delete batches that the archive has not stored. Safe to repeat.
+    ///
+    /// # Errors
+    /// If protocol 12 is not active, the change needs governors, or no leader confirms it.
+    pub async fn prune_unarchived(&self, is_allowed: bool) -> Result<String, Problem> {
+        self.await_protocol(Protocol::COVERAGE, "pruning can wait for the archive").await?;
+        self.ensure(Setting::PruneUnarchived(is_allowed).change()).await?;
+        let summary = match is_allowed {
+            true => {
+                "pruning does not wait for the archive: unarchived batches older than the retention period are deleted \
+                 permanently. To wait, run `seriatim admin prune-unarchived deny`"
+            }
+            false => "pruning waits for the archive, which is the repository of `seriatim backups run --keep-log`",
+        };
+        Ok(summary.to_owned())
+    }
+
+    /// Lets attestation and pruning continue past unproved batches. Safe to repeat.
+    ///
+    /// # Errors
+    /// If the batches are not a gap or are still in the history, the change needs governors, or no leader confirms it.
+    pub async fn acknowledge_gap(&self, first_batch: u64, last_batch: u64) -> Result<String, Problem> {
+        self.await_protocol(Protocol::COVERAGE, "gaps are tracked").await?;
+        let batches = BatchSet::from(first_batch..=last_batch);
+        if batches.is_empty() {
+            return Err(Problem::bad_request("last", "must not be before the first batch"));
+        }
+        self.check_acknowledgement(&batches)?;
+        self.ensure(Setting::AcknowledgeGap { first_batch, last_batch }.change()).await?;
+        Ok(format!("acknowledged as unproved: {batches}. Status and audits will always list this gap"))
+    }
+
+    /// Refuses a mistaken acknowledgement. Replicas cannot check this, because a batch must not depend on attestations.
+    pub(super) fn check_acknowledgement(&self, batches: &BatchSet) -> Result<(), Problem> {
+        let state = self.replica()?.state();
+        let (gaps, acknowledged) = (state.coverage().gaps, state.governance([]).settings.acknowledged_gaps);
+        let new = batches.without(&acknowledged);
+        let why = if !new.without(&gaps).is_empty() {
+            format!("the ledger's gaps consist of {gaps}. Name one of the ranges that `seriatim admin status` lists")
+        } else if new.last() >= Some(state.earliest_batch()) {
+            "the gap is still within the retention period, so a prover may yet close it. See docs/runbooks/proof-gaps.md"
+                .to_owned()
+        } else if acknowledged.union(&new).ranges().len() > ACKNOWLEDGED_GAPS_MAX {
+            format!("a ledger can acknowledge at most {ACKNOWLEDGED_GAPS_MAX} gaps. See docs/runbooks/proof-gaps.md")
+        } else {
+            return Ok(());
+        };
+        Err(Problem::new(ProblemKind::MembershipUnsafe, format!("cannot acknowledge {new}: {why}")))
+    }
+
+    /// Records what the archive has stored. Nothing is written to the log unless pruning waits for these batches.
+    ///
+    /// # Errors
+    /// If the archive belongs to another cluster, or no leader confirms the entry.
+    pub async fn confirm_archive(&self, request: &wire::ConfirmArchiveRequest) -> Result<(), Problem> {
+        self.await_freshness(Consistency::Linearizable).await?;
+        if request.incarnation != self.incarnation_bytes() {
+            return Err(Problem::bad_request("incarnation", "belongs to another cluster: correct --endpoint"));
+        }
+        let wire::ConfirmArchiveRequest { first_batch, last_batch, last_attestation, .. } = *request;
+        let (replica, confirmation) =
+            (self.replica()?, ArchiveConfirmation { first_batch, last_batch, last_attestation });
+        if !replica.state().advances_archive(&confirmation) {
+            return Ok(());
+        }
+        replica
+            .confirm_archive(confirmation, Instant::now() + CHANGE_TIMEOUT)
+            .await
+            .map_err(|it| faults::configure(&it))
+    }
+
+    async fn await_protocol(&self, needed: Protocol, feature: &str) -> Result<(), Problem> {
+        self.await_formation().await?;
+        self.refuse_clock_leap()?;
+        self.await_freshness(Consistency::Linearizable).await?;
+        let active = self.replica()?.state().protocol();
+        if active >= needed {
+            return Ok(());
+        }
+        let why = format!(
+            "{feature} only from protocol {needed} on, but this ledger uses {active}: run `seriatim admin raise-protocol`"
+        );
+        Err(Problem::new(ProblemKind::MembershipUnsafe, why))
+    }
+}

@@ -1,0 +1,238 @@
+//! Finds a way to a batch whose history the nodes have pruned: through another prover's checkpoint, or through the archive.
+//!
+//! A prover uses this after it has lost its disk, after it has fallen behind pruning, and to close a gap in the ledger's proofs.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use checker::Frontier;
+use client::archive::LogArchive;
+use client::{Client, Consistency};
+use flaws::{Flaw, is_planted};
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use ledger::batch::BatchRecord;
+use ledger::coverage::{BatchSet, Coverage};
+use ledger::merkle::verify_consistency;
+use proto::{Problem, ProblemKind};
+use tokio::time::Instant;
+
+use super::{LedgerFollower, SessionEnd};
+use crate::attester::continuity::{self, Continuity};
+
+/// The first and the longest pause between attempts to reach a gap. An attempt may download a checkpoint.
+const GAP_RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
+
+/// What a prover has found out about reaching pruned batches.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    /// The ledger's coverage when the session began.
+    pub(super) coverage: Coverage,
+    /// If several provers have to agree, they should not share their state, so the archive comes before a checkpoint.
+    pub(super) prefers_archive: bool,
+    /// The chain continues no earlier than after this batch.
+    pub(super) skip_to: Option<u64>,
+    /// The batches whose checkpoints could not be loaded when the last session began.
+    pub(super) unusable: BatchSet,
+    /// Whether pruned batches are to be read from the archive.
+    uses_archive: bool,
+    /// Whether the last session read from the archive.
+    pub(super) has_read_archive: bool,
+    /// Why the sources failed in the last attempt.
+    failures: Vec<String>,
+    /// When to try unreachable gaps again, and the pause before that.
+    gap_retry: Option<(Instant, Duration)>,
+}
+
+impl LedgerFollower {
+    /// Prepares the next session after a needed batch was found pruned. Fails with the reason if there is no way to continue.
+    pub(super) async fn recover(&mut self, pruned: &Problem) -> Result<(), SessionEnd> {
+        if is_planted(Flaw::LateAttestationIgnored) {
+            return Err(SessionEnd::Stuck(pruned.to_string()));
+        }
+        // An attestation from before a restart can commit late. One of the prover's own later checkpoints then suffices.
+        let status = self.all.proof_status(Consistency::Linearizable).await?;
+        let own = status.prover(&self.options.key.party()).map_or(0, |own| own.last_batch);
+        self.recovery.coverage = self.all.coverage(Consistency::Linearizable).await?;
+        let coverage = &mut self.recovery.coverage;
+        coverage.earliest_evidence_batch = coverage.earliest_evidence_batch.max(pruned.earliest_batch.unwrap_or(0));
+        let (earliest, may_skip) = (coverage.earliest_evidence_batch, coverage.is_tracked || own == 0);
+        let before_needed = coverage.first_needed(own + 1) - 1;
+        let before_retained = coverage.first_needed(earliest.max(own + 1)) - 1;
+        // Skipping unproved batches is the last resort, because it leaves a gap.
+        let limits = if may_skip { vec![before_needed, before_retained, u64::MAX] } else { vec![own] };
+        for limit in BTreeSet::from_iter(limits) {
+            if let Some(start) = self.reach(limit).await? {
+                self.recovery.skip_to = Some(start.max(limit.min(earliest.saturating_sub(1)))).filter(|_| may_skip);
+                self.must_reload = true;
+                return Ok(());
+            }
+        }
+        let failures: String = self.recovery.failures.iter().map(|failure| format!(". {failure}")).collect();
+        Err(SessionEnd::Blocked(format!(
+            "{pruned}. A prover that starts after history was pruned needs a prover checkpoint or the archive. Restart it \
+             with --peers or --archive, or download a checkpoint from another prover of this ledger (GET /v1/replay-copy \
+             at its HTTP address) and pass --replay-copy FILE{failures}"
+        )))
+    }
+
+    /// Finds a checkpoint at or before this batch from which a replay can continue, and returns its batch.
+    pub(super) async fn reach(&mut self, batch: u64) -> Result<Option<u64>, SessionEnd> {
+        let earliest = self.recovery.coverage.earliest_evidence_batch.max(self.verdicts.earliest_batch);
+        let mut own = self.checkpoint_up_to(batch)?;
+        while own > 0 && self.recovery.unusable.contains(own) {
+            own = self.checkpoint_up_to(own - 1)?;
+        }
+        if own + 1 >= earliest {
+            return Ok(Some(own));
+        }
+        self.recovery.failures.clear();
+        let is_archived = self.is_archived(own + 1..=batch.saturating_add(1).min(earliest - 1)).await;
+        self.recovery.uses_archive = is_archived;
+        if is_archived && self.recovery.prefers_archive {
+            return Ok(Some(own));
+        }
+        Ok(self.fetch_checkpoint(earliest - 1..=batch).await.or(is_archived.then_some(own)))
+    }
+
+    async fn is_archived(&mut self, batches: RangeInclusive<u64>) -> bool {
+        let Some(archive) = &self.dependencies.archive else { return false };
+        let failure = match archive.contents().await {
+            Ok(contents) => {
+                match BatchSet::from(batches).without(&contents.in_history_of(&self.recovery.coverage).batches) {
+                    missing if missing.is_empty() => return true,
+                    missing => format!("The archive does not have {missing}"),
+                }
+            }
+            Err(problem) => format!("The archive cannot be read: {}", problem.message),
+        };
+        self.recovery.failures.push(failure);
+        false
+    }
+
+    /// Imports a checkpoint of one of these batches, from `--replay-copy` or from another prover.
+    async fn fetch_checkpoint(&mut self, batches: RangeInclusive<u64>) -> Option<u64> {
+        if batches.is_empty() {
+            return None;
+        }
+        if let Some(file) = self.options.copy.clone() {
+            match self.import(file, batches.clone()).await {
+                Ok(batch) => return Some(batch),
+                Err(fault) => self.recovery.failures.push(format!("--replay-copy cannot be used: {fault}")),
+            }
+        }
+        let file = self.files.download_path();
+        for peer in self.dependencies.peers.clone() {
+            let imported = match peer.download(batches.end().saturating_add(1), &file).await {
+                Ok(()) => self.import(file.clone(), batches.clone()).await,
+                Err(fault) => Err(fault),
+            };
+            // the next download replaces a file that is left behind
+            drop(std::fs::remove_file(&file));
+            match imported {
+                Ok(batch) => {
+                    tracing::warn!(peer = peer.name(), batch, "continuing from another prover's checkpoint");
+                    return Some(batch);
+                }
+                Err(fault) => self.recovery.failures.push(format!("Prover {} cannot help: {fault}", peer.name())),
+            }
+        }
+        None
+    }
+
+    async fn import(&mut self, file: PathBuf, batches: RangeInclusive<u64>) -> std::io::Result<u64> {
+        let files = self.files.clone();
+        let import = move || files.import_within(&file, batches);
+        let frontier =
+            if self.dependencies.judged_at_once { import()? } else { tokio::task::spawn_blocking(import).await?? };
+        if continuity::check(&self.nodes, &frontier).await == Continuity::Denied {
+            std::fs::remove_file(self.files.copy_path(frontier.batch))?;
+            return Err(std::io::Error::other("its checkpoint belongs to another history"));
+        }
+
+        self.must_reload = true;
+        Ok(frontier.batch)
+    }
+
+    /// The gaps behind this key's chain that it should try to prove now.
+    pub(super) fn closable_gaps(&self, coverage: &Coverage) -> BatchSet {
+        let own = coverage.proved_by.get(&self.options.key.party()).and_then(BatchSet::last);
+        if self.shared.batch_before_gap().is_some()
+            || self.recovery.gap_retry.is_some_and(|(due, _)| Instant::now() < due)
+        {
+            return BatchSet::default();
+        }
+        // a predecessor's batches are left to other provers, so that one prover does not count twice
+        let keys = self.options.succeeds.into_iter().chain([self.options.key.party()]);
+        let behind = coverage.gaps.intersection(&(1..=own.unwrap_or(0)).into());
+        keys.filter_map(|key| coverage.proved_by.get(&key)).fold(behind, |gaps, proved| gaps.without(proved))
+    }
+
+    /// The first gap that this prover can reach.
+    pub(super) async fn next_backfill(&mut self) -> Result<Option<RangeInclusive<u64>>, SessionEnd> {
+        let gaps = self.closable_gaps(&self.recovery.coverage);
+        for gap in gaps.ranges() {
+            if self.reach(gap.start() - 1).await?.is_some() {
+                tracing::warn!(first = gap.start(), last = gap.end(), "returning to prove batches that were skipped");
+                return Ok(Some(gap));
+            }
+        }
+        if !gaps.is_empty() {
+            let failures = self.recovery.failures.join(". ");
+            tracing::warn!(%gaps, failures, "this prover cannot reach the ledger's gaps. See docs/runbooks/proof-gaps.md");
+            self.postpone_backfill();
+        }
+        Ok(None)
+    }
+
+    /// Lets the prover attest new batches for a while, so that a gap that it cannot close does not stop it.
+    pub(super) fn postpone_backfill(&mut self) {
+        let pause = self.recovery.gap_retry.map_or(GAP_RETRY.0, |(_, pause)| GAP_RETRY.1.min(2 * pause));
+        self.recovery.gap_retry = Some((Instant::now() + pause, pause));
+    }
+
+    /// The archived batches from this one on, if the prover has chosen the archive and it has this batch.
+    pub(super) async fn archived_evidence(&mut self, first: u64) -> Result<Option<ArchivedEvidence>, SessionEnd> {
+        let Some(archive) = self.dependencies.archive.clone().filter(|_| self.recovery.uses_archive) else {
+            return Ok(None);
+        };
+        // after a failure, the choice is made again
+        (self.recovery.uses_archive, self.recovery.has_read_archive) = (false, true);
+        let contents = archive.contents().await.map_err(|problem| archive_failed(&problem.message))?;
+        let end = contents.in_history_of(&self.recovery.coverage).batches.first_missing(first);
+        Ok((first < end).then(|| (records(archive, first), end - 1)))
+    }
+}
+
+/// A stream of archived batches, and the last batch that may be read from it.
+type ArchivedEvidence = (BoxStream<'static, Result<BatchRecord, Problem>>, u64);
+
+fn records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'static, Result<BatchRecord, Problem>> {
+    let segments = stream::try_unfold((archive, first), |(archive, first)| async move {
+        let batches = archive.batches(first).await?;
+        let next = batches.last().map(|record| record.head.batch + 1);
+        Ok::<_, Problem>(next.map(|next| (stream::iter(batches).map(Ok), (archive, next))))
+    });
+    segments.try_flatten().boxed()
+}
+
+pub(super) fn archive_failed(why: &str) -> SessionEnd {
+    SessionEnd::Blocked(format!("the archive cannot be used: {why}. See docs/runbooks/archive.md"))
+}
+
+/// Checks that the ledger's log extends this frontier. Nodes cannot compare an attestation with a batch that they have pruned.
+pub(super) async fn require_ancestor(client: &Client, frontier: &Frontier) -> Result<(), Problem> {
+    let head = client.position(Consistency::Linearizable).await?;
+    let proof = client.consistency(frontier.next, head.size).await?;
+    verify_consistency(frontier.next.get(), &frontier.log_root, head.size.get(), &head.log_root, &proof.hashes).map_err(
+        |fault| {
+            let why = format!(
+                "batch {} of the archive is not part of this ledger ({fault}): check --archive",
+                frontier.batch
+            );
+            Problem::new(ProblemKind::DoubtfulAnswer, why)
+        },
+    )
+}
