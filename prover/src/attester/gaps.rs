@@ -1,6 +1,6 @@
 //! Finds the batches that a prover reported as REFUTED or INCONCLUSIVE, and that a new key therefore has to prove.
 //!
-//! A key's attestations only move forward, so a key that starts after such a gap can never close it. The proof status omits
+//! Before protocol 12, a key that starts after such a gap can never close it. The proof status omits
 //! removed keys, so the gaps are read from the retained attestations.
 
 use std::collections::BTreeMap;

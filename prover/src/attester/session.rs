@@ -61,6 +61,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 enum SessionEnd {
     /// A new session has to start, and ask the ledger where to continue.
     Retry(String),
+    /// The session has reached this batch, at which a gap or the archive ends.
+    Completed(u64),
     /// A node has pruned a batch that the session needs.
     Pruned(Problem),
     /// The prover cannot reach its next batch, until another prover or the archive can help.
@@ -141,7 +143,6 @@ pub(crate) async fn follow(
         shared,
         first_start_batch,
         unconfirmed,
-
         must_reload: false,
         recovery: Recovery::default(),
     };
@@ -222,7 +223,10 @@ impl LedgerFollower {
                 Ok(session) => {
                     let (is_backfill, attestations) = (session.is_backfill, self.shared.metrics().attestations);
                     let end = self.run_session(session, &mut stopped).await;
-                    if is_backfill && self.shared.metrics().attestations == attestations {
+                    if matches!(end, SessionEnd::Completed(_)) || self.shared.metrics().attestations > attestations {
+                        blocked_pause = PAUSE;
+                        self.recovery.gap_retry.take_if(|_| is_backfill);
+                    } else if is_backfill {
                         self.postpone_backfill();
                     }
                     end
@@ -239,6 +243,7 @@ impl LedgerFollower {
             match end {
                 SessionEnd::Stopped => return,
                 SessionEnd::Stuck(why) => break why,
+                SessionEnd::Completed(batch) => tracing::info!(batch, "reached the end of a gap or of the archive"),
                 SessionEnd::Retry(why) | SessionEnd::Pruned(Problem { message: why, .. }) => {
                     tracing::info!(why, "following the ledger was interrupted: retrying");
                 }
@@ -409,8 +414,8 @@ impl LedgerFollower {
         let mut gap_check_due = Instant::now() + GAP_CHECK_INTERVAL;
         loop {
             if session.received_batch >= session.last_batch {
-                let done = format!("reached batch {}, at which a gap or the archive ends", session.last_batch);
-                return self.finish(session).await.err().unwrap_or(SessionEnd::Retry(done));
+                let done = SessionEnd::Completed(session.last_batch);
+                return self.finish(session).await.err().unwrap_or(done);
             }
             let follows_ledger = session.last_batch == u64::MAX;
             let Session { evidence, replies, in_flight_bytes, next_read_at, run, submission, due, .. } = &mut session;

@@ -17,13 +17,15 @@ use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, Coverage};
 use ledger::merkle::verify_consistency;
 use proto::{Problem, ProblemKind};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{LedgerFollower, SessionEnd};
 use crate::attester::continuity::{self, Continuity};
 
 /// The first and the longest pause between attempts to reach a gap. An attempt may download a checkpoint.
 const GAP_RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
+/// How long the archive may take to list its contents. Its own retries last many minutes, during which nothing is attested.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a prover has found out about reaching pruned batches.
 #[derive(Debug, Default)]
@@ -32,6 +34,8 @@ pub(super) struct Recovery {
     pub(super) coverage: Coverage,
     /// If several provers have to agree, they should not share their state, so the archive comes before a checkpoint.
     pub(super) prefers_archive: bool,
+    /// The batch after which the chain continues if it skips nothing. For a successor, its predecessor determines this.
+    pub(super) chain_end: u64,
     /// The chain continues no earlier than after this batch.
     pub(super) skip_to: Option<u64>,
     /// The batches whose checkpoints could not be loaded when the last session began.
@@ -43,7 +47,7 @@ pub(super) struct Recovery {
     /// Why the sources failed in the last attempt.
     failures: Vec<String>,
     /// When to try unreachable gaps again, and the pause before that.
-    gap_retry: Option<(Instant, Duration)>,
+    pub(super) gap_retry: Option<(Instant, Duration)>,
 }
 
 impl LedgerFollower {
@@ -59,10 +63,12 @@ impl LedgerFollower {
         let coverage = &mut self.recovery.coverage;
         coverage.earliest_evidence_batch = coverage.earliest_evidence_batch.max(pruned.earliest_batch.unwrap_or(0));
         let (earliest, may_skip) = (coverage.earliest_evidence_batch, coverage.is_tracked || own == 0);
-        let before_needed = coverage.first_needed(own + 1) - 1;
-        let before_retained = coverage.first_needed(earliest.max(own + 1)) - 1;
-        // Skipping unproved batches is the last resort, because it leaves a gap.
-        let limits = if may_skip { vec![before_needed, before_retained, u64::MAX] } else { vec![own] };
+        let next = own.max(self.recovery.chain_end).max(status.attested_batch) + 1;
+        let before_needed = coverage.first_needed(next) - 1;
+        let before_retained = coverage.first_needed(earliest.max(next)) - 1;
+        let mut limits = if may_skip { vec![before_needed, before_retained] } else { vec![own] };
+        // Skipping retained batches that are unproved is the last resort. Before protocol 12, that gap would go unnoticed.
+        limits.extend(coverage.is_tracked.then_some(u64::MAX));
         for limit in BTreeSet::from_iter(limits) {
             if let Some(start) = self.reach(limit).await? {
                 self.recovery.skip_to = Some(start.max(limit.min(earliest.saturating_sub(1)))).filter(|_| may_skip);
@@ -89,24 +95,32 @@ impl LedgerFollower {
             return Ok(Some(own));
         }
         self.recovery.failures.clear();
-        let is_archived = self.is_archived(own + 1..=batch.saturating_add(1).min(earliest - 1)).await;
-        self.recovery.uses_archive = is_archived;
-        if is_archived && self.recovery.prefers_archive {
-            return Ok(Some(own));
+        let pruned = own + 1..=batch.saturating_add(1).min(earliest - 1);
+        for from_archive in [self.recovery.prefers_archive, !self.recovery.prefers_archive] {
+            self.recovery.uses_archive = from_archive && self.is_archived(pruned.clone()).await;
+            if self.recovery.uses_archive {
+                return Ok(Some(own));
+            }
+            if !from_archive && let Some(fetched) = self.fetch_checkpoint(earliest - 1..=batch).await {
+                return Ok(Some(fetched));
+            }
         }
-        Ok(self.fetch_checkpoint(earliest - 1..=batch).await.or(is_archived.then_some(own)))
+        Ok(None)
+    }
+
+    /// The batches of this ledger that the archive has.
+    async fn archived_batches(&self, archive: &dyn LogArchive) -> Result<BatchSet, String> {
+        let listed = timeout(LISTING_TIMEOUT, archive.contents()).await;
+        let listed = listed.map_err(|_elapsed| format!("its storage did not respond within {LISTING_TIMEOUT:?}"))?;
+        Ok(listed.map_err(|problem| problem.message)?.in_history_of(&self.recovery.coverage).batches)
     }
 
     async fn is_archived(&mut self, batches: RangeInclusive<u64>) -> bool {
         let Some(archive) = &self.dependencies.archive else { return false };
-        let failure = match archive.contents().await {
-            Ok(contents) => {
-                match BatchSet::from(batches).without(&contents.in_history_of(&self.recovery.coverage).batches) {
-                    missing if missing.is_empty() => return true,
-                    missing => format!("The archive does not have {missing}"),
-                }
-            }
-            Err(problem) => format!("The archive cannot be read: {}", problem.message),
+        let failure = match self.archived_batches(&**archive).await.map(|it| BatchSet::from(batches).without(&it)) {
+            Ok(missing) if missing.is_empty() => return true,
+            Ok(missing) => format!("The archive does not have {missing}"),
+            Err(why) => format!("The archive cannot be read: {why}"),
         };
         self.recovery.failures.push(failure);
         false
@@ -151,7 +165,6 @@ impl LedgerFollower {
             std::fs::remove_file(self.files.copy_path(frontier.batch))?;
             return Err(std::io::Error::other("its checkpoint belongs to another history"));
         }
-
         self.must_reload = true;
         Ok(frontier.batch)
     }
@@ -200,8 +213,7 @@ impl LedgerFollower {
         };
         // after a failure, the choice is made again
         (self.recovery.uses_archive, self.recovery.has_read_archive) = (false, true);
-        let contents = archive.contents().await.map_err(|problem| archive_failed(&problem.message))?;
-        let end = contents.in_history_of(&self.recovery.coverage).batches.first_missing(first);
+        let end = self.archived_batches(&*archive).await.map_err(|why| archive_failed(&why))?.first_missing(first);
         Ok((first < end).then(|| (records(archive, first), end - 1)))
     }
 }
@@ -211,7 +223,10 @@ type ArchivedEvidence = (BoxStream<'static, Result<BatchRecord, Problem>>, u64);
 
 fn records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'static, Result<BatchRecord, Problem>> {
     let segments = stream::try_unfold((archive, first), |(archive, first)| async move {
-        let batches = archive.batches(first).await?;
+        // The archive serves one read at a time. A session stops polling this stream while an attestation reads the archive too.
+        let reader = Arc::clone(&archive);
+        let read = seams::tasks::spawn(async move { reader.batches(first).await }).await;
+        let batches = read.map_err(|ended| Problem::new(ProblemKind::Internal, ended.to_string()))??;
         let next = batches.last().map(|record| record.head.batch + 1);
         Ok::<_, Problem>(next.map(|next| (stream::iter(batches).map(Ok), (archive, next))))
     });

@@ -3,6 +3,7 @@
 
 use checker::{Attestation, Frontier};
 use client::Consistency;
+use ledger::coverage::BatchSet;
 use ledger::{Hash, Party};
 use proto::convert::{ProofStatus, ProverStatus};
 
@@ -56,6 +57,7 @@ impl LedgerFollower {
             metrics.configured = true;
             metrics.attested_batch = own.last_batch;
         });
+        self.recovery.chain_end = chain.last_batch.unwrap_or(0);
         if let Some(gap) = self.next_backfill().await? {
             let before = Some(gap.start() - 1);
             return Ok(Chain { last_batch: before, rewind_to: before, backfill_until: Some(*gap.end()), ..Chain::NEW });
@@ -111,6 +113,8 @@ impl LedgerFollower {
             None => {}
         }
         let end = configured.map(|it| it.last_batch).or_else(|| Some(self.verdicts.of(predecessor)?.last_batch));
+        // the coverage outlasts pruned attestations
+        let end = end.max(self.recovery.coverage.proved_by.get(predecessor).and_then(BatchSet::last));
         let Some((gap, end)) = gaps.into_iter().min().zip(end) else {
             return match (configured, end) {
                 (Some(configured), _) => Ok(self.chain_after(configured).await),
@@ -144,7 +148,11 @@ impl LedgerFollower {
         gaps.sort_unstable();
         for gap in gaps.into_iter().take_while(|gap| *gap <= newest) {
             let before = gap.saturating_sub(1);
-            if self.reach(before).await?.is_some() {
+            if let Some(start) = self.reach(before).await? {
+                if start + 1 < self.verdicts.earliest_batch {
+                    // the archive's earlier batches are only replayed
+                    self.recovery.skip_to = Some(before);
+                }
                 tracing::warn!(batch = gap, "starting before a batch that an earlier key did not prove");
                 return Ok(Chain { rewind_to: Some(before), ..Chain::NEW });
             }
