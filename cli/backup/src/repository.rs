@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::seal::Seal;
 use crate::store::{CONTACT_TIMEOUT, Objects, READER_RETRY_TIMEOUT, with_retries};
-use crate::{RepositoryFault, store};
+use crate::{RepositoryFault, StorageSettings, store};
 
 pub(crate) const DESCRIPTION: &str = "repository.json";
 const FORMAT: &str = "seriatim-repository 1";
@@ -50,9 +50,23 @@ fn seal(key_file: Option<&Path>) -> Result<Seal, RepositoryFault> {
     Ok(secret.map_or(Seal::Checksum, Seal::Encryption))
 }
 
+async fn describe(objects: &dyn Objects, seal: &Seal) -> Result<(), RepositoryFault> {
+    let (encrypted, key_check) =
+        (matches!(seal, Seal::Encryption(_)), hex::encode(seal.close(DESCRIPTION, Vec::new())));
+    let description = RepositoryDescription { format: FORMAT.to_owned(), encrypted, key_check };
+    let description = Bytes::from(format!("{:#}\n", serde_json::json!(description)));
+    with_retries(CONTACT_TIMEOUT, || objects.store(DESCRIPTION, description.clone())).await
+}
+
 impl Repository {
     pub(crate) fn new(objects: Arc<dyn Objects>, seal: Seal) -> Self {
         Self { objects, seal, folder: None, retry_timeout: READER_RETRY_TIMEOUT, claim: None }
+    }
+
+    /// Limits how long each request is retried, for a reader that has other sources.
+    #[must_use]
+    pub fn with_retry_timeout(self, retry_timeout: Duration) -> Self {
+        Self { retry_timeout, ..self }
     }
 
     /// The directory of a local repository; `None` for object storage.
@@ -67,18 +81,30 @@ impl Repository {
         store::is_remote(location) || Path::new(location).join(DESCRIPTION).exists()
     }
 
-    /// Opens an existing repository.
+    /// Opens an existing repository with the storage settings in the environment.
     ///
     /// # Errors
     /// If there is none, its storage fails, or the key is wrong.
     pub async fn open(location: &str, key_file: Option<&Path>) -> Result<Self, RepositoryFault> {
+        Self::open_with(location, key_file, &StorageSettings::from_environment()).await
+    }
+
+    /// Opens an existing repository.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn open_with(
+        location: &str,
+        key_file: Option<&Path>,
+        settings: &StorageSettings,
+    ) -> Result<Self, RepositoryFault> {
         let missing = || RepositoryFault::NoRepository(location.to_owned());
         if !Self::may_be_at(location) {
             return Err(missing());
         }
         let seal = seal(key_file)?;
         let folder = (!store::is_remote(location)).then(|| location.into());
-        let repository = Self { folder, ..Self::new(Arc::new(store::at(location)?), seal) };
+        let repository = Self { folder, ..Self::new(Arc::new(store::at(location, settings)?), seal) };
         let found =
             with_retries(CONTACT_TIMEOUT, || repository.objects.fetch(DESCRIPTION)).await?.ok_or_else(missing)?;
         let found: RepositoryDescription = serde_json::from_slice(&found)
@@ -115,7 +141,7 @@ impl Repository {
                 std::fs::create_dir_all(location).and_then(|()| seams::files::sync_directory_of(Path::new(location)));
             created.map_err(|fault| RepositoryFault::Location(format!("{location}: {fault}")))?;
         }
-        let store = store::at(location)?;
+        let store = store::at(location, &StorageSettings::from_environment())?;
         // expiry deletes what it does not know, so the place must be the repository's alone
         let listing =
             with_retries(CONTACT_TIMEOUT, || async { Ok(store.list_with_delimiter(None).await?) }.boxed()).await?;
@@ -123,13 +149,29 @@ impl Repository {
         if let Some(found) = names.find(|name| name.as_ref() != "lost+found") {
             return Err(BackupFault::NotEmpty { directory: location.into(), found: found.to_string() }.into());
         }
-        let key_check = hex::encode(seal.close(DESCRIPTION, Vec::new()));
-        let description = RepositoryDescription { format: FORMAT.to_owned(), encrypted: key_file.is_some(), key_check };
-        let description = Bytes::from(format!("{:#}\n", serde_json::json!(description)));
-        with_retries(CONTACT_TIMEOUT, || store.store(DESCRIPTION, description.clone())).await?;
+        describe(&store, &seal).await?;
         tracing::warn!(location, "no repository found: created a new one");
         // another process may have made it at the same time, with another key
         Self::open(location, key_file).await
+    }
+
+    /// Opens or creates an unencrypted repository in the given storage, such as a simulated one.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    pub async fn in_store(store: Arc<dyn ObjectStore>) -> Result<Self, RepositoryFault> {
+        if with_retries(CONTACT_TIMEOUT, || store.fetch(DESCRIPTION)).await?.is_none() {
+            describe(&store, &Seal::Checksum).await?;
+        }
+        Ok(Self::new(Arc::new(store), Seal::Checksum))
+    }
+
+    /// Whether a key, or the lack of one, opens the repository whose [report](Self::inspect) has this `key_check`.
+    ///
+    /// # Errors
+    /// If the key file cannot be read.
+    pub fn key_opens(key_file: Option<&Path>, key_check: &[u8]) -> Result<bool, RepositoryFault> {
+        Ok(seal(key_file)?.open(DESCRIPTION, key_check.to_vec()).is_some())
     }
 
     pub(crate) async fn fetch(&self, name: &str) -> Result<Option<Vec<u8>>, RepositoryFault> {

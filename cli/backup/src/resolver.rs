@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use object_store::client::{DnsFuture, DnsResolver, HttpClient, HttpConnector, ReqwestConnector};
-use object_store::{ClientConfigKey, ClientOptions};
+use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use seams::{OsEntropy, next_u64};
 
-/// Adds the resolver to the client options, which come from the environment.
+/// Adds the resolver and private certificate authorities to the options of every client, including those that fetch credentials.
 #[derive(Debug)]
-pub(crate) struct SharedLookups;
+pub(crate) struct Connector {
+    pub(crate) authorities: Vec<Certificate>,
+}
 
-impl HttpConnector for SharedLookups {
+impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let is_random = options.get_config_value(&ClientConfigKey::RandomizeAddresses).is_none_or(|it| it != "false");
-        ReqwestConnector::default().connect(&options.clone().with_dns_resolver(Arc::new(Resolver { is_random })))
+        let options = self.authorities.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate);
+        ReqwestConnector::default().connect(&options.with_dns_resolver(Arc::new(Resolver { is_random })))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The storage that a location names, with retries. Credentials come from the variables that each provider's own tools read.
+//! The storage that a location names, with retries.
 //!
 //! Every request can be repeated: an object's name decides its content, and what is gone already counts as deleted.
 
@@ -9,17 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tokio::time::{Instant, sleep};
 
-use crate::RepositoryFault;
 use crate::guards::Guard;
-use crate::resolver::SharedLookups;
+use crate::settings::Bucket;
+use crate::{RepositoryFault, StorageSettings};
 
 /// How long a request is retried before the storage has ever answered: its address may be mistyped.
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -123,39 +119,11 @@ pub(crate) fn is_remote(location: &str) -> bool {
 }
 
 /// The storage at a location. A folder has to exist.
-pub(crate) fn at(location: &str) -> Result<Arc<dyn ObjectStore>, RepositoryFault> {
-    if !is_remote(location) {
-        return Ok(Arc::new(LocalFileSystem::new_with_prefix(location)?.with_fsync(true)));
-    }
-    let (scheme, rest) = location.split_once("://").unwrap_or_default();
-    let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-    // These are the quick retries within one attempt. They end before a request can time out, which is left to `with_retries`.
-    let retry = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(20), ..RetryConfig::default() };
-    let store: Box<dyn ObjectStore> = match (scheme.to_ascii_lowercase().as_str(), bucket.is_empty()) {
-        ("s3", false) => Box::new(
-            AmazonS3Builder::from_env()
-                .with_bucket_name(bucket)
-                .with_http_connector(SharedLookups)
-                .with_retry(retry)
-                .build()?,
-        ),
-        ("gs", false) => Box::new(
-            GoogleCloudStorageBuilder::from_env()
-                .with_bucket_name(bucket)
-                .with_http_connector(SharedLookups)
-                .with_retry(retry)
-                .build()?,
-        ),
-        ("az", false) => Box::new(
-            MicrosoftAzureBuilder::from_env()
-                .with_container_name(bucket)
-                .with_http_connector(SharedLookups)
-                .with_retry(retry)
-                .build()?,
-        ),
-        _ => return Err(RepositoryFault::Location(format!("{location} is not a supported location"))),
-    };
-    Ok(Arc::new(PrefixStore::new(store, path)))
+pub(crate) fn at(location: &str, settings: &StorageSettings) -> Result<Arc<dyn ObjectStore>, RepositoryFault> {
+    Ok(match Bucket::at(location)? {
+        Some(bucket) => Arc::new(bucket.client(settings)?),
+        None => Arc::new(LocalFileSystem::new_with_prefix(location)?.with_fsync(true)),
+    })
 }
 
 #[cfg(test)]
@@ -164,7 +132,8 @@ mod tests {
 
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use object_store::ClientOptions;
+    use object_store::aws::AmazonS3Builder;
+    use object_store::{ClientOptions, RetryConfig};
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
 
@@ -214,7 +183,7 @@ mod tests {
     #[tokio::test]
     async fn an_unwritable_folder_fails_at_once_and_deleting_a_missing_object_succeeds() {
         let folder = tempfile::tempdir().unwrap();
-        let store = at(folder.path().to_str().unwrap()).unwrap();
+        let store = at(folder.path().to_str().unwrap(), &StorageSettings::default()).unwrap();
         store.store("file", Bytes::new()).await.unwrap();
         let refused = store.store("file/object", Bytes::new()).await;
         assert!(matches!(refused, Err(RepositoryFault::StoreFailed(_))), "{refused:?}");

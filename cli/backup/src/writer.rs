@@ -113,7 +113,8 @@ impl WriterClaim {
 fn remove_unfinished_uploads(folder: &Path) {
     // made by the writer, so that it can list the pins of any user
     drop(fs::create_dir(folder.join(READERS)));
-    for part in ["", SNAPSHOTS, EXPIRED, CHUNKS, LOG, CLUSTERS, READERS, WRITERS] {
+    let of_archive = ["heads", "restores", "retention", "searched", "index/1/runs", "index/1/keys", "index/1/trees"];
+    for part in ["", SNAPSHOTS, EXPIRED, CHUNKS, LOG, CLUSTERS, READERS, WRITERS].into_iter().chain(of_archive) {
         for entry in fs::read_dir(folder.join(part)).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let Some((object, number)) = name.to_str().and_then(|name| name.split_once('#')) else { continue };

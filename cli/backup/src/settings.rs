@@ -1,0 +1,111 @@
+//! The variables that configure object storage. Every command reads them here, from its environment or from a file.
+//!
+//! Values are secrets: no error and no `Debug` output contains one, other than the path of a file.
+
+mod env_file;
+mod providers;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use service::settings::{unpadded, unquoted};
+
+use crate::RepositoryFault;
+pub(crate) use providers::Bucket;
+
+/// Why storage settings cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct StorageSettingsFault(String);
+
+impl From<StorageSettingsFault> for RepositoryFault {
+    fn from(fault: StorageSettingsFault) -> Self {
+        Self::StoreFailed(fault.0)
+    }
+}
+
+/// The address of object storage and its credentials, under the names that each provider's own tools use.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct StorageSettings(BTreeMap<String, String>);
+
+impl StorageSettings {
+    /// The storage variables of this process.
+    #[must_use]
+    pub fn from_environment() -> Self {
+        let variables =
+            std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        Self::from_variables(variables.filter(|(name, _)| providers::is_read(unpadded(name))))
+    }
+
+    /// An empty value counts as unset. Variables that no provider reads, such as `HTTPS_PROXY`, are kept unchanged.
+    #[must_use]
+    pub fn from_variables<N: AsRef<str>, V: AsRef<str>>(variables: impl IntoIterator<Item = (N, V)>) -> Self {
+        let tidied = variables.into_iter().map(|(name, value)| {
+            let (name, value) = (unpadded(name.as_ref()), value.as_ref());
+            (name.to_owned(), if providers::is_read(name) { unquoted(value) } else { value }.to_owned())
+        });
+        Self(tidied.filter(|(_, value)| !value.is_empty()).collect())
+    }
+
+    /// Reads `NAME=VALUE` lines. Shells, Compose and systemd all read each resulting value literally between single quotes.
+    ///
+    /// # Errors
+    /// If a line is malformed or ambiguous.
+    pub fn parse(text: &str) -> Result<Self, StorageSettingsFault> {
+        env_file::parse(text).map(Self::from_variables).map_err(StorageSettingsFault)
+    }
+
+    /// Reads a file or a pipe with [`Self::parse`].
+    ///
+    /// # Errors
+    /// If the file is unreadable, too large or malformed. The error names the file.
+    pub fn read_file(path: &Path) -> Result<Self, StorageSettingsFault> {
+        let variables = env_file::read(path).and_then(|text| env_file::parse(&text));
+        variables.map(Self::from_variables).map_err(|why| StorageSettingsFault(format!("{}: {why}", path.display())))
+    }
+
+    /// The variables by name.
+    #[must_use]
+    pub const fn variables(&self) -> &BTreeMap<String, String> {
+        &self.0
+    }
+
+    /// The URL of the server that holds `location`, unless it is the provider's default.
+    #[must_use]
+    pub fn endpoint(&self, location: &str) -> Option<&str> {
+        Some(Bucket::at(location).ok()??.endpoint(self)?.1)
+    }
+
+    /// Whether `location` is in object storage for which these settings hold no credentials.
+    #[must_use]
+    pub fn needs_host_identity(&self, location: &str) -> bool {
+        Bucket::at(location).ok().flatten().is_some_and(|bucket| !bucket.has_credentials(self))
+    }
+
+    /// Validates the settings for a location without using the network. A file that they name is checked only if it exists
+    /// here, because the settings may be meant for another host.
+    ///
+    /// # Errors
+    /// If the backup process would refuse the location or the settings.
+    pub fn check(&self, location: &str) -> Result<(), StorageSettingsFault> {
+        let bucket = Bucket::at(location).map_err(|fault| StorageSettingsFault(fault.to_string()))?;
+        bucket.map_or(Ok(()), |bucket| bucket.check(self))
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// The first of `names` that is set, and its value.
+    fn first_of(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
+        names.iter().find_map(|name| Some((*name, self.get(name)?)))
+    }
+}
+
+impl std::fmt::Debug for StorageSettings {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_tuple("StorageSettings").field(&self.0.keys()).finish()
+    }
+}

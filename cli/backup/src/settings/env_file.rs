@@ -1,0 +1,99 @@
+//! Files of `NAME=VALUE` lines. Quotes and comments are read as a shell reads them, but nothing is expanded.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use service::settings::unpadded;
+
+/// Several times the size of a service account's key.
+const FILE_BYTES_MAX: u64 = 64 * 1024;
+
+pub(super) fn read(path: &Path) -> Result<String, String> {
+    let (mut file, mut bytes) =
+        (File::open(path).map_err(|fault| fault.to_string())?.take(FILE_BYTES_MAX + 1), Vec::new());
+    file.read_to_end(&mut bytes).map_err(|fault| fault.to_string())?;
+    if file.limit() == 0 {
+        return Err("the file is larger than 64 KiB: specify a file of NAME=VALUE lines".to_owned());
+    }
+    // A pipe can be read only once. A regular file may have been saved as UTF-16.
+    let text = if path.is_file() { seams::files::read_text(path) } else { std::io::read_to_string(bytes.as_slice()) };
+    text.map_err(|fault| fault.to_string())
+}
+
+pub(super) fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let mut variables = BTreeMap::new();
+    for (number, line) in (1..).zip(text.lines().flat_map(|line| line.split('\r')).map(unpadded)) {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let (name, value) = assignment(line).map_err(|why| format!("line {number} {why}"))?;
+        if variables.insert(name.to_owned(), value).is_some_and(|earlier| !earlier.is_empty()) {
+            return Err(format!("line {number} sets {name} a second time: remove one of the lines"));
+        }
+    }
+    Ok(variables)
+}
+
+fn assignment(line: &str) -> Result<(&str, String), &'static str> {
+    let line = line.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t'])).unwrap_or(line);
+    let (name, written) = line
+        .split_once('=')
+        .filter(|(name, _)| is_name(name.trim()))
+        .ok_or("is not a variable: write it as NAME=VALUE, such as AWS_REGION=eu-west-1")?;
+    let value = value(written)?;
+    if value.contains('\'') || value.ends_with('\\') || value.contains(|it: char| it.is_control() && it != '\t') {
+        return Err(
+            "has a value with a single quote, a control character or a final backslash, which not every platform \
+                    can pass on: use another value",
+        );
+    }
+    Ok((name.trim(), value))
+}
+
+fn is_name(text: &str) -> bool {
+    text.starts_with(|it: char| it.is_ascii_uppercase())
+        && text.chars().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_')
+}
+
+fn value(written: &str) -> Result<String, &'static str> {
+    let mut rest = written.trim_start().chars();
+    let Some(quote @ ('"' | '\'')) = rest.next() else {
+        let value = without_comment(written).trim();
+        value.split('$').skip(1).try_for_each(refuse_expansion)?;
+        return Ok(value.to_owned());
+    };
+    let mut value = String::new();
+    loop {
+        match rest.next().ok_or("has no closing quote: write the whole value on one line")? {
+            closing if closing == quote => break,
+            '\\' if quote == '"' && rest.as_str().starts_with(['"', '\\', '$', '`']) => value.extend(rest.next()),
+            '$' if quote == '"' => {
+                refuse_expansion(rest.as_str())?;
+                value.push('$');
+            }
+            literal => value.push(literal),
+        }
+    }
+    if !without_comment(rest.as_str()).trim().is_empty() {
+        return Err("continues after its closing quote: put the whole value between single quotes");
+    }
+    Ok(value)
+}
+
+fn without_comment(text: &str) -> &str {
+    let mut before_marks = text.match_indices('#').map(|(position, _)| &text[..position]);
+    before_marks.find(|before| before.ends_with([' ', '\t'])).unwrap_or(text)
+}
+
+/// Refuses `${…}`, `$(…)` and `$NAME`. Any other dollar sign is taken to be part of a password.
+fn refuse_expansion(after_dollar: &str) -> Result<(), &'static str> {
+    let word = after_dollar.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').next().unwrap_or_default();
+    if after_dollar.starts_with(['{', '(']) || is_name(word) {
+        return Err(
+            "refers to a variable or a command, which is not expanded: write the value itself, between single quotes",
+        );
+    }
+    Ok(())
+}
