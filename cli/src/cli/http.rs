@@ -1,12 +1,14 @@
 //! Sends an HTTP request to a process of the cluster, over TLS if there is a CA.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use client::TlsIdentity;
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::{Request, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use tls::Role;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The largest response, in bytes. Expected are some tens of KiB.
@@ -21,6 +23,8 @@ pub(super) enum ServerTrust<'a> {
     OfCluster(&'a TlsIdentity),
     /// A server of the cluster whose certificate has the host name that is called.
     ByName(&'a TlsIdentity),
+    /// A prover of the cluster, whatever host names its certificate has.
+    Prover(&'a TlsIdentity),
 }
 
 /// Requests `path` from an `address` (`host:port`). Returns the status and the body.
@@ -37,6 +41,22 @@ pub(super) async fn send(
     address: &str,
     request: Request<Full<Bytes>>,
 ) -> anyhow::Result<(StatusCode, Bytes)> {
+    let response = open(trust, address, request).await?;
+    Ok((response.status(), read_body(response.into_body()).await?))
+}
+
+/// Reads a short response into memory.
+pub(super) async fn read_body(body: Incoming) -> anyhow::Result<Bytes> {
+    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    Ok(body.map_err(|fault| anyhow::anyhow!("the response was truncated: {fault}"))?.to_bytes())
+}
+
+/// Like [`send`], but returns the body as a stream.
+pub(super) async fn open(
+    trust: ServerTrust<'_>,
+    address: &str,
+    request: Request<Full<Bytes>>,
+) -> anyhow::Result<Response<Incoming>> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.with_context(|| format!("{address} is not an address (host:port)"))?;
     let (identity, by_name) = match trust {
@@ -45,31 +65,26 @@ pub(super) async fn send(
             return ask(connected.with_context(|| format!("no HTTP server responds at {address}"))?, address, request)
                 .await;
         }
-        ServerTrust::OfCluster(identity) => (identity, false),
+        ServerTrust::OfCluster(identity) | ServerTrust::Prover(identity) => (identity, false),
         ServerTrust::ByName(identity) => (identity, true),
     };
     let connected = identity.connect_http(host, port, by_name).await;
-    ask(
-        connected.with_context(|| format!("cannot establish a trusted TLS connection to {address}"))?,
-        address,
-        request,
-    )
-    .await
+    let stream = connected.with_context(|| format!("cannot establish a trusted TLS connection to {address}"))?;
+    if matches!(trust, ServerTrust::Prover(_)) {
+        let role = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(Role::of_certificate);
+        ensure!(role == Some(Role::Prover), "the TLS certificate of {address} is not a prover's");
+    }
+    ask(stream, address, request).await
 }
 
 async fn ask(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     address: &str,
     mut request: Request<Full<Bytes>>,
-) -> anyhow::Result<(StatusCode, Bytes)> {
+) -> anyhow::Result<Response<Incoming>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // The connection ends with the response. If it breaks, reading the response fails.
     drop(tokio::spawn(connection));
     request.headers_mut().insert("host", address.parse()?);
-    let response = sender.send_request(request).await;
-    let response = response.with_context(|| format!("no HTTP server responds at {address}"))?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    let body = body.map_err(|fault| anyhow::anyhow!("the response was truncated: {fault}"))?;
-    Ok((status, body.to_bytes()))
+    sender.send_request(request).await.with_context(|| format!("no HTTP server responds at {address}"))
 }

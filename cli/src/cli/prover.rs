@@ -4,6 +4,9 @@ mod settings;
 mod key;
 mod metrics;
 mod http;
+mod archive;
+mod peer;
+mod report;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -21,7 +24,11 @@ use service::identity;
 use tls::Role;
 
 use super::role::{self, RoleArgs};
+use archive::{ArchiveAccess, LazyArchive};
 use metrics::ProverMetrics;
+use peer::PeerProver;
+pub(super) use report::REPORT_AGE_MAX;
+use report::Reporter;
 use settings::{ProverConfig, ProverConfigSettings};
 
 /// Run a prover, which proves every batch and submits attestations to the ledger.
@@ -37,9 +44,10 @@ The ledger accepts a prover's attestations once its key is registered. The prove
     # two of the configured provers must agree
     seriatim admin require-provers 2 --endpoint a:7400
 
-If the ledger has pruned its first batches, start from another prover's checkpoint:
-    curl -o replay.copy http://other:7680/v1/replay-copy
-    seriatim prover --cluster venue --nodes a:7400 --replay-copy replay.copy
+If the nodes have pruned a batch that the prover needs, for example after it has lost its disk, it
+recovers from another prover or from the archive (docs/runbooks/archive.md):
+    seriatim prover --cluster venue --nodes a:7400 --peers b:7680,c:7680 \\
+        --archive s3://backups/venue --archive-key-file backup.key --archive-env storage.env
 
 You can restart a prover at any time. The ledger keeps running, and the prover resumes after its
 last attestation. See docs/concepts/proofs.md for what an attestation guarantees. To verify
@@ -47,6 +55,21 @@ attestations, run `seriatim verify ledger`.")]
 pub(super) struct ProverArgs {
     #[command(flatten)]
     role: RoleArgs<ProverConfigSettings>,
+}
+
+fn dependencies(
+    nodes: &Access,
+    peers: &[PeerProver],
+    archive: Option<&ArchiveAccess>,
+) -> anyhow::Result<AttesterDependencies> {
+    let mut dependencies = AttesterDependencies::of_nodes(nodes)?;
+    for peer in peers {
+        dependencies.peers.push(Arc::new(peer.clone()));
+    }
+    if let Some(access) = archive {
+        dependencies.archive = Some(Arc::new(LazyArchive::new(access.clone())));
+    }
+    Ok(dependencies)
 }
 
 impl ProverArgs {
@@ -65,7 +88,9 @@ impl ProverArgs {
         options.archiving = Some(Archiving { open: state::open_archive, recent_rows: RECENT_ROWS });
         options.succeeds = config.succeeds;
         options.workers = config.workers;
-        let prover = Arc::new(Attester::start(options, AttesterDependencies::of_nodes(&nodes)?)?);
+        let peers: Vec<_> = config.peers.into_iter().map(|address| PeerProver { address, tls: tls.clone() }).collect();
+        let dependencies = dependencies(&nodes, &peers, config.archive.as_ref())?;
+        let prover = Arc::new(Attester::start(options, dependencies.clone())?);
         let metrics = {
             let prover = Arc::clone(&prover);
             move || ProverMetrics(prover.metrics())
@@ -81,8 +106,19 @@ impl ProverArgs {
             let metrics = metrics.clone();
             move |report| metrics().check_health(report)
         });
-        let router = http::router(metrics, copies, ledger, health.clone());
+        let status = http::status_router(config.cluster.clone(), key.party(), metrics.clone());
+        let router = http::router(metrics, copies, ledger.clone(), health.clone(), status);
         let front = HttpServer::serve(config.http_listen, router, tls.as_ref()).await?;
+        let reporter = Reporter {
+            cluster: config.cluster.clone(),
+            key: key.party(),
+            nodes: dependencies.nodes,
+            ledger,
+            tls,
+            health: health.clone(),
+            peers,
+            archive: config.archive.map(LazyArchive::new),
+        };
         let (http, key) = (front.address(), key.party().to_string());
         tracing::info!(%http, %key, solver = prover::solver_version(), "proving");
         if self.role.ready_json {
@@ -94,6 +130,7 @@ impl ProverArgs {
         tokio::select! {
             () = stopping => {}
             () = health.log_changes() => {}
+            never = Box::pin(reporter.run()) => match never {},
         }
         front.stop().await;
         // the HTTP server held the other references

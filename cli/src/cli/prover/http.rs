@@ -9,6 +9,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use client::Client as LedgerClient;
+use ledger::Party;
 use proto::{Problem, ProblemKind};
 use rest::HttpFailure;
 use service::access::{peer_of, permit_reading_everything, reads_everything};
@@ -18,6 +19,7 @@ use tls::Peer;
 use tokio_util::io::ReaderStream;
 
 use super::metrics::ProverMetrics;
+use super::peer::PeerStatus;
 
 /// Opens the newest copy of a prover's replay before a batch, if there is one.
 type ReplayCopies = Arc<dyn Fn(u64) -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
@@ -28,9 +30,26 @@ pub(super) fn router(
     copies: ReplayCopies,
     ledger: LedgerClient,
     health: HealthMonitor,
+    status: Router,
 ) -> Router {
     let routes = log_level_router().route("/v1/replay-copy", get(replay_copy)).with_state((copies, ledger));
-    with_probes_and_metrics(routes, "prover", health, metrics)
+    with_probes_and_metrics(routes.merge(status), "prover", health, metrics)
+}
+
+/// The route with which provers recognise themselves and each other.
+pub(super) fn status_router(
+    cluster: String,
+    key: Party,
+    metrics: impl Fn() -> ProverMetrics + Clone + Send + Sync + 'static,
+) -> Router {
+    let status = move || async move {
+        let ProverMetrics(metrics) = metrics();
+        // after a restart, nothing is judged until the ledger has a new batch
+        let batch = if metrics.judged_batch == 0 { metrics.attested_batch } else { metrics.judged_batch };
+        let replayed_batch = (metrics.configured && metrics.stuck.is_none()).then_some(batch);
+        axum::Json(PeerStatus { cluster, key: key.to_string(), replayed_batch })
+    };
+    Router::new().route("/v1/prover", get(status))
 }
 
 /// The newest copy and its length in bytes, which is not known of a pipe.
@@ -115,7 +134,8 @@ mod tests {
         ];
         std::fs::write(path, &whole).unwrap();
         for (copies, expected) in copies {
-            let router = router(ProverMetrics::default, copies, LocalLedger::new("copies").client(), healthy());
+            let router =
+                router(ProverMetrics::default, copies, LocalLedger::new("copies").client(), healthy(), Router::new());
             let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
             let url = format!("http://{}/v1/replay-copy", server.address());
             let response = send(Request::get(url).body(Body::empty()).unwrap()).await;
@@ -135,8 +155,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_method_is_refused_with_the_allowed_ones() {
-        let router =
-            router(ProverMetrics::default, Arc::new(|_| Ok(None)), LocalLedger::new("copies").client(), healthy());
+        let router = router(
+            ProverMetrics::default,
+            Arc::new(|_| Ok(None)),
+            LocalLedger::new("copies").client(),
+            healthy(),
+            Router::new(),
+        );
         let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
         let request =
             Request::delete(format!("http://{}/v1/replay-copy", server.address())).body(Body::empty()).unwrap();

@@ -8,8 +8,10 @@ use std::time::Duration;
 use clap::Args;
 use ledger::Party;
 use serde::{Deserialize, Serialize};
-use service::settings::{AddressList, ConfigFault, LogFormat, cluster_name, loopback, tls_files};
+use service::settings::{AddressList, ConfigFault, LogFormat, cluster_name, loopback, tls_files, trimmed};
 use tls::Files;
+
+use super::archive::ArchiveAccess;
 
 service::settings! {
     /// Settings of a prover, as far as they are given.
@@ -17,7 +19,7 @@ service::settings! {
         /// The ledger's name
         #[arg(long, env = "SERIATIM_CLUSTER", value_name = "NAME")]
         cluster: String,
-        /// Address to serve health and metrics on; port 0 picks a free port [default: 127.0.0.1:7680]
+        /// Address to serve health, metrics and checkpoints on; port 0 picks a free port [default: 127.0.0.1:7680]
         #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
         http_listen: SocketAddr,
         /// Addresses of the nodes to follow. List all of them, because the prover compares their heads and evidence [default:
@@ -49,6 +51,20 @@ service::settings! {
         /// checkpoint is then not needed
         #[arg(long, env = "SERIATIM_REPLAY_COPY", value_name = "FILE")]
         replay_copy: PathBuf,
+        /// HTTP addresses of the ledger's provers, from which this prover downloads a checkpoint if the nodes have pruned a
+        /// batch that it needs. The list may include this prover
+        #[arg(long, env = "SERIATIM_PEERS", value_name = "HOST:PORT,…")]
+        peers: AddressList,
+        /// Backup repository from which this prover replays pruned batches: a directory or a bucket's URL. Read access is
+        /// enough, and the repository need not exist yet
+        #[arg(long, env = "SERIATIM_ARCHIVE", value_name = "REPOSITORY")]
+        archive: String,
+        /// File with the key of an encrypted archive
+        #[arg(long, env = "SERIATIM_ARCHIVE_KEY_FILE", value_name = "FILE")]
+        archive_key_file: String,
+        /// File with the archive's storage variables as NAME=VALUE lines [default: read them from the environment]
+        #[arg(long, env = "SERIATIM_ARCHIVE_ENV", value_name = "FILE")]
+        archive_env: String,
         /// This prover's previous public key, after a key rotation. The prover resumes at the first batch that the
         /// previous key did not prove, so keep that key registered until the new key has attested a batch [default:
         /// resume from the latest checkpoint]
@@ -86,6 +102,10 @@ pub(super) struct ProverConfig {
     pub(super) tls: Option<Files>,
     /// A copy of another prover's replay to start from if there is none yet.
     pub(super) replay_copy: Option<PathBuf>,
+    /// The provers that checkpoints are downloaded from.
+    pub(super) peers: Vec<String>,
+    /// The archive that pruned batches are read from.
+    pub(super) archive: Option<ArchiveAccess>,
     /// The key under which this prover attested before.
     pub(super) succeeds: Option<Party>,
     /// The shortest time between two attestations.
@@ -104,6 +124,8 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
         let nodes = settings.nodes.filter(|nodes| !nodes.as_slice().is_empty());
         let local_node =
             || "127.0.0.1:7400".parse().map_err(|fault| ConfigFault::Settings(format!("--nodes: {fault}")));
+        let key_file = unless_empty("--archive-key-file", settings.archive_key_file)?.map(PathBuf::from);
+        let env_file = unless_empty("--archive-env", settings.archive_env)?.map(PathBuf::from);
         Ok(Self {
             cluster: cluster_name(settings.cluster)?,
             http_listen: settings.http_listen.unwrap_or_else(|| loopback(7680)),
@@ -113,12 +135,23 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             data_dir,
             replay_copy: settings.replay_copy,
+            peers: settings.peers.iter().flat_map(AddressList::as_slice).map(|peer| peer.as_str().to_owned()).collect(),
+            archive: unless_empty("--archive", settings.archive)?.map(|location| ArchiveAccess {
+                location,
+                key_file,
+                env_file,
+            }),
             workers: workers(settings.workers)?,
             succeeds: party(settings.succeeds)?,
             attest_interval: Duration::from_millis(settings.attest_interval_ms.unwrap_or(250)),
             log_format: settings.log_format.unwrap_or_default(),
         })
     }
+}
+
+/// Deployment templates pass an empty value for a setting that is not used.
+fn unless_empty(flag: &str, given: Option<String>) -> Result<Option<String>, ConfigFault> {
+    Ok(trimmed(flag, given)?.filter(|text| !text.is_empty()))
 }
 
 fn workers(given: Option<usize>) -> Result<NonZeroUsize, ConfigFault> {

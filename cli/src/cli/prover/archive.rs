@@ -1,0 +1,83 @@
+//! The archive as a prover reads it. It is opened on demand, so a missing or unreachable repository never stops proving.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ::backup::{ArchiveReader, Repository, StorageSettings};
+use client::Numbered;
+use client::archive::{ArchiveContents, ArchiveRead, LogArchive};
+use futures::FutureExt;
+use ledger::batch::BatchRecord;
+use ledger::merkle::assembly::{Subtree, SubtreeHashes};
+use proto::{Problem, ProblemKind};
+use tokio::sync::Mutex;
+
+/// After this long, the prover tries its peers, and then the archive again.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where the archive is, and the files that give access to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ArchiveAccess {
+    pub(super) location: String,
+    pub(super) key_file: Option<PathBuf>,
+    /// `None` takes the storage variables from the environment.
+    pub(super) env_file: Option<PathBuf>,
+}
+
+impl ArchiveAccess {
+    async fn open(&self) -> Result<ArchiveReader, Problem> {
+        let failed = |why: String| Problem::new(ProblemKind::StorageFailed, why);
+        let settings = match &self.env_file {
+            Some(file) => StorageSettings::read_file(file).map_err(|fault| failed(format!("--archive-env {fault}")))?,
+            None => StorageSettings::from_environment(),
+        };
+        let opened = Repository::open_with(&self.location, self.key_file.as_deref(), &settings).await;
+        let repository =
+            opened.map_err(|fault| failed(fault.to_string().replace("--key-file", "--archive-key-file")))?;
+        Ok(ArchiveReader::new(repository.with_retry_timeout(RETRY_TIMEOUT)))
+    }
+}
+
+/// After a failed read, the repository is opened again with the current content of the files.
+#[derive(Debug)]
+pub(super) struct LazyArchive {
+    access: ArchiveAccess,
+    reader: Mutex<Option<ArchiveReader>>,
+}
+
+impl LazyArchive {
+    pub(super) fn new(access: ArchiveAccess) -> Self {
+        Self { access, reader: Mutex::new(None) }
+    }
+
+    async fn read<T>(&self, read: impl FnOnce(&ArchiveReader) -> ArchiveRead<'_, T>) -> Result<T, Problem> {
+        // The lock is not held during a read, because a caller may stop polling a read without dropping it.
+        let idle = self.reader.lock().await.take();
+        let reader = match idle {
+            Some(reader) => reader,
+            None => self.access.open().await?,
+        };
+        let found = read(&reader).await?;
+        *self.reader.lock().await = Some(reader);
+        Ok(found)
+    }
+}
+
+impl LogArchive for LazyArchive {
+    fn contents(&self) -> ArchiveRead<'_, ArchiveContents> {
+        self.read(|reader| reader.contents()).boxed()
+    }
+
+    fn batches(&self, first: u64) -> ArchiveRead<'_, Vec<BatchRecord>> {
+        self.read(move |reader| reader.batches(first)).boxed()
+    }
+
+    fn attestations(&self, first: u64, last: u64) -> ArchiveRead<'_, Vec<Numbered>> {
+        self.read(move |reader| reader.attestations(first, last)).boxed()
+    }
+
+    fn subtrees(&self, wanted: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes> {
+        self.read(move |reader| reader.subtrees(wanted)).boxed()
+    }
+}

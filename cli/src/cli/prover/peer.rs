@@ -1,0 +1,132 @@
+//! Another prover, as a source of checkpoints.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use client::TlsIdentity;
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use http_body_util::{BodyExt, Full};
+use hyper::Request;
+use hyper::body::Incoming;
+use prover::attester::CheckpointSource;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
+
+use crate::cli::http::{self, ServerTrust};
+
+/// A download may take any time, but ends after this long without data. The peer first loads the checkpoint from its disk.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The response to `GET /v1/prover`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PeerStatus {
+    pub(super) cluster: String,
+    pub(super) key: String,
+    /// The last batch that the prover has replayed; `None` while it is stuck or its key is not registered.
+    pub(super) replayed_batch: Option<u64>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct PeerProver {
+    pub(super) address: String,
+    pub(super) tls: Option<TlsIdentity>,
+}
+
+impl PeerProver {
+    pub(super) async fn status(&self) -> anyhow::Result<PeerStatus> {
+        let read = async { http::read_body(self.get("/v1/prover").await?).await };
+        let body = timeout(STATUS_TIMEOUT, read).await.context("it does not respond")??;
+        serde_json::from_slice(&body).context("it is not a prover")
+    }
+
+    async fn get(&self, path: &str) -> anyhow::Result<Incoming> {
+        let trust = self.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::Prover);
+        let (head, body) =
+            http::open(trust, &self.address, Request::get(path).body(Full::default())?).await?.into_parts();
+        if !head.status.is_success() {
+            let problem: serde_json::Value = serde_json::from_slice(&http::read_body(body).await?).unwrap_or_default();
+            bail!("{}: {:.300}", head.status, problem["detail"].as_str().unwrap_or("it is not a prover"));
+        }
+        Ok(body)
+    }
+
+    async fn save_checkpoint(&self, before: u64, path: &Path, silence_max: Duration) -> anyhow::Result<()> {
+        let route = format!("/v1/replay-copy?before={before}");
+        let mut body = timeout(silence_max, self.get(&route)).await.context("it does not respond")??;
+        let unwritable = || format!("writing {}", path.display());
+        let mut file = tokio::fs::File::create(path).await.with_context(unwritable)?;
+        while let Some(frame) = timeout(silence_max, body.frame()).await.context("it does not respond any more")? {
+            if let Ok(data) = frame.context("the download was interrupted")?.into_data() {
+                file.write_all(&data).await.with_context(unwritable)?;
+            }
+        }
+        file.flush().await.with_context(unwritable)
+    }
+}
+
+impl CheckpointSource for PeerProver {
+    fn name(&self) -> &str {
+        &self.address
+    }
+
+    fn download<'a>(&'a self, before: u64, file: &'a Path) -> BoxFuture<'a, std::io::Result<()>> {
+        self.save_checkpoint(before, file, SILENCE_MAX)
+            .map_err(|fault| std::io::Error::other(format!("{fault:#}")))
+            .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use axum::Router;
+    use axum::body::Body;
+    use axum::http::Uri;
+    use futures::{StreamExt, stream};
+    use service::http::HttpServer;
+    use tls::{Authority, Role};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_checkpoint_is_downloaded_only_from_a_server_with_a_provers_certificate() {
+        let directory = tempfile::tempdir().unwrap();
+        let (authority, file) = (Authority::make(directory.path()).unwrap(), directory.path().join("checkpoint"));
+        let identity = |role, name| {
+            let issued = authority.issue(role, &[], Duration::from_secs(86_400), directory.path(), name).unwrap();
+            Some(TlsIdentity::serving(issued.files, role).unwrap())
+        };
+        for (role, expected) in [(Role::Validator, "not a prover's"), (Role::Prover, "/v1/replay-copy?before=7")] {
+            let router = Router::new().fallback(|uri: Uri| async move { uri.to_string() });
+            let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, identity(role, "server").as_ref())
+                .await
+                .unwrap();
+            let peer = PeerProver { address: server.address().to_string(), tls: identity(Role::Prover, "client") };
+            let found = peer
+                .download(7, &file)
+                .await
+                .and_then(|()| std::fs::read_to_string(&file))
+                .unwrap_or_else(|it| it.to_string());
+            assert!(found.contains(expected), "{found}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stalled_download_fails() {
+        let stalled =
+            || async { Body::from_stream(stream::iter([std::io::Result::Ok("half")]).chain(stream::pending())) };
+        let server =
+            HttpServer::serve("127.0.0.1:0".parse().unwrap(), Router::new().fallback(stalled), None).await.unwrap();
+        let (peer, file) = (
+            PeerProver { address: server.address().to_string(), tls: None },
+            tempfile::NamedTempFile::new().unwrap(),
+        );
+        let fault = peer.save_checkpoint(7, file.path(), Duration::from_millis(200)).await.unwrap_err();
+        assert!(fault.to_string().contains("does not respond"), "{fault:#}");
+    }
+}

@@ -1,0 +1,121 @@
+//! Tells the nodes whether this prover is healthy, and whether it could recover from the loss of its disk. `seriatim doctor` reads
+//! the reports there.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::node::api::checkup::health_details;
+use anyhow::ensure;
+use client::archive::LogArchive;
+use client::{Client, Consistency, LedgerApi, TlsIdentity};
+use futures::future::join_all;
+use ledger::Party;
+use ledger::coverage::{BatchSet, Coverage};
+use ledger::identifier::canonical_bytes;
+use proto::wire;
+use service::health::HealthMonitor;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::archive::LazyArchive;
+use super::peer::PeerProver;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// A prover that has not reported for this long counts as stopped. It allows for several lost reports.
+pub(in crate::cli) const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
+/// The first and the longest pause between probes. The first ones are short, because peers and archive start at about the same time.
+const PROBE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+
+pub(super) struct Reporter {
+    pub(super) cluster: String,
+    pub(super) key: Party,
+    pub(super) nodes: Vec<(String, Arc<dyn LedgerApi>)>,
+    pub(super) ledger: Client,
+    pub(super) tls: Option<TlsIdentity>,
+    pub(super) health: HealthMonitor,
+    pub(super) peers: Vec<PeerProver>,
+    pub(super) archive: Option<LazyArchive>,
+}
+
+impl Reporter {
+    pub(super) async fn run(self) -> Infallible {
+        let recovery = watch::Sender::new(wire::ProverReport::default());
+        let reporting = async {
+            loop {
+                let latest = recovery.borrow().clone();
+                tokio::join!(self.report(latest), sleep(REPORT_INTERVAL));
+            }
+        };
+        tokio::select! {
+            biased;
+            never = self.keep_probing(&recovery), if self.archive.is_some() || !self.peers.is_empty() => never,
+            never = reporting => never,
+        }
+    }
+
+    /// A failed report does not affect proving. Nodes may be down, or of a release that takes no reports.
+    async fn report(&self, recovery: wire::ProverReport) {
+        let health = Some(health_details(&self.health.report(), self.tls.as_ref()));
+        let report = &wire::ProverReport { key: canonical_bytes(&self.key).into(), health, ..recovery };
+        let reports = self.nodes.iter().map(|(address, node)| async move {
+            if let Ok(Err(problem)) = timeout(REPORT_INTERVAL, node.report_prover(report.clone())).await {
+                tracing::debug!(address, %problem, "a node did not accept the prover's report");
+            }
+        });
+        join_all(reports).await;
+    }
+
+    async fn keep_probing(&self, recovery: &watch::Sender<wire::ProverReport>) -> Infallible {
+        recovery.send_modify(|it| it.recovery_problems.push("its peers and archive have not responded yet".to_owned()));
+        let mut pause = PROBE_PAUSE.0;
+        loop {
+            // an unreachable ledger is a health condition of its own
+            if let Ok(coverage) = self.ledger.coverage(Consistency::Local).await {
+                let found = self.probe(&coverage).await;
+                let problems = found.recovery_problems.join("; ");
+                let had_problems = !recovery.send_replace(found).recovery_problems.is_empty();
+                if !problems.is_empty() && (!had_problems || pause == PROBE_PAUSE.0) {
+                    tracing::warn!(problems, "this prover might not recover from the loss of its disk");
+                }
+                pause = PROBE_PAUSE.1.min(pause + PROBE_PAUSE.0);
+            }
+            sleep(pause).await;
+        }
+    }
+
+    async fn probe(&self, coverage: &Coverage) -> wire::ProverReport {
+        let pruned = BatchSet::from(1..=coverage.earliest_evidence_batch.saturating_sub(1));
+        let probes = join_all(self.peers.iter().map(|peer| self.usable_key(peer, &pruned))).await;
+        // the list may name this prover itself, or one prover twice
+        let others: BTreeSet<_> = probes.iter().flatten().filter(|key| **key != self.key.to_string()).collect();
+        let mut found =
+            wire::ProverReport { reachable_peers: others.len().try_into().unwrap_or(u32::MAX), ..Default::default() };
+        if others.is_empty() {
+            let failed =
+                self.peers.iter().zip(&probes).filter_map(|(peer, probe)| Some((&peer.address, probe.as_ref().err()?)));
+            found
+                .recovery_problems
+                .extend(failed.map(|(address, fault)| format!("peer {address} cannot be used: {fault:#}")));
+        }
+        let Some(archive) = &self.archive else { return found };
+        match archive.contents().await.map(|contents| pruned.without(&contents.in_history_of(coverage).batches)) {
+            Ok(missing) if missing.is_empty() => found.can_replay_archive = true,
+            // an archive that begins late still serves a prover that has fallen behind
+            Ok(missing) => {
+                found.recovery_problems.extend(others.is_empty().then(|| format!("the archive lacks {missing}")))
+            }
+            Err(problem) => found.recovery_problems.push(format!("the archive cannot be read: {}", problem.message)),
+        }
+        found
+    }
+
+    /// The key of a peer that keeps up with pruning, and therefore keeps a checkpoint from which the nodes' history suffices.
+    async fn usable_key(&self, peer: &PeerProver, pruned: &BatchSet) -> anyhow::Result<String> {
+        let status = peer.status().await?;
+        ensure!(status.cluster == self.cluster, "it proves another ledger");
+        ensure!(status.replayed_batch >= pruned.last(), "it is stuck, unregistered or behind pruning");
+        Ok(status.key)
+    }
+}
