@@ -60,6 +60,10 @@ pub enum Property {
     Attestations,
     /// Invariant 12: every transaction and policy change in the log satisfies the signing policies at its position.
     Policies,
+    /// Invariant 13: no batch counts as attested without the required proofs.
+    GaplessProofs,
+    /// Invariant 14: no batch or attestation is missing from both the nodes and the archive.
+    WholeRecord,
     /// Every outcome follows from the transaction's place in the order.
     Outcomes,
     /// The order contains only transactions that were submitted and correctly signed.
@@ -139,6 +143,8 @@ impl Property {
             Self::AppendOnly => "heads are append-only",
             Self::Attestations => "every batch is attested, and every attestation matches its batches",
             Self::Policies => "only a party's current keys sign for it or change its policy",
+            Self::GaplessProofs => "no batch counts as attested without the required proofs",
+            Self::WholeRecord => "every batch and attestation is on the nodes or in the archive",
             Self::Outcomes => "every outcome matches serial execution in log order",
             Self::Authority => "only submitted and correctly signed transactions take effect",
             Self::Governors => "settings and Raft membership match what the governors signed",
@@ -175,6 +181,8 @@ impl Property {
             Self::AppendOnly => "invariant 10",
             Self::Attestations => "invariant 11",
             Self::Policies => "invariant 12",
+            Self::GaplessProofs => "invariant 13",
+            Self::WholeRecord => "invariant 14",
             Self::Outcomes => "outcomes",
             Self::Authority => "authority",
             Self::Governors => "governors",
@@ -302,7 +310,8 @@ impl CheckResults {
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
         let (numbered, named) = Property::ALL.split_at(11);
         let optional = [Property::Availability, Property::Coverage, Property::Governors];
-        let all = [numbered, &[Property::Policies], named, &optional, &Property::OF_DESKS].concat();
+        let of_workloads = [Property::Policies, Property::GaplessProofs, Property::WholeRecord];
+        let all = [numbered, &of_workloads, named, &optional, &Property::OF_DESKS].concat();
         all.into_iter().filter_map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();

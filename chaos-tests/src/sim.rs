@@ -42,5 +42,6 @@ pub mod policies;
 mod edge_cases;
 mod privacy;
 mod desks;
+pub mod archive;
 pub mod run;
 pub mod shrink;

@@ -93,7 +93,7 @@ impl SimNodeApi {
         }
     }
 
-    async fn ask<Q, A, F>(self, request: Q, serve: impl FnOnce(Api, Request<Q>) -> F) -> Result<A, Problem>
+    pub(super) async fn ask<Q, A, F>(self, request: Q, serve: impl FnOnce(Api, Request<Q>) -> F) -> Result<A, Problem>
     where
         Q: Message,
         A: Message + Send + 'static,
@@ -107,7 +107,7 @@ impl SimNodeApi {
     }
 
     /// Opens a stream of answers, which arrive in order until the connection breaks.
-    async fn open<Q, A, S, F>(
+    pub(super) async fn open<Q, A, S, F>(
         self,
         request: Q,
         serve: impl FnOnce(Api, Request<Q>) -> F,

@@ -302,7 +302,7 @@ impl SimClient {
     }
 }
 
-fn sdk_client(
+pub(super) fn sdk_client(
     world: &Simulation,
     network: &SimNetwork,
     cluster: &SimCluster,

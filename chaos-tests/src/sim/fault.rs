@@ -102,6 +102,12 @@ pub enum SimFault {
     Restore,
     /// The next protocol version is activated while desks are running.
     RaiseProtocol,
+    /// An operator replaces a prover's key, with or without `--succeeds`, possibly from a checkpoint that is too new.
+    ReplaceProverKey,
+    /// A prover loses its disk.
+    EraseProver,
+    /// The backup process stops or its storage fails, possibly for longer than the retention period.
+    InterruptArchive,
 }
 
 impl SimFault {
@@ -128,6 +134,17 @@ impl SimFault {
                 | Self::Restore
                 | Self::RaiseProtocol
         )
+    }
+
+    /// Whether it happens only in simulations with an archive.
+    #[must_use]
+    pub const fn needs_archive(self) -> bool {
+        matches!(self, Self::ReplaceProverKey | Self::EraseProver | Self::InterruptArchive)
+    }
+
+    /// Whether it needs neither desks nor an archive.
+    pub(super) const fn suits_any_cluster(self) -> bool {
+        !self.affects_desks() && !self.needs_archive()
     }
 
     /// Whether it affects provers.

@@ -107,7 +107,7 @@ impl SimNemesis {
         schedule: &FaultSchedule,
     ) -> Self {
         let dice = world.branch();
-        let of_clusters = SimFault::value_variants().iter().copied().filter(|kind| !kind.affects_desks());
+        let of_clusters = SimFault::value_variants().iter().copied().filter(|kind| kind.suits_any_cluster());
         // A seed has one of the two one-way faults. A separate random sequence decides which, so that kept seeds keep their schedules.
         let blocks = Dice::new(options.seed.swap_bytes()).chance(BLOCKING_PER_MILLE);
         let unused = if blocks { SimFault::CutOneWay } else { SimFault::BlockConnections };
@@ -277,7 +277,10 @@ impl SimNemesis {
             | SimFault::LoseDeskDisk
             | SimFault::RollBackDeskDisk
             | SimFault::Restore
-            | SimFault::RaiseProtocol => false,
+            | SimFault::RaiseProtocol
+            | SimFault::ReplaceProverKey
+            | SimFault::EraseProver
+            | SimFault::InterruptArchive => false,
         }
     }
 
@@ -703,6 +706,6 @@ fn applies_to(fault: SimFault, cluster: &SimCluster, provers: &Provers) -> bool 
         SimFault::CrashProver | SimFault::StallProver => provers.count() > 0,
         // on other ledgers, transactions are valid for longer than the shortest history
         SimFault::ChangeHistory => cluster.forgets(),
-        _ => !fault.affects_desks(),
+        _ => fault.suits_any_cluster(),
     }
 }

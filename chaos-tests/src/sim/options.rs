@@ -20,6 +20,8 @@ pub struct SimulationOptions {
     pub desks: bool,
     /// Whether the firms' desks keep instructions over a midnight. It goes before `desks`.
     pub day: bool,
+    /// Whether the ledger prunes into an archive, while provers lose their keys and disks. It excludes the other workloads.
+    pub archive: bool,
     /// Whether parties also swap in one transaction, with the SDK's strategies.
     pub swaps: bool,
     /// Whether applications also use the settlement API, while their processes are killed, paused and duplicated.
@@ -53,6 +55,7 @@ impl SimulationOptions {
             steps: STEPS,
             desks: false,
             day: false,
+            archive: false,
             swaps: false,
             sdk: false,
             policies: false,
@@ -75,6 +78,9 @@ impl SimulationOptions {
             command.push_str(" --day");
         } else if self.desks {
             command.push_str(" --desks");
+        }
+        if self.archive {
+            command.push_str(" --archive");
         }
         if self.swaps {
             command.push_str(" --swaps");

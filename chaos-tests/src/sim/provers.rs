@@ -3,8 +3,9 @@
 //! Judging takes no virtual time: the cluster stands still while a prover's thread works. Each prover has a directory of its
 //! own that lasts until the end of the simulation.
 
+mod setup;
+
 use std::io::Read;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,12 +15,13 @@ use checker::{Replay, ReplayCopy};
 use client::LedgerApi;
 use ledger::batch::BatchRecord;
 use ledger::{Limits, Party, RecordedOutcome, Rejection};
-use prover::attester::{Attester, AttesterDependencies, AttesterMetrics, AttesterOptions};
+use prover::attester::{Attester, AttesterDependencies, AttesterMetrics};
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
 use state::{Alarm, ProofProgress};
 use tokio::time::{Instant, sleep};
 
+pub use self::setup::ProverSetup;
 use crate::check::{Property, attestations};
 use crate::dice::lock;
 use crate::sim::access::SimNodeApi;
@@ -60,9 +62,9 @@ struct ProversInner {
 #[derive(Debug)]
 struct ProverHost {
     address: Address,
-    prover: ProverKey,
+    behaviour: ProverBehaviour,
     clock: Arc<NodeClock>,
-    directory: PathBuf,
+    setup: Mutex<ProverSetup>,
     running: Mutex<Option<SimProverProcess>>,
 }
 
@@ -83,9 +85,9 @@ impl Provers {
         let directories = tempfile::tempdir().expect("a simulation with provers needs a directory");
         let machine = |(number, prover): (usize, &ProverKey)| ProverHost {
             address: Address::new(format!("prover-{}:7600", number + 1)),
-            prover: prover.clone(),
+            behaviour: prover.behaviour,
             clock: Arc::new(NodeClock::new(world, Duration::from_secs(1))),
-            directory: directories.path().join(number.to_string()),
+            setup: Mutex::new(ProverSetup::new(cluster, prover, directories.path().join(number.to_string()))),
             running: Mutex::default(),
         };
         let machines = cluster.provers().iter().enumerate().map(machine).collect();
@@ -105,12 +107,18 @@ impl Provers {
         self.0.machines.iter().map(|machine| machine.address.clone()).collect()
     }
 
+    /// A running prover's metrics.
+    #[must_use]
+    pub fn metrics(&self, number: usize) -> Option<AttesterMetrics> {
+        self.0.machines.get(number)?.metrics()
+    }
+
     /// Starts a prover unless it already runs.
     pub async fn start(&self, number: usize) {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
         let Some(machine) = machines.get(number).filter(|machine| lock(&machine.running).is_none()) else { return };
         world.record(&TraceEvent::Started(&machine.address));
-        if machine.prover.behaviour == ProverBehaviour::Lying {
+        if machine.behaviour == ProverBehaviour::Lying {
             let group = TaskGroup::new();
             drop(group.spawn(self.liar(machine).run()));
             *lock(&machine.running) = Some(SimProverProcess { group, attester: None });
@@ -118,7 +126,7 @@ impl Provers {
         }
         let node = |id: NodeId| -> (String, Arc<dyn LedgerApi>) {
             let access = SimNodeApi::new(network, cluster, &machine.address, id);
-            let access = match machine.prover.behaviour {
+            let access = match machine.behaviour {
                 ProverBehaviour::Deceived => access.tampered(deceive),
                 ProverBehaviour::Honest if self.spoils_evidence(id) => access.tampered(spoil_signature),
                 ProverBehaviour::Honest | ProverBehaviour::Lying => access,
@@ -126,22 +134,18 @@ impl Provers {
             let name = if self.spoils_evidence(id) { SPOILER.to_owned() } else { cluster.address(id).to_string() };
             (name, Arc::new(access))
         };
+        let setup = lock(&machine.setup).clone();
         let dependencies = AttesterDependencies {
             // including the spares, which may replace others
             nodes: cluster.machines().into_iter().map(node).collect(),
             clock: machine.clock.clone(),
             entropy: Arc::new(world.branch()),
             judged_at_once: true,
-            peers: Vec::new(),
-            archive: None,
+            peers: if setup.has_peers { self.peers_of(machine) } else { Vec::new() },
+            archive: setup.archive_reader(),
         };
-        let mut options =
-            AttesterOptions::new(cluster.identity().cluster, machine.prover.key.clone(), machine.directory.clone());
-        options.interval = INTERVAL;
-        // real threads, whose timing must not show in the trace
-        options.workers = options.workers.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
         let group = TaskGroup::new();
-        let started = group.spawn(async move { Attester::start(options, dependencies) }).await;
+        let started = group.spawn(async move { Attester::start(setup.options, dependencies) }).await;
         match started {
             Ok(Ok(attester)) => *lock(&machine.running) = Some(SimProverProcess { group, attester: Some(attester) }),
             other => world.violation(Property::Recovery, format!("a prover does not start: {other:?}")),
@@ -196,14 +200,13 @@ impl Provers {
 
     fn liar(&self, machine: &ProverHost) -> LyingProver {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
-        let honest =
-            machines.iter().find(|other| other.prover.behaviour == ProverBehaviour::Honest).map(ProverHost::party);
+        let honest = machines.iter().find(|other| other.behaviour == ProverBehaviour::Honest).map(ProverHost::party);
         let node =
             |id: NodeId| -> Arc<dyn LedgerApi> { Arc::new(SimNodeApi::new(network, cluster, &machine.address, id)) };
         let client = client::Client::builder().deadline(LYING_DEADLINE).clock(machine.clock.clone());
         let client = cluster.machines().into_iter().fold(client, |client, id| client.node(node(id)));
         let client = client.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes");
-        LyingProver { client, dice: world.branch(), honest, key: machine.prover.key.clone() }
+        LyingProver { client, dice: world.branch(), honest, key: lock(&machine.setup).options.key.clone() }
     }
 
     /// The checks at the end of a simulation. Each honest prover that saw what the nodes report has attested every batch, with
@@ -220,7 +223,7 @@ impl Provers {
             let client = client::Client::builder().node(access).clock(machine.clock.clone());
             client.entropy(Arc::new(world.branch())).connect().expect("a node is given")
         };
-        for machine in machines.iter().filter(|machine| machine.prover.behaviour == ProverBehaviour::Honest) {
+        for machine in machines.iter().filter(|machine| machine.behaviour == ProverBehaviour::Honest) {
             let client = auditor(machine);
             if cluster.forgets() && self.missed_too_much(machine).await && cluster.may_strand_provers() {
                 continue;
@@ -236,9 +239,7 @@ impl Provers {
                 let what = format!("{} raises an alarm over batch {}: {}", machine.address, alarm.batch, alarm.words);
                 world.violation(Property::Attestations, what);
             }
-            let figures =
-                lock(&machine.running).as_ref().and_then(|process| Some(process.attester.as_ref()?.metrics()));
-            let Some(mut figures) = figures else { continue };
+            let Some(mut figures) = machine.metrics() else { continue };
             if figures.faulty_nodes.remove(SPOILER).is_some() {
                 world.tally("a prover names the node that spoils signatures");
             }
@@ -250,10 +251,10 @@ impl Provers {
                 world.violation(Property::Attestations, what);
             }
         }
-        for machine in machines.iter().filter(|machine| machine.prover.behaviour != ProverBehaviour::Honest) {
+        for machine in machines.iter().filter(|machine| machine.behaviour != ProverBehaviour::Honest) {
             self.await_alarm(machine).await;
         }
-        for machine in machines.iter().filter(|machine| machine.prover.behaviour == ProverBehaviour::Lying) {
+        for machine in machines.iter().filter(|machine| machine.behaviour == ProverBehaviour::Lying) {
             world.add_findings(
                 attestations::check_liar(&auditor(machine), &format!("node {node}"), machine.party()).await,
             );
@@ -264,11 +265,10 @@ impl Provers {
     /// Whether a prover was away for longer than history is kept. It then stops with that reason and needs another prover's
     /// copy.
     async fn missed_too_much(&self, machine: &ProverHost) -> bool {
-        let figures = || Some(lock(&machine.running).as_ref()?.attester.as_ref()?.metrics());
         let heads = self.0.cluster.replicas().into_iter().map(|(_, replica)| replica.state().head().batch);
         let (newest, deadline) = (heads.max().unwrap_or_default(), Instant::now() + PRUNED_NOTICE_TIMEOUT);
         while Instant::now() < deadline {
-            match figures() {
+            match machine.metrics() {
                 Some(AttesterMetrics { stuck: Some(stuck), .. }) => return stuck.contains("PositionUnavailable"),
                 Some(figures) if figures.attested_batch >= newest => return false,
                 Some(_) | None => sleep(INTERVAL).await,
@@ -303,7 +303,7 @@ impl Provers {
         self.0.world.count_checks(Property::Attestations, 1);
         while !self.0.cluster.replicas().iter().all(|(_, replica)| alarmed(&replica.state().proof_status())) {
             if Instant::now() > deadline {
-                let what = format!("{}: {:?}, and there is no alarm", machine.address, machine.prover.behaviour);
+                let what = format!("{}: {:?}, and there is no alarm", machine.address, machine.behaviour);
                 return self.0.world.violation(Property::Attestations, what);
             }
             sleep(Duration::from_millis(50)).await;
@@ -311,7 +311,7 @@ impl Provers {
     }
 
     /// Waits until every replica has the same attestations, in the same order, and the same alarms.
-    async fn compare(&self) {
+    pub(super) async fn compare(&self) {
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         loop {
             let statuses: Vec<ProofProgress> =
@@ -330,7 +330,11 @@ impl Provers {
 
 impl ProverHost {
     fn party(&self) -> Party {
-        self.prover.key.party()
+        lock(&self.setup).options.key.party()
+    }
+
+    fn metrics(&self) -> Option<AttesterMetrics> {
+        Some(lock(&self.running).as_ref()?.attester.as_ref()?.metrics())
     }
 }
 

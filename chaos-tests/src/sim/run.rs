@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::check::{CheckResults, Property, PropertyViolation, order, registers};
 use crate::dice::{Dice, lock};
 use crate::history::{Journal, Operation};
+use crate::sim::archive;
 use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ClusterOptions, ProverBehaviour, ProverKey, SimCluster};
@@ -50,7 +51,7 @@ const STEP: Duration = Duration::from_millis(500);
 /// How far log time may be behind the earliest clock, in milliseconds.
 const BEHIND_MAX_MS: u64 = 2_000;
 /// How long the cluster may take to recover after the last fault.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,7 +96,7 @@ pub struct SeedReport {
 #[derive(Debug, Default)]
 pub(super) struct RunArtifacts {
     pub(super) world: OnceLock<Simulation>,
-    journal: Arc<Mutex<Journal>>,
+    pub(super) journal: Arc<Mutex<Journal>>,
     pub(super) schedule: FaultSchedule,
 }
 
@@ -208,6 +209,7 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
     crate::sim::panics::collect();
     let artifacts = RunArtifacts::default();
     let whole = || match options.desks {
+        _ if options.archive => runtime.block_on(Box::pin(archive::run(options.clone(), &artifacts))),
         _ if options.day => runtime.block_on(Box::pin(desks::day::run(options.clone(), &artifacts))),
         true => runtime.block_on(Box::pin(desks::run(options.clone(), &artifacts))),
         false => runtime.block_on(run(options.clone(), &artifacts)),
@@ -355,7 +357,7 @@ const CLIENTS: RangeInclusive<u64> = 2..=4;
 /// If the kinds of faults are given, there is a prover only if one of them affects provers.
 const PROVED_PER_MILLE: u32 = 300;
 
-fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
+pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
     let validators = world.between(0..=3);
     let lie = [ValidatorLie::ApproveAll, ValidatorLie::Shift].get(usize::from(world.chance(500))).copied();
     let lie = lie.filter(|_| world.chance(300) && validators > 1);
@@ -407,7 +409,7 @@ fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptio
 }
 
 /// Checks recovery after the last fault: every outcome becomes known, every node accepts work, and all replicas agree.
-async fn recover(world: &Simulation, cluster: &SimCluster, clients: &[SimClient], history: &Recorder) {
+pub(super) async fn recover(world: &Simulation, cluster: &SimCluster, clients: &[SimClient], history: &Recorder) {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     world.count_checks(Property::Recovery, cluster.unresolved(history).len());
     for client in clients.iter().take(1) {
@@ -465,7 +467,7 @@ async fn check_log_time_advances(world: &Simulation, cluster: &SimCluster, clien
     }
 }
 
-fn compacted(cluster: &SimCluster) -> usize {
+pub(super) fn compacted(cluster: &SimCluster) -> usize {
     let purged = cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status().purged);
     purged.filter(Option::is_some).count()
 }

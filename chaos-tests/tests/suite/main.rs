@@ -10,6 +10,7 @@ mod desks;
 mod swaps;
 mod sdk;
 mod policies;
+mod archive;
 mod edge_cases;
 mod privacy;
 mod governors;

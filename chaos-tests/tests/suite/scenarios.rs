@@ -8,6 +8,7 @@ mod leadership;
 mod paths;
 mod policies;
 mod pruning;
+mod record;
 mod repair;
 mod restore_hold;
 mod sites;

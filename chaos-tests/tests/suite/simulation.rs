@@ -159,6 +159,7 @@ fn seeds_that_failed_once_stay_sound() {
             steps,
             desks,
             day,
+            archive: modes.contains("archive"),
             swaps,
             sdk,
             policies,

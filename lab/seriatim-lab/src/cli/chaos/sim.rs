@@ -44,6 +44,8 @@ Examples:
   seriatim chaos sim --sdk --count 500
   # adds parties that rotate keys, and a client that tries the old keys
   seriatim chaos sim --policies --count 500
+  # pruning ledgers whose provers lose keys and disks, and whose archive fails
+  seriatim chaos sim --archive --count 500
   # ledgers with governors, and attackers with one stolen key
   seriatim chaos sim --governors --count 500
   # the same attack without governors (expected to fail)
@@ -69,6 +71,10 @@ pub(crate) struct SimArguments {
     /// Simulate a settlement day: desks queue instructions across midnight, while firms amend them and funds are scarce
     #[arg(long, conflicts_with_all = ["desks", "swaps", "governors", "steal"])]
     day: bool,
+    /// Simulate a pruning ledger with an archive, and audit it from the first batch. Required for the faults
+    /// ReplaceProverKey, EraseProver and InterruptArchive
+    #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "sdk", "policies", "private", "governors", "steal"])]
+    archive: bool,
     /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
     #[arg(long, conflicts_with_all = ["desks", "governors"])]
     swaps: bool,
@@ -156,13 +162,14 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
     };
     if options(arguments, arguments.seed).desks
         && (arguments.governors
+            || arguments.archive
             || arguments.swaps
             || arguments.sdk
             || arguments.policies
             || !arguments.steal.is_empty())
     {
         eprintln!(
-            "error: the desk simulation does not support governors, stolen keys, --swaps, --sdk or --policies: \
+            "error: the desk simulation does not support governors, stolen keys, --archive, --swaps, --sdk or --policies: \
              remove the desk faults from --faults"
         );
         return Ok(ExitCode::from(2));
@@ -171,6 +178,10 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         eprintln!(
             "error: the settlement day simulation does not support the fault {kind:?}: remove it, or use --desks"
         );
+        return Ok(ExitCode::from(2));
+    }
+    if let Some(kind) = arguments.faults.iter().find(|kind| kind.needs_archive() && !arguments.archive) {
+        eprintln!("error: the fault {kind:?} needs a ledger with an archive: remove it, or use --archive");
         return Ok(ExitCode::from(2));
     }
     let keep = arguments.keep.as_deref().map(open_for_append).transpose()?;
@@ -285,6 +296,7 @@ impl SeedRunner<'_> {
 fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     let kinds: Vec<String> = options.kinds.iter().map(|kind| format!("{kind:?}")).collect();
     let kind = match (options.desks, options.governors) {
+        _ if options.archive => "archive ",
         _ if options.sdk && options.private => "private sdk ",
         _ if options.sdk => "sdk ",
         _ if options.day && options.private => "private day ",
@@ -308,6 +320,7 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
         steps: arguments.steps,
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
         day: arguments.day,
+        archive: arguments.archive,
         swaps: arguments.swaps,
         sdk: arguments.sdk,
         policies: arguments.policies,

@@ -1,0 +1,121 @@
+//! A pruning ledger's archive: the production backup job and archive reader, on simulated nodes and storage.
+//!
+//! Deliberately absent: the writer's claim and expiry, which `cli/backup/src/model.rs` simulates, and backfill from snapshots,
+//! which needs RocksDB.
+
+mod store;
+mod source;
+mod model;
+mod nemesis;
+mod run;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use backup::{ArchiveReader, BackupJob, BackupPlan, LogRetention, Repository};
+use futures::future::{FutureExt, LocalBoxFuture};
+use object_store::memory::InMemory;
+use seams::Address;
+use tokio::sync::watch;
+
+pub use self::model::RecordModel;
+pub(super) use self::run::run;
+use self::source::SimBackupNode;
+use self::store::SimStore;
+pub use self::store::StoreCondition;
+use crate::check::Property;
+use crate::sim::clock::NodeClock;
+use crate::sim::cluster::SimCluster;
+use crate::sim::network::SimNetwork;
+use crate::sim::world::{Simulation, TraceEvent};
+
+const PLAN: BackupPlan = BackupPlan {
+    snapshot_interval: Duration::from_secs(25),
+    log_interval: Duration::from_secs(1),
+    keep: None,
+    keep_log: Some(LogRetention::Forever),
+};
+
+fn address() -> Address {
+    Address::new("backup:7700")
+}
+
+/// A backup process and its repository. Clones share them.
+#[derive(Debug, Clone)]
+pub struct SimArchive {
+    world: Simulation,
+    network: SimNetwork,
+    cluster: SimCluster,
+    store: SimStore,
+    repository: Repository,
+    /// The same objects without faults or delays, for the checks.
+    reader: Arc<ArchiveReader>,
+    is_running: watch::Sender<bool>,
+}
+
+impl SimArchive {
+    /// Creates an empty repository. The backup process is not running yet.
+    #[expect(clippy::missing_panics_doc, reason = "the storage has no faults yet")]
+    pub async fn new(world: &Simulation, network: &SimNetwork, cluster: &SimCluster) -> Self {
+        let objects = Arc::new(InMemory::new());
+        let store = SimStore::new(world.branch(), Arc::clone(&objects));
+        let direct = Repository::in_store(objects).await.expect("memory does not fail");
+        Self {
+            world: world.clone(),
+            network: network.clone(),
+            cluster: cluster.clone(),
+            repository: Repository::in_store(Arc::new(store.clone())).await.expect("the storage is healthy"),
+            store,
+            reader: Arc::new(ArchiveReader::new(direct)),
+            is_running: watch::Sender::new(false),
+        }
+    }
+
+    /// The repository, with the faults of its storage.
+    #[must_use]
+    pub fn repository(&self) -> Repository {
+        self.repository.clone()
+    }
+
+    /// Starts or kills the backup process.
+    pub fn set_running(&self, is_running: bool) {
+        self.is_running.send_if_modified(|was_running| std::mem::replace(was_running, is_running) != is_running);
+    }
+
+    /// Changes how the storage treats requests.
+    pub fn set_storage(&self, condition: StoreCondition) {
+        self.world.record(&TraceEvent::Note(&format!("the archive's storage is {condition:?}")));
+        self.store.set(condition);
+    }
+
+    /// Hosts the backup process until the work is done. A backup job cannot be moved to a task of its own.
+    pub async fn host_during<T>(&self, work: LocalBoxFuture<'_, T>) -> T {
+        tokio::select! {
+            biased;
+            result = work => result,
+            never = self.supervise() => match never {},
+        }
+    }
+
+    fn supervise(&self) -> LocalBoxFuture<'_, Infallible> {
+        async move {
+            let mut is_running = self.is_running.subscribe();
+            loop {
+                drop(is_running.wait_for(|is_running| *is_running).await);
+                self.world.record(&TraceEvent::Started(&address()));
+                let nodes = self.cluster.machines().into_iter().map(|id| SimBackupNode::new(self, id)).collect();
+                let job = BackupJob::new(self.repository(), nodes, Arc::new(NodeClock::exact(&self.world)), PLAN);
+                tokio::select! {
+                    biased;
+                    _killed = is_running.changed() => self.world.record(&TraceEvent::Crashed(&address())),
+                    ended = Box::pin(job.run()) => {
+                        self.world.violation(Property::Soundness, format!("the backup process exited: {ended:?}"));
+                        self.set_running(false);
+                    }
+                }
+            }
+        }
+        .boxed_local()
+    }
+}

@@ -1,0 +1,173 @@
+//! Invariants 13 and 14. The model keeps every attestation and counts the proofs of each batch, without the ledger's coverage.
+//!
+//! It assumes that the number of required provers does not change once a batch is attested.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use checker::{Attestation, Replay};
+use client::archive::{ArchiveAudit, AuditProgress, LogArchive};
+use client::{AuditFault, AuditOptions, AuditReport, TrustedNodes};
+use futures::future::{FutureExt, LocalBoxFuture};
+use ledger::Party;
+use ledger::setting::Setting;
+use seams::Address;
+use state::{ATTESTATIONS_MAX, LedgerState};
+
+use super::SimArchive;
+use crate::check::Property;
+use crate::sim::client::sdk_client;
+
+const AUDIT_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Everything that a ledger has recorded, including what it has pruned.
+#[derive(Debug)]
+pub struct RecordModel {
+    archive: SimArchive,
+    attestations: BTreeMap<u64, Attestation>,
+    /// The keys that have proved each batch.
+    proofs: BTreeMap<u64, BTreeSet<Party>>,
+    /// All batches up to this one were found in the archive.
+    archived_batch: u64,
+    /// The numbers of the attestations that have not been looked up in the archive yet.
+    unarchived: BTreeSet<u64>,
+}
+
+impl RecordModel {
+    /// A model of a ledger that has pruned nothing yet.
+    #[must_use]
+    pub fn new(archive: &SimArchive) -> Self {
+        let (attestations, proofs, unarchived) = Default::default();
+        Self { archive: archive.clone(), attestations, proofs, archived_batch: 0, unarchived }
+    }
+
+    /// Reads the new attestations, and checks invariant 13 on every running replica. Call it before attestations can be pruned.
+    ///
+    /// # Errors
+    /// The first batch that counts as attested without its proofs.
+    pub fn check_proofs(&mut self) -> Result<(), String> {
+        for (id, replica) in self.archive.cluster.replicas() {
+            let next = self.attestations.last_key_value().map_or(1, |(number, _)| number + 1);
+            let Some(new) = retained(replica.state(), next) else { continue };
+            new.into_iter().try_for_each(|(number, bytes)| self.add(number, &bytes))?;
+            let status = replica.state().proof_status();
+            self.archive.world.count_checks(Property::GaplessProofs, 1);
+            for batch in 1..=status.attested_batch {
+                let (proofs, required) = (self.proofs.get(&batch).map_or(0, BTreeSet::len), status.required);
+                if proofs < usize::from(required) && !self.is_acknowledged(batch) {
+                    return Err(format!(
+                        "batch {batch} counts as attested on node {id}, with {proofs} of {required} proofs"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks invariant 14: the archive serves everything that any running replica has pruned.
+    ///
+    /// # Errors
+    /// The first batch or attestation that is missing from both.
+    pub async fn check_retention(&mut self) -> Result<(), String> {
+        let SimArchive { world, cluster, reader, .. } = &self.archive;
+        let (mut first_retained, mut pruned) = (1, BTreeSet::<u64>::new());
+        for (_, replica) in cluster.replicas() {
+            let state = replica.state();
+            first_retained = state.earliest_evidence_batch().max(first_retained);
+            let Some(retained) = retained(state, 1) else { continue };
+            let applied = self.unarchived.range(..=state.proof_status().attestations);
+            pruned.extend(applied.filter(|number| !retained.contains_key(*number)));
+        }
+        reader.contents().await.map_err(|problem| problem.message)?;
+        for batch in self.archived_batch + 1..first_retained {
+            world.count_checks(Property::WholeRecord, 1);
+            let found = reader.batches(batch).await.map_err(|problem| problem.message)?;
+            let applied = cluster.observations().batch(batch);
+            if !found.first().is_some_and(|found| applied.is_none_or(|applied| *applied == *found)) {
+                return Err(format!("batch {batch} is pruned, but the archive does not have it"));
+            }
+            self.archived_batch = batch;
+        }
+        for number in pruned {
+            world.count_checks(Property::WholeRecord, 1);
+            let attestation = &self.attestations[&number];
+            let batch = attestation.findings.statement.first_batch;
+            let found = reader.attestations(batch, batch).await.map_err(|problem| problem.message)?;
+            if !found.iter().any(|found| found.attestation == *attestation) {
+                return Err(format!(
+                    "attestation {number} of batch {batch} is pruned, but the archive does not have it"
+                ));
+            }
+            self.unarchived.remove(&number);
+        }
+        Ok(())
+    }
+
+    /// Audits the ledger from its first batch. Fails unless this many provers have proved every batch.
+    pub fn audit(&self, required: usize) -> LocalBoxFuture<'_, Result<(), String>> {
+        async move {
+            let newest = self.archive.cluster.observations().newest();
+            let report = Box::pin(self.audit_report(required)).await;
+            let AuditReport { audit, unattested, .. } = report.map_err(|fault| format!("the audit fails: {fault}"))?;
+            self.archive.world.count_checks(Property::Attestations, usize::try_from(audit.batches).unwrap_or_default());
+            if audit.signed && audit.problems.is_empty() && audit.attested_batches >= newest {
+                return Ok(());
+            }
+            Err(format!("the audit of {newest} batches lacks proofs of {unattested}: {audit:?}"))
+        }
+        .boxed_local()
+    }
+
+    async fn audit_report(&self, required: usize) -> Result<AuditReport, AuditFault> {
+        let SimArchive { world, network, cluster, reader, .. } = &self.archive;
+        let client = sdk_client(world, network, cluster, &Address::new("auditor:1"), AUDIT_DEADLINE);
+        let provers: BTreeSet<Party> = self.attestations.values().map(|attestation| attestation.prover).collect();
+        let options = AuditOptions {
+            nodes: TrustedNodes::named_by(&client.fetch_cluster().await?, 1),
+            provers: provers.into_iter().collect(),
+            required,
+            first_batch: 1,
+            last_batch: None,
+        };
+        let start = (Replay::genesis(cluster.identity().cluster, 0, world.number()), AuditProgress::default());
+        let mut audit = ArchiveAudit::begin(&client, &**reader, None, &options, start).await?;
+        while audit.advance(&mut |_| {}).await? {}
+        Ok(audit.finish().await?)
+    }
+
+    fn add(&mut self, number: u64, bytes: &[u8]) -> Result<(), String> {
+        let attestation: Attestation =
+            borsh::from_slice(bytes).map_err(|fault| format!("attestation {number}: {fault}"))?;
+        let (key, statement) = (attestation.prover, &attestation.findings.statement);
+        if self.proofs.range(statement.last_batch..).any(|(_, keys)| keys.contains(&key)) {
+            self.archive.world.tally("a prover returns to a gap");
+        }
+        let last = self.archive.cluster.observations().batch(statement.last_batch);
+        if attestation.findings.verdict.is_proved() && last.is_none_or(|last| statement.after.agrees_with(&last.head)) {
+            for batch in statement.first_batch..=statement.last_batch {
+                self.proofs.entry(batch).or_default().insert(key);
+            }
+        }
+        self.unarchived.insert(number);
+        self.attestations.insert(number, attestation);
+        Ok(())
+    }
+
+    fn is_acknowledged(&self, batch: u64) -> bool {
+        let log = self.archive.cluster.observations();
+        (batch..=log.newest()).filter_map(|later| Setting::of(log.batch(later)?.change.as_ref()?)).any(|setting| {
+            matches!(setting, Setting::AcknowledgeGap { first_batch, last_batch } if (first_batch..=last_batch).contains(&batch))
+        })
+    }
+}
+
+/// A replica's attestations from this number on. `None` if its disk has failed, which other checks deal with.
+fn retained(state: &LedgerState, mut from: u64) -> Option<BTreeMap<u64, bytes::Bytes>> {
+    let mut all = BTreeMap::new();
+    loop {
+        let page = state.attestations(from, ATTESTATIONS_MAX).ok()?;
+        let Some((last, _)) = page.last() else { return Some(all) };
+        from = last + 1;
+        all.extend(page);
+    }
+}

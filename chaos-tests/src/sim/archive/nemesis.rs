@@ -1,0 +1,190 @@
+//! Faults of provers, their operators and the archive, among those of the cluster.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use ledger::signature::SigningKey;
+use node::gateway::ConfigureFault;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::{SimArchive, StoreCondition};
+use crate::check::Property;
+use crate::dice::{Dice, lock};
+use crate::sim::fault::SimFault;
+use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
+use crate::sim::options::SimulationOptions;
+use crate::sim::provers::Provers;
+use crate::sim::world::TraceEvent;
+
+/// The probability that a seed uses a kind of cluster fault, in thousandths.
+const KIND_PER_MILLE: u32 = 300;
+/// How many times as frequent as a cluster fault each fault of this module is.
+const OWN_SHARE: usize = 3;
+/// The time between two faults, in milliseconds.
+const PAUSE_MILLIS: RangeInclusive<u64> = 100..=3_000;
+/// How long an operator waits for one attempt at a configuration change, and the limit of attempts.
+const CHANGE_ATTEMPTS: (Duration, usize) = (Duration::from_secs(2), 1_000);
+
+#[derive(Debug, Clone)]
+pub(super) struct ArchiveNemesis {
+    pub(super) archive: SimArchive,
+    pub(super) provers: Provers,
+    pub(super) required: usize,
+    pub(super) dice: Dice,
+}
+
+impl ArchiveNemesis {
+    /// Causes faults until this virtual time, then repairs everything and lets the operators finish.
+    pub(super) async fn run(
+        &self,
+        of_cluster: SimNemesis,
+        options: &SimulationOptions,
+        schedule: &FaultSchedule,
+        until: Duration,
+    ) {
+        let (world, dice) = (&self.archive.world, &self.dice);
+        let share = |kind: SimFault| match kind.needs_archive() {
+            true => OWN_SHARE,
+            false => usize::from(kind.suits_any_cluster() && dice.chance(KIND_PER_MILLE)),
+        };
+        let drawn = SimFault::value_variants().iter().flat_map(|kind| vec![*kind; share(*kind)]).collect();
+        let kinds: Vec<SimFault> = if options.kinds.is_empty() { drawn } else { options.kinds.clone() };
+        // each prover, and the archive, has one such fault at a time
+        let provers: Vec<(usize, Arc<Mutex<()>>)> = (0..self.provers.count()).map(|it| (it, Arc::default())).collect();
+        let (archive, mut faults) = (Arc::new(Mutex::new(())), JoinSet::new());
+        // an archive that starts late has to backfill its log
+        let (starting, delay) = (self.archive.clone(), self.outage());
+        faults.spawn(async move {
+            sleep(delay).await;
+            starting.set_running(true);
+        });
+        for number in 0.. {
+            sleep(Duration::from_millis(dice.between(PAUSE_MILLIS))).await;
+            if world.now() >= until {
+                break;
+            }
+            let (drawn, one) =
+                (dice.pick(&kinds).zip(dice.pick(&provers)), Self { dice: dice.branch(), ..self.clone() });
+            let Some((&kind, (prover, busy))) = drawn.filter(|_| !options.left_out.contains(&number)) else { continue };
+            lock(schedule).push(ScheduledFault { number, at: world.now(), kind });
+            world.record(&TraceEvent::Fault(&format!("{kind:?}")));
+            let (prover, busy) = (*prover, if kind == SimFault::InterruptArchive { &archive } else { busy });
+            if kind.needs_archive() {
+                let Ok(busy) = Arc::clone(busy).try_lock_owned() else { continue };
+                faults.spawn(async move {
+                    one.cause(kind, prover).await;
+                    drop(busy);
+                });
+            } else if !of_cluster.clone().cause_one(kind, one.dice, until) {
+                continue;
+            }
+            world.count_fault(&format!("{kind:?}"));
+        }
+        of_cluster.repair().await;
+        faults.join_all().await;
+    }
+
+    /// Repeats a change until the ledger has it.
+    pub(super) async fn configure(&self, change: ConfigurationChange) {
+        let SimArchive { world, cluster, .. } = &self.archive;
+        for _ in 0..CHANGE_ATTEMPTS.1 {
+            if let Some((group, replica)) = cluster.some_running().and_then(|id| cluster.replica(id)) {
+                let (change, deadline) = (change.clone(), Instant::now() + CHANGE_ATTEMPTS.0);
+                let result = group.spawn(async move { replica.configure(change, deadline).await }).await;
+                if matches!(result, Ok(Ok(()) | Err(ConfigureFault::Void))) {
+                    return;
+                }
+            }
+            sleep(CHANGE_ATTEMPTS.0 / 10).await;
+        }
+        world.violation(Property::Recovery, format!("the ledger does not accept {change:?}"));
+    }
+
+    async fn cause(&self, kind: SimFault, prover: usize) {
+        if kind == SimFault::InterruptArchive {
+            self.interrupt_archive().await;
+        } else if kind == SimFault::ReplaceProverKey {
+            self.replace_key(prover).await;
+        } else {
+            self.archive.world.tally("a prover loses its disk");
+            self.provers.setup(prover, |setup| setup.replace_disk(None));
+            self.restart(prover, self.outage()).await;
+        }
+    }
+
+    /// A brief time, or one beyond the retention period.
+    fn outage(&self) -> Duration {
+        let millis = if self.dice.chance(250) { KEEP_HISTORY_MS_MIN..=2 * KEEP_HISTORY_MS_MIN } else { 1..=3_000 };
+        Duration::from_millis(self.dice.between(millis))
+    }
+
+    async fn restart(&self, prover: usize, downtime: Duration) {
+        self.provers.stop(prover).await;
+        sleep(downtime).await;
+        self.provers.start(prover).await;
+    }
+
+    async fn interrupt_archive(&self) {
+        self.archive.world.tally("the archive is interrupted");
+        match self.dice.between(0..=4) {
+            0 => self.archive.set_storage(StoreCondition::Unavailable),
+            1 => self.archive.set_storage(StoreCondition::Refusing),
+            2 => self.archive.set_storage(StoreCondition::LosingResponses),
+            _ => self.archive.set_running(false),
+        }
+        sleep(self.outage()).await;
+        self.archive.set_storage(StoreCondition::Healthy);
+        self.archive.set_running(true);
+    }
+
+    async fn replace_key(&self, prover: usize) {
+        let Self { archive: SimArchive { world, cluster, .. }, provers, dice, .. } = self;
+        let (before, key) = (provers.setup(prover, |setup| setup.clone()), SigningKey::from_seed(dice.key_seed()));
+        let (old, is_stolen) = (before.options.key.party(), dice.chance(500));
+        let add = ConfigurationChange::AddProvers(vec![key.party()]);
+        let remove = ConfigurationChange::RemoveProvers(vec![old]);
+        // the ledger refuses to have fewer keys than it requires, except for none
+        let adds_first = !is_stolen || self.required > 1;
+        if adds_first {
+            self.configure(add.clone()).await;
+        }
+        if is_stolen {
+            world.tally("a key is removed while its prover runs");
+            self.configure(remove.clone()).await;
+            sleep(self.outage()).await;
+        }
+        if !adds_first {
+            self.configure(add).await;
+        }
+        provers.stop(prover).await;
+        let has_attested = cluster.replicas().iter().any(|(_, it)| it.state().coverage().proved_by.contains_key(&old));
+        let succeeds = (dice.chance(500) && has_attested).then_some(old);
+        world.tally(if succeeds.is_some() { "a key succeeds another" } else { "a key starts without a predecessor" });
+        let checkpoint = provers.newest_checkpoint((prover + usize::from(dice.chance(600))) % provers.count());
+        // without peers and the archive, a checkpoint that is too new leaves a gap
+        let is_isolated = dice.chance(500);
+        provers.setup(prover, |setup| {
+            (setup.options.key, setup.options.succeeds) = (key, succeeds);
+            if dice.chance(600) {
+                setup.replace_disk(checkpoint);
+            }
+            if is_isolated {
+                (setup.has_peers, setup.archive) = (false, None);
+            }
+        });
+        self.restart(prover, Duration::ZERO).await;
+        sleep(self.outage()).await;
+        if !is_stolen {
+            self.configure(remove).await;
+        }
+        if is_isolated {
+            provers.setup(prover, |setup| (setup.has_peers, setup.archive) = (before.has_peers, before.archive));
+            self.restart(prover, Duration::ZERO).await;
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Runs one seed with an archive: light traffic for several retention periods, and then an audit from the first batch.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{FutureExt, join};
+use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use ledger::protocol::Protocol;
+use ledger::setting::Setting;
+use ledger::signature::SigningKey;
+use tokio::time::{Instant, sleep};
+
+use super::nemesis::ArchiveNemesis;
+use super::{RecordModel, SimArchive, address};
+use crate::check::Property;
+use crate::sim::client::SimClient;
+use crate::sim::clock::NodeClock;
+use crate::sim::cluster::{ClusterOptions, ProverBehaviour, ProverKey, SimCluster};
+use crate::sim::nemesis::SimNemesis;
+use crate::sim::network::SimNetwork;
+use crate::sim::observations::Observations;
+use crate::sim::options::SimulationOptions;
+use crate::sim::provers::Provers;
+use crate::sim::recorder::Recorder;
+use crate::sim::replicas;
+use crate::sim::run::{PRUNING_VALIDITY, RECOVERY_TIMEOUT, RunArtifacts, SeedReport, compacted, draw_cluster, recover};
+use crate::sim::world::Simulation;
+use crate::workload::WorkloadMarket;
+
+/// The default number of steps lasts almost five retention periods.
+const STEP: Duration = Duration::from_millis(1_500);
+const TICK: Duration = Duration::from_millis(1);
+/// The pause between two calls of the client. Every restarted prover has to solve their patterns again.
+const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(900);
+/// The time between two checks of invariant 13, and their number for each check of invariant 14.
+const CHECKS: (Duration, usize) = (Duration::from_millis(50), 10);
+/// How long provers and pruning may take to catch up after the faults. Both the provers and the backup process back off.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(360);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
+    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed));
+    let (network, history) = (SimNetwork::new(world), Recorder::new(world, &artifacts.journal));
+    let observations = Observations::new(world, &history);
+    let cluster = SimCluster::new(world, &network, &observations, draw_pruning_cluster(world, &options));
+    cluster.bootstrap().await;
+    let nemesis = set_up(SimArchive::new(world, &network, &cluster).await).await;
+    let ArchiveNemesis { archive, provers, required, .. } = &nemesis;
+    let market = WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), cluster.identity());
+    let market = market.for_protocol(Protocol::NEWEST).with_validity(PRUNING_VALIDITY);
+    let client = SimClient::new(1, world, &network, &cluster, &history, &market, options.bug);
+    client.prepare(Instant::now() + RECOVERY_TIMEOUT).await;
+
+    let until = world.now() + STEP * options.steps;
+    let traffic = async {
+        while world.now() < until {
+            Box::pin(client.clone().run(world.now() + TICK)).await;
+            sleep(world.pause(&THINK_TIME)).await;
+        }
+    };
+    let faults = async {
+        if options.faults {
+            let others = [provers.addresses(), vec![address(), client.address().clone()]].concat();
+            let of_cluster =
+                SimNemesis::new(world, &network, &cluster, provers, &others, &options, &artifacts.schedule);
+            nemesis.run(of_cluster, &options, &artifacts.schedule, until).await;
+        }
+        archive.set_running(true);
+    };
+    let work = async {
+        join(traffic, faults).await;
+        nemesis.configure(ConfigurationChange::KeepHistory(Some(KEEP_HISTORY_MS_MIN))).await;
+        recover(world, &cluster, std::slice::from_ref(&client), &history).await;
+        await_progress(&nemesis, &client).await;
+    };
+    let mut model = RecordModel::new(archive);
+    tokio::select! {
+        biased;
+        // the run ends at the first violation of the two invariants
+        (property, what) = first_violation(&mut model) => world.violation(property, what),
+        () = archive.host_during(work.boxed_local()) => {}
+    }
+    if world.violated().is_none() {
+        model.audit(*required).await.unwrap_or_else(|what| world.violation(Property::Attestations, what));
+        provers.compare().await;
+        replicas::check(world, &cluster, &observations, &history.all()).await;
+    }
+    let (compacted, stopped) = (compacted(&cluster), cluster.stopped());
+    provers.end();
+    cluster.end();
+    sleep(TICK).await;
+    SeedReport { batches: observations.newest(), compacted, stopped, ..SeedReport::of(&options, artifacts) }
+}
+
+fn draw_pruning_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
+    let prover = |_| ProverKey { key: SigningKey::from_seed(world.key_seed()), behaviour: ProverBehaviour::Honest };
+    let mut cluster = ClusterOptions {
+        keep_history_ms: Some(KEEP_HISTORY_MS_MIN),
+        protocol: Protocol::NEWEST,
+        provers: (0..=u8::from(world.chance(700))).map(prover).collect(),
+        ..draw_cluster(world, options)
+    };
+    // only a flush deletes attestations
+    cluster.flush_size.rows /= 10;
+    cluster
+}
+
+/// Makes pruning wait for the archive, and starts the provers. A spare prover may have only its peer to recover from.
+async fn set_up(archive: SimArchive) -> ArchiveNemesis {
+    let (provers, dice) = (Provers::new(&archive.world, &archive.network, &archive.cluster), archive.world.branch());
+    let required = 1 + u16::from(provers.count() > 1 && dice.chance(400));
+    for number in 0..provers.count() {
+        provers.setup(number, |setup| {
+            setup.archive = (number < usize::from(required) || dice.chance(500)).then(|| archive.repository());
+            setup.has_peers = setup.archive.is_none() || dice.chance(600);
+            setup.options.interval *= if dice.chance(300) { 12 } else { 1 };
+        });
+    }
+    let nemesis = ArchiveNemesis { archive, provers, required: required.into(), dice };
+    nemesis.configure(ConfigurationChange::RequireProvers(required)).await;
+    nemesis.configure(Setting::PruneUnarchived(false).change()).await;
+    nemesis.provers.start_all().await;
+    nemesis
+}
+
+async fn first_violation(model: &mut RecordModel) -> (Property, String) {
+    loop {
+        for _ in 0..CHECKS.1 {
+            sleep(CHECKS.0).await;
+            if let Err(what) = model.check_proofs() {
+                return (Property::GaplessProofs, what);
+            }
+        }
+        if let Err(what) = model.check_retention().await {
+            return (Property::WholeRecord, what);
+        }
+    }
+}
+
+/// Adds batches until every batch that exists now is pruned, and waits until every prover works and the head is attested.
+async fn await_progress(ArchiveNemesis { archive, provers, .. }: &ArchiveNemesis, client: &SimClient) {
+    let SimArchive { world, cluster, .. } = archive;
+    let (healed, deadline) = (cluster.observations().newest(), Instant::now() + PROGRESS_TIMEOUT);
+    world.count_checks(Property::Recovery, provers.count() + 1);
+    while world.violated().is_none() {
+        let (replicas, newest) = (cluster.replicas(), cluster.observations().newest());
+        let states = || replicas.iter().map(|(_, replica)| replica.state());
+        let metrics: Vec<_> = (0..provers.count()).map(|number| provers.metrics(number).unwrap_or_default()).collect();
+        let has_resumed = states().all(|state| state.earliest_evidence_batch() > healed)
+            && metrics.iter().all(|it| it.attested_batch > healed && it.stuck.is_none() && it.faulty_nodes.is_empty());
+        if has_resumed && states().all(|state| state.proof_status().attested_batch == newest) {
+            return;
+        }
+        if Instant::now() > deadline {
+            let coverage = states().next().map(|state| state.coverage());
+            let what = format!("attestation or pruning does not resume after batch {healed}: {coverage:?} {metrics:?}");
+            return world.violation(Property::Recovery, what);
+        }
+        if !has_resumed {
+            client.ask_every_node(Instant::now() + RECOVERY_TIMEOUT).await;
+        }
+        sleep(PROGRESS_INTERVAL).await;
+    }
+}

@@ -1,0 +1,114 @@
+//! The settings of a simulated prover, and the sources from which it recovers.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use backup::{ArchiveReader, Repository};
+use client::archive::LogArchive;
+use futures::future::{BoxFuture, FutureExt};
+use prover::attester::{AttesterOptions, CheckpointSource};
+use seams::Address;
+use tokio::time::sleep;
+
+use super::{INTERVAL, ProverHost, Provers, ProversInner};
+use crate::dice::lock;
+use crate::sim::cluster::{ProverKey, SimCluster};
+
+/// The settings of a prover's next start.
+#[derive(Debug, Clone)]
+pub struct ProverSetup {
+    /// Its key, directory and flags.
+    pub options: AttesterOptions,
+    /// Whether it may download the checkpoints of other provers.
+    pub has_peers: bool,
+    /// The archive that it may read.
+    pub archive: Option<Repository>,
+    disks_replaced: u32,
+}
+
+impl ProverSetup {
+    pub(super) fn new(cluster: &SimCluster, prover: &ProverKey, directory: PathBuf) -> Self {
+        let mut options = AttesterOptions::new(cluster.identity().cluster, prover.key.clone(), directory);
+        options.interval = INTERVAL;
+        // real threads, whose timing must not show in the trace
+        options.workers = options.workers.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
+        Self { options, has_peers: false, archive: None, disks_replaced: 0 }
+    }
+
+    /// Gives the prover an empty directory, and this checkpoint as its `--replay-copy`.
+    ///
+    /// # Panics
+    /// If the checkpoint cannot be copied.
+    pub fn replace_disk(&mut self, checkpoint: Option<PathBuf>) {
+        self.disks_replaced += 1;
+        self.options.data_dir.set_extension(self.disks_replaced.to_string());
+        let copy = self.options.data_dir.with_extension("copy");
+        self.options.copy = checkpoint.map(|file| fs::copy(file, &copy).map(|_| copy).expect("the checkpoint exists"));
+    }
+
+    pub(super) fn archive_reader(&self) -> Option<Arc<dyn LogArchive>> {
+        Some(Arc::new(ArchiveReader::new(self.archive.clone()?)))
+    }
+}
+
+impl Provers {
+    /// Reads or changes the settings of a prover's next start.
+    pub fn setup<T>(&self, number: usize, edit: impl FnOnce(&mut ProverSetup) -> T) -> T {
+        edit(&mut lock(&self.0.machines[number].setup))
+    }
+
+    /// Ends a prover, even one that is just starting, and waits until it has written its last checkpoint.
+    pub async fn stop(&self, number: usize) {
+        sleep(Duration::from_millis(1)).await;
+        self.crash(number);
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    /// The newest checkpoint on a prover's disk.
+    #[must_use]
+    pub fn newest_checkpoint(&self, number: usize) -> Option<PathBuf> {
+        let files = self.setup(number, |setup| fs::read_dir(&setup.options.data_dir)).ok()?;
+        files.flatten().map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "copy")).max()
+    }
+
+    /// As in a deployment, the list includes the prover itself.
+    pub(super) fn peers_of(&self, machine: &ProverHost) -> Vec<Arc<dyn CheckpointSource>> {
+        let peer = |(number, host): (usize, &ProverHost)| -> Arc<dyn CheckpointSource> {
+            let (here, name) = (machine.address.clone(), host.address.to_string());
+            Arc::new(SimPeer { provers: self.clone(), here, number, name })
+        };
+        self.0.machines.iter().enumerate().map(peer).collect()
+    }
+}
+
+#[derive(Debug)]
+struct SimPeer {
+    provers: Provers,
+    here: Address,
+    number: usize,
+    name: String,
+}
+
+impl CheckpointSource for SimPeer {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn download<'a>(&'a self, before: u64, file: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+        async move {
+            let ProversInner { world, network, machines, .. } = &*self.provers.0;
+            let host = &machines[self.number];
+            let is_reached = network.hop(&self.here, &host.address, None, &[]).await;
+            let running = lock(&host.running);
+            let serving = running.as_ref().filter(|process| is_reached && !process.group.stands_still());
+            let attester = serving.and_then(|process| process.attester.as_ref()).ok_or(io::ErrorKind::TimedOut)?;
+            io::copy(&mut attester.copy_before(before)?.ok_or(io::ErrorKind::NotFound)?, &mut File::create(file)?)?;
+            world.tally("a prover downloads a checkpoint");
+            Ok(())
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,37 @@
+//! Provers lose their keys and disks, and the archive is interrupted, on simulated ledgers that prune.
+
+use chaos_tests::check::Property;
+use chaos_tests::{SimulationOptions, simulate};
+
+use crate::simulation::{seeds, simulate_many};
+
+fn with_archive(seed: u64) -> SimulationOptions {
+    SimulationOptions { archive: true, ..SimulationOptions::new(seed) }
+}
+
+#[test]
+fn the_record_stays_whole_and_a_seed_has_one_trace() {
+    let report = simulate(&with_archive(1));
+    assert!(report.is_sound(), "{report}");
+    for property in [Property::GaplessProofs, Property::WholeRecord, Property::Attestations] {
+        assert!(report.findings.checked(property) > 0, "{}: {report}", property.label());
+    }
+    assert_eq!(report.trace_hash, simulate(&with_archive(1)).trace_hash);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_record_stays_whole_through_every_kind_of_recovery() {
+    let reports = simulate_many(seeds().div_ceil(4), &with_archive(1));
+    for tally in [
+        "a key succeeds another",
+        "a key starts without a predecessor",
+        "a key is removed while its prover runs",
+        "a prover loses its disk",
+        "a prover downloads a checkpoint",
+        "a prover returns to a gap",
+        "the archive is interrupted",
+    ] {
+        assert!(reports.iter().any(|report| report.tallies.contains_key(tally)), "in no seed {tally}");
+    }
+}

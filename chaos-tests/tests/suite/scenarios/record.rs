@@ -1,0 +1,299 @@
+//! Gaps in the proofs are reported, and then closed or acknowledged. Pruning waits for the archive.
+
+use std::sync::Arc;
+
+use chaos_tests::sim::archive::{RecordModel, SimArchive, StoreCondition};
+use chaos_tests::sim::cluster::{ProverBehaviour, ProverKey};
+use chaos_tests::sim::provers::Provers;
+use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
+use ledger::protocol::Protocol;
+use ledger::setting::Setting;
+use ledger::signature::SigningKey;
+use proto::wire;
+use state::LedgerState;
+use tokio::time::{Instant, sleep};
+
+use super::{SECOND, Scenario, Verdict, require, scenarios};
+
+scenarios! {
+    a_skipped_batch_holds_back_attestation_and_pruning, SkippedBatchesAttested => "counts as attested";
+    an_old_hole_is_closed_from_the_nodes;
+    an_old_hole_is_closed_from_the_archive;
+    a_gap_whose_batches_are_gone_holds_until_it_is_acknowledged;
+    pruning_waits_until_a_late_archive_has_backfilled,
+        UnarchivedPruned => "the archive does not have it", ArchiveGapConfirmed => "the archive does not have it";
+    the_model_detects_pruning_that_ignores_the_archive;
+    the_model_detects_a_false_confirmation;
+    a_successor_recovers_from_its_peer_during_an_archive_outage;
+    a_long_attestation_interval_does_not_cap_throughput;
+}
+
+/// The number of batches in a retention period.
+const PERIOD: u64 = KEEP_HISTORY_MS_MIN / 1_000;
+/// The two provers, of which one is required.
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+struct RecordedLedger {
+    scenario: Scenario,
+    provers: Provers,
+    archive: SimArchive,
+    model: RecordModel,
+}
+
+/// Runs a script on a ledger whose provers and backup process have not started yet.
+async fn script(seed: u64, protocol: Protocol, steps: impl AsyncFnOnce(&mut RecordedLedger) -> Verdict) -> Verdict {
+    let keys = [7, 8].map(|it| ProverKey { key: SigningKey::from_seed([it; 32]), behaviour: ProverBehaviour::Honest });
+    let scenario = Scenario::begin(seed, |options| (options.provers, options.protocol) = (keys.into(), protocol)).await;
+    let (world, network, cluster) = (&scenario.parts.world, &scenario.parts.network, &scenario.cluster);
+    let (provers, archive) = (Provers::new(world, network, cluster), SimArchive::new(world, network, cluster).await);
+    let mut ledger = RecordedLedger { scenario, provers, model: RecordModel::new(&archive), archive: archive.clone() };
+    let verdict = archive.host_during(Box::pin(steps(&mut ledger))).await;
+    ledger.provers.end();
+    verdict.and(ledger.scenario.no_violation())
+}
+
+impl RecordedLedger {
+    fn state(&self) -> Arc<LedgerState> {
+        Arc::clone(self.scenario.replica(1).state())
+    }
+
+    async fn configure(&self, change: ConfigurationChange) {
+        self.scenario.on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await).await.unwrap();
+    }
+
+    /// Adds this many batches without a pause.
+    async fn add_burst(&self, count: u64) {
+        let first = KEEP_HISTORY_MS_MIN + self.state().head().batch;
+        for keep_ms in first..first + count {
+            self.configure(ConfigurationChange::KeepHistory(Some(keep_ms))).await;
+        }
+    }
+
+    /// Adds one batch per second. From protocol 12 on, checks invariant 13 after each.
+    async fn add_batches(&mut self, count: u64) -> Verdict {
+        for _ in 0..count {
+            self.add_burst(1).await;
+            sleep(SECOND).await;
+            let checked = self.model.check_proofs();
+            if self.state().protocol() >= Protocol::COVERAGE {
+                checked?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the key of the running prover, and starts the other one from a checkpoint that is ahead of the attestations.
+    /// Returns the skipped batch. The old prover is then down, and the archive cannot be read.
+    async fn skip_a_batch(&mut self) -> Result<u64, String> {
+        self.provers.start(OLD).await;
+        self.add_batches(PERIOD + 5).await?;
+        let stolen = self.provers.setup(OLD, |setup| setup.options.key.party());
+        self.configure(ConfigurationChange::RemoveProvers(vec![stolen])).await;
+        sleep(SECOND).await;
+        self.provers.stop(OLD).await;
+        let (skipped, checkpoint) = (self.state().head().batch, self.provers.newest_checkpoint(OLD));
+        self.provers.setup(NEW, |setup| {
+            setup.replace_disk(checkpoint);
+            (setup.has_peers, setup.archive) = (true, Some(self.archive.repository()));
+        });
+        self.archive.set_storage(StoreCondition::Refusing);
+        self.provers.start(NEW).await;
+        self.add_batches(1).await.map(|()| skipped)
+    }
+
+    /// Activates protocol 12. Until then, the hole violates invariant 13.
+    async fn upgrade(&mut self, hole: u64) -> Verdict {
+        detects(self.model.check_proofs(), &format!("batch {hole} counts as attested"))?;
+        self.configure(ConfigurationChange::RaiseProtocol(Protocol::COVERAGE)).await;
+        sleep(SECOND).await;
+        self.reports_gap(hole)
+    }
+
+    fn warns_of_gap(&self) -> bool {
+        self.scenario.cluster.api(1).unwrap().1.health_monitor().report().active().any(|it| it.name == "proof_gap")
+    }
+
+    fn reports_gap(&mut self, batch: u64) -> Verdict {
+        self.model.check_proofs()?;
+        let gaps = self.state().coverage().gaps;
+        require(gaps == (batch..=batch).into(), &format!("the gaps are {gaps} instead of batch {batch}"))?;
+        require(self.warns_of_gap(), "the gap raises no warning")
+    }
+
+    /// Waits until the head is attested, and checks that pruning then passes it.
+    async fn resumes(&mut self) -> Verdict {
+        let state = self.state();
+        let is_attested = || state.proof_status().attested_batch == state.head().batch;
+        self.scenario.eventually("attestation does not reach the head", is_attested).await?;
+        let head = state.head().batch;
+        self.add_batches(PERIOD + 5).await?;
+        require(!self.warns_of_gap(), "the warning remains")?;
+        require(state.earliest_evidence_batch() > head, "pruning does not resume")
+    }
+
+    /// Makes pruning wait for an archive that has not started, for longer than the retention period.
+    async fn wait_for_archive(&mut self) -> Verdict {
+        self.configure(Setting::PruneUnarchived(false).change()).await;
+        self.provers.start(OLD).await;
+        self.add_batches(PERIOD + 5).await?;
+        self.model.check_retention().await
+    }
+}
+
+fn detects(checked: Verdict, words: &str) -> Verdict {
+    require(checked.as_ref().is_err_and(|what| what.contains(words)), &format!("the model reports {checked:?}"))
+}
+
+async fn a_skipped_batch_holds_back_attestation_and_pruning(seed: u64) -> Verdict {
+    script(seed, Protocol::NEWEST, async |ledger| {
+        let gap = ledger.skip_a_batch().await?;
+        ledger.add_batches(2 * PERIOD).await?;
+        ledger.reports_gap(gap)?;
+        require(ledger.state().earliest_evidence_batch() <= gap, "the gap is pruned")?;
+        ledger.provers.start(OLD).await;
+        ledger.resumes().await
+    })
+    .await
+}
+
+async fn an_old_hole_is_closed_from_the_nodes(seed: u64) -> Verdict {
+    script(seed, Protocol::POLICIES, async |ledger| {
+        let hole = ledger.skip_a_batch().await?;
+        ledger.upgrade(hole).await?;
+        // its key is removed, so it only serves an earlier checkpoint
+        ledger.provers.start(OLD).await;
+        ledger.resumes().await
+    })
+    .await
+}
+
+async fn an_old_hole_is_closed_from_the_archive(seed: u64) -> Verdict {
+    script(seed, Protocol::POLICIES, async |ledger| {
+        ledger.archive.set_running(true);
+        let hole = ledger.skip_a_batch().await?;
+        ledger.archive.set_storage(StoreCondition::Healthy);
+        ledger.add_batches(PERIOD + 5).await?;
+        require(ledger.state().earliest_evidence_batch() > hole, "the hole is not pruned")?;
+        detects(ledger.model.audit(1).await, &format!("lacks proofs of batch {hole}:"))?;
+        ledger.archive.set_storage(StoreCondition::Refusing);
+        ledger.upgrade(hole).await?;
+        ledger.configure(Setting::PruneUnarchived(false).change()).await;
+        ledger.archive.set_storage(StoreCondition::Healthy);
+        ledger.resumes().await?;
+        ledger.model.check_retention().await?;
+        ledger.model.audit(1).await
+    })
+    .await
+}
+
+async fn a_gap_whose_batches_are_gone_holds_until_it_is_acknowledged(seed: u64) -> Verdict {
+    script(seed, Protocol::POLICIES, async |ledger| {
+        let hole = ledger.skip_a_batch().await?;
+        ledger.add_batches(PERIOD + 5).await?;
+        ledger.upgrade(hole).await?;
+        let boundary = ledger.state().earliest_evidence_batch();
+        require(boundary > hole, "the hole is not pruned")?;
+        ledger.add_batches(2 * PERIOD).await?;
+        ledger.reports_gap(hole)?;
+        require(ledger.state().earliest_evidence_batch() == boundary, "pruning ignores the gap")?;
+        let (group, api) = ledger.scenario.cluster.api(1).unwrap();
+        group.spawn(async move { api.acknowledge_gap(hole, hole).await }).await.unwrap().map_err(|it| it.message)?;
+        ledger.resumes().await?;
+        require(ledger.state().coverage().acknowledged == (hole..=hole).into(), "the gap is no longer listed")
+    })
+    .await
+}
+
+async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> Verdict {
+    script(seed, Protocol::NEWEST, async |ledger| {
+        ledger.wait_for_archive().await?;
+        ledger.archive.set_running(true);
+        // The log continues after the first snapshot before it is backfilled, and the process could be killed at any time.
+        for _ in 0..100 {
+            ledger.add_burst(2).await;
+            sleep(SECOND / 100).await;
+            ledger.model.check_proofs()?;
+            ledger.model.check_retention().await?;
+        }
+        ledger.resumes().await?;
+        ledger.model.check_retention().await?;
+        ledger.model.audit(1).await
+    })
+    .await
+}
+
+async fn the_model_detects_pruning_that_ignores_the_archive(seed: u64) -> Verdict {
+    script(seed, Protocol::NEWEST, async |ledger| {
+        ledger.wait_for_archive().await?;
+        ledger.configure(Setting::PruneUnarchived(true).change()).await;
+        detects(ledger.model.check_retention().await, "batch 1 is pruned")
+    })
+    .await
+}
+
+async fn the_model_detects_a_false_confirmation(seed: u64) -> Verdict {
+    script(seed, Protocol::NEWEST, async |ledger| {
+        ledger.wait_for_archive().await?;
+        // the ledger ignores the first confirmation, which admits its gap
+        for first_batch in [2, 1] {
+            ledger.model.check_retention().await?;
+            let (incarnation, last_batch) = (ledger.state().coverage().incarnation.into(), ledger.state().head().batch);
+            let request = wire::ConfirmArchiveRequest { incarnation, first_batch, last_batch, last_attestation: 0 };
+            let (group, api) = ledger.scenario.cluster.api(1).unwrap();
+            group.spawn(async move { api.confirm_archive(&request).await }).await.unwrap().map_err(|it| it.message)?;
+        }
+        detects(ledger.model.check_retention().await, "batch 1 is pruned")
+    })
+    .await
+}
+
+/// The predecessor's key is removed, and its attestations and its disk are gone.
+async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) -> Verdict {
+    script(seed, Protocol::NEWEST, async |ledger| {
+        ledger.provers.start_all().await;
+        ledger.add_batches(2).await?;
+        ledger.provers.stop(OLD).await;
+        let (old, key) = (ledger.provers.setup(OLD, |setup| setup.options.key.party()), SigningKey::from_seed([9; 32]));
+        ledger.configure(ConfigurationChange::RemoveProvers(vec![old])).await;
+        ledger.configure(ConfigurationChange::AddProvers(vec![key.party()])).await;
+        ledger.add_batches(2 * PERIOD).await?;
+        for id in ledger.scenario.roles {
+            // the flush deletes the pruned attestations
+            ledger.scenario.on(id, async |it| it.sequencer().trigger_snapshot().await.unwrap()).await;
+        }
+        sleep(SECOND).await;
+        ledger.provers.setup(OLD, |setup| {
+            setup.replace_disk(None);
+            (setup.options.key, setup.options.succeeds) = (key, Some(old));
+            (setup.has_peers, setup.archive) = (true, Some(ledger.archive.repository()));
+        });
+        ledger.archive.set_storage(StoreCondition::Unavailable);
+        ledger.provers.start(OLD).await;
+        ledger.add_batches(3).await?;
+        ledger.provers.stop(NEW).await;
+        ledger.resumes().await
+    })
+    .await
+}
+
+async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> Verdict {
+    /// The number of batches with which a prover's run is full.
+    const RUN: u64 = 256;
+    script(seed, Protocol::NEWEST, async |ledger| {
+        ledger.provers.setup(OLD, |setup| setup.options.interval = SECOND * 3_600);
+        ledger.provers.start(OLD).await;
+        // under a short retention period, the prover would attest early in order to write checkpoints
+        for days in 1..=3 * RUN {
+            ledger.configure(ConfigurationChange::KeepHistory(Some(days * 86_400_000))).await;
+        }
+        sleep(SECOND).await;
+        let (status, head) = (ledger.state().proof_status(), ledger.state().head().batch);
+        require(
+            head - status.attested_batch < RUN,
+            &format!("{} of {head} batches are attested", status.attested_batch),
+        )?;
+        require(status.attestations <= 4, &format!("{} attestations ignore the interval", status.attestations))
+    })
+    .await
+}
