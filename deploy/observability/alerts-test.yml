@@ -22,7 +22,9 @@ tests:
       - {series: 'seriatim_head_log_time_seconds{instance="b", cluster="c"}', values: 1000000+15x40}
       - {series: 'seriatim_head_signatures{instance="a", cluster="c"}', values: 2x40}
       - {series: 'seriatim_attested_batch{instance="a", cluster="c"}', values: 90+10x40}
+      - {series: 'seriatim_oldest_unarchived_age_seconds{instance="a", cluster="c"}', values: 1x40}
       - {series: 'seriatim_oldest_unattested_age_seconds{instance="a", cluster="c"}', values: 1x40}
+      - {series: 'seriatim_proof_gap_batches{instance="a", cluster="c"}', values: 0x40}
       - {series: 'seriatim_pruning_held_back_batches{instance="a", cluster="c"}', values: 0x40}
       - {series: 'seriatim_provers_required{instance="a", cluster="c"}', values: 1x40}
       - {series: 'seriatim_prover_alarm{key="k", instance="a", cluster="c"}', values: 0x40}
@@ -64,6 +66,8 @@ tests:
       - {eval_time: 8m, alertname: SeriatimProverAlarm}
       - {eval_time: 8m, alertname: SeriatimProverStuck}
       - {eval_time: 8m, alertname: SeriatimProofLags}
+      - {eval_time: 8m, alertname: SeriatimProofGap}
+      - {eval_time: 8m, alertname: SeriatimArchiveLags}
       - {eval_time: 8m, alertname: SeriatimPruningHeldBack}
       - {eval_time: 8m, alertname: SeriatimWorkerDown}
       - {eval_time: 8m, alertname: SeriatimSlowAnswers}
@@ -91,7 +95,9 @@ tests:
       - {series: 'seriatim_head_log_time_seconds{instance="b", cluster="c"}', values: 1000000x80}
       - {series: 'seriatim_head_signatures{instance="a", cluster="c"}', values: 1x80}
       - {series: 'seriatim_attested_batch{instance="a", cluster="c"}', values: 90x80}
+      - {series: 'seriatim_oldest_unarchived_age_seconds{instance="a", cluster="c"}', values: 300+15x80}
       - {series: 'seriatim_oldest_unattested_age_seconds{instance="a", cluster="c"}', values: 300+15x80}
+      - {series: 'seriatim_proof_gap_batches{instance="a", cluster="c"}', values: 1+10x80}
       - {series: 'seriatim_pruning_held_back_batches{instance="a", cluster="c"}', values: 1+10x80}
       - {series: 'seriatim_provers_required{instance="a", cluster="c"}', values: 1x80}
       - {series: 'seriatim_prover_alarm{key="k", instance="a", cluster="c"}', values: 1x80}
@@ -138,6 +144,8 @@ tests:
           - {labels: '{alertname="SeriatimProverAlarm"}', value: 1}
           - {labels: '{alertname="SeriatimProverStuck"}', value: 1}
           - {labels: '{alertname="SeriatimProofLags"}', value: 1}
+          - {labels: '{alertname="SeriatimProofGap"}', value: 1}
+          - {labels: '{alertname="SeriatimArchiveLags"}', value: 1}
           - {labels: '{alertname="SeriatimPruningHeldBack"}', value: 1}
           - {labels: '{alertname="SeriatimWorkerDown"}', value: 1}
           - {labels: '{alertname="SeriatimSlowAnswers"}', value: 1}
@@ -174,6 +182,7 @@ tests:
     input_series:
       - {series: 'seriatim_head_batch{instance="a", cluster="c"}', values: 90000x80}
       - {series: 'seriatim_attested_batch{instance="a", cluster="c"}', values: 0x80}
+      - {series: 'seriatim_oldest_unarchived_age_seconds{instance="a", cluster="c"}', values: 0x80}
       - {series: 'seriatim_oldest_unattested_age_seconds{instance="a", cluster="c"}', values: 0x80}
       - {series: 'seriatim_provers_required{instance="a", cluster="c"}', values: 1x80}
     alert_rule_test:
@@ -184,6 +193,7 @@ tests:
     input_series:
       - {series: 'seriatim_head_batch{instance="a", cluster="c"}', values: 91x80}
       - {series: 'seriatim_attested_batch{instance="a", cluster="c"}', values: 90x80}
+      - {series: 'seriatim_oldest_unarchived_age_seconds{instance="a", cluster="c"}', values: 0+15x80}
       - {series: 'seriatim_oldest_unattested_age_seconds{instance="a", cluster="c"}', values: 0+15x80}
     alert_rule_test:
       - {eval_time: 9m, alertname: SeriatimProofLags}

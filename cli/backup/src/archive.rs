@@ -2,6 +2,8 @@
 
 mod catalog;
 mod search;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 

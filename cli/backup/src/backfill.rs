@@ -14,9 +14,13 @@ use seams::scratch::ScratchDirectory;
 use state::{ATTESTATIONS_MAX, LedgerState};
 
 use crate::log::{LogObject, batches_of};
-use crate::{ArchiveReader, RecoveryTarget, Repository, RepositoryFault, SnapshotName, recover};
+use crate::retention::millis;
+use crate::{
+    ArchiveReader, BackupPlan, LogRetention, RecoveryTarget, Repository, RepositoryFault, SnapshotName, recover,
+};
 
-/// Marks the sources whose batches have been copied, so that none is downloaded twice.
+/// Marks the sources whose batches have been copied, so that none is downloaded twice. The name has a snapshot's last and first
+/// batch, or 0 and the hash of a previous repository's location.
 const SEARCHED: &str = "searched";
 
 /// The repository that held the ledger's log before a restore, or before a change of bucket or key.
@@ -29,29 +33,61 @@ pub struct PreviousRepository {
 }
 
 impl Repository {
+    /// The batches up to `newest` that the log should have, and does not.
+    pub(crate) async fn missing_batches(
+        &self,
+        plan: &BackupPlan,
+        log: &[(u64, u64)],
+        newest: u64,
+        now_ms: u64,
+    ) -> Result<BatchSet, RepositoryFault> {
+        let first = match (plan.keep_log, plan.keep, log.first()) {
+            (None, Some(_), _) => return Ok(BatchSet::default()),
+            (Some(LogRetention::Period(keep)), _, Some(oldest))
+                if self.ends_by(*oldest, now_ms.saturating_sub(millis(keep))).await? =>
+            {
+                oldest.0
+            }
+            _ => 1,
+        };
+        Ok(BatchSet::from(first..=newest).without(&batches_of(log)))
+    }
+
+    /// The snapshots that may have some of the missing batches, each with those batches.
+    pub(crate) async fn unsearched_snapshots(
+        &self,
+        missing: &BatchSet,
+    ) -> Result<Vec<(SnapshotName, BatchSet)>, RepositoryFault> {
+        let (searched, mut found, mut first_possible) = (self.numbered(SEARCHED).await?, Vec::new(), 1);
+        for snapshot in self.readable_snapshots().await? {
+            // A later snapshot never begins earlier, so only the first one after a batch can have it.
+            let earlier = searched.iter().filter(|(batch, _)| (1..=snapshot.batch).contains(batch));
+            first_possible = earlier.map(|(_, begins)| *begins).fold(first_possible, u64::max);
+            let wanted = missing.intersection(&(first_possible..=snapshot.batch).into());
+            found.extend((!wanted.is_empty()).then_some((snapshot, wanted)));
+            first_possible = snapshot.batch + 1;
+        }
+        Ok(found)
+    }
+
     /// Copies the missing batches that snapshots contain. Each such snapshot is unpacked in the directory for temporary files.
     pub(crate) async fn backfill_from_snapshots(&self, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
-        let (searched, mut previous) = (self.numbered(SEARCHED).await?, 0);
-        for snapshot in self.readable_snapshots().await? {
-            // a later snapshot never begins earlier, so only the first one after a batch can have it
-            let wanted = missing.intersection(&(previous + 1..=snapshot.batch).into());
-            previous = snapshot.batch;
-            let Some(first) = wanted.first().filter(|first| !searched.contains(&(snapshot.batch, *first))) else {
-                continue;
-            };
+        let mut result = Ok(());
+        for (snapshot, wanted) in self.unsearched_snapshots(missing).await? {
             tracing::info!(snapshot = snapshot.batch, %wanted, "searching a snapshot for batches that the log lacks");
-            let copied = self.copy_from_snapshot(snapshot, &wanted).await?;
-            *missing = missing.without(&copied);
-            if missing.contains(first) {
-                self.mark(SEARCHED, (snapshot.batch, first)).await?;
-            }
+            // a corrupt snapshot must not keep the others from being searched
+            result = result.and(
+                self.copy_from_snapshot(snapshot, &wanted).await.map(|copied| *missing = missing.without(&copied)),
+            );
         }
-        Ok(())
+        result
     }
 
     async fn copy_from_snapshot(&self, snapshot: SnapshotName, wanted: &BatchSet) -> Result<BatchSet, RepositoryFault> {
         let (backup, pin) =
             recover(self.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
+        // Retention spares an unsearched snapshot anyway. After a failure, the pin would also hold every later one.
+        pin.release().await;
         let scratch = ScratchDirectory::below(&std::env::temp_dir()).map_err(unreadable)?;
         let directory = scratch.path().join("snapshot");
         std::fs::create_dir(&directory).map_err(unreadable)?;
@@ -64,7 +100,7 @@ impl Repository {
             let records = stream::iter(batches.clone().map_while(record)).map(|it| it.map(Arc::unwrap_or_clone));
             self.fill_gap(batches, records.boxed(), async |from| attestations(&state, from)).await?;
         }
-        pin.release().await;
+        self.mark(SEARCHED, (snapshot.batch, state.earliest_evidence_batch())).await?;
         Ok(found)
     }
 

@@ -121,12 +121,25 @@ impl Repository {
         // the oldest moment begins with the last intact snapshot before it
         let old = snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= timeline.before(keep)).count();
         let unneeded = snapshots[..old].iter().rposition(|(.., manifest)| manifest.is_some()).unwrap_or_default();
-        let is_free = |snapshot: &SnapshotName| pinned.first().is_none_or(|oldest| snapshot < oldest);
+        // a snapshot may hold the only copy of batches that the archive lacks
+        let unsearched = match (plan.keep_log, space) {
+            (Some(_), Space::Available) => {
+                self.unsearched_snapshots(
+                    &self.missing_batches(plan, &self.log().await?, u64::MAX, clocks.local_ms).await?,
+                )
+                .await?
+            }
+            _ => Vec::new(),
+        };
+        let is_free = |snapshot: &SnapshotName| {
+            pinned.first().is_none_or(|oldest| snapshot < oldest)
+                && unsearched.iter().all(|(other, _)| other != snapshot)
+        };
         let expiring: Vec<_> = snapshots[..unneeded].iter().filter(|(snapshot, ..)| is_free(snapshot)).collect();
         if expiring.len() < unneeded {
             tracing::info!(
                 snapshots = unneeded - expiring.len(),
-                "retaining old snapshots for a running restore or verification"
+                "retaining old snapshots for a running restore, verification or backfill"
             );
         }
         for (snapshot, _, manifest) in &expiring {

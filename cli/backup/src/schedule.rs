@@ -286,11 +286,19 @@ impl<N: BackupNode> BackupJob<N> {
     }
 
     async fn snapshot(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
-        match self.store_snapshot(progress).await {
-            Err(fault) if fault.is_full() && self.plan.keep.is_some() => self.free_space().await?,
-            result => return result,
+        let attempt = async || {
+            let result = self.store_snapshot(progress).await;
+            let is_full = self.plan.keep.is_some() && result.as_ref().is_err_and(RepositoryFault::is_full);
+            if is_full {
+                // also removes the incomplete snapshot, so that the log can continue
+                self.free_space().await?;
+            }
+            result
+        };
+        match attempt().await {
+            Err(fault) if fault.is_full() => attempt().await,
+            result => result,
         }
-        self.store_snapshot(progress).await
     }
 
     async fn store_snapshot(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {

@@ -359,7 +359,13 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
             (true, Some(keep_ms)) => format!("for {}", humantime::format_duration(Duration::from_millis(keep_ms))),
         };
         let lacks = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };
-        println!("log: {log}, kept {kept}{lacks}");
+        let line = format!("log: {log}, kept {kept}{lacks}");
+        // scripts may count the lines for a repository that is not an archive
+        if contents.is_archive {
+            println!("{line}")
+        } else {
+            eprintln!("{line}")
+        }
         restores.iter().for_each(|restore| println!("{}", restore_line(restore)));
         for (first, last) in &ranges {
             println!(
@@ -379,11 +385,9 @@ pub(super) fn restore_view(restore: &ArchivedRestore) -> serde_json::Value {
 }
 
 pub(super) fn restore_line(restore: &ArchivedRestore) -> String {
-    format!(
-        "restored: to batch {}, which discarded {} of the archive, and any that were not archived yet",
-        restore.restored_batch,
-        restore.discarded()
-    )
+    let (batch, discarded) = (restore.restored_batch, restore.discarded());
+    let archived = if discarded.is_empty() { String::new() } else { format!("{discarded} and ") };
+    format!("restored: to batch {batch}, which discarded {archived}any batches that had not been archived")
 }
 
 /// Converts a fault to the error of a command. With `--json`, also prints it as JSON to standard output.

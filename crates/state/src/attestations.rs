@@ -212,7 +212,7 @@ impl CoreRow {
 }
 
 /// The highest batch that the required number of provers have reached.
-fn reached_by(required: u16, batches: impl Iterator<Item = u64>) -> Option<u64> {
+pub(super) fn reached_by(required: u16, batches: impl Iterator<Item = u64>) -> Option<u64> {
     let mut batches: Vec<u64> = batches.collect();
     batches.sort_unstable_by(|one, other| other.cmp(one));
     batches.get(usize::from(required).checked_sub(1)?).copied()

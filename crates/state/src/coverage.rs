@@ -16,6 +16,7 @@ use ledger::coverage::{BatchSet, Coverage};
 use ledger::identifier::append_canonical_bytes;
 use ledger::protocol::Protocol;
 
+use super::attestations::reached_by;
 use super::{AppliedEntry, CoreRow, EntryResult, LedgerState};
 
 /// The limit of separate ranges that one key may prove, so that a stolen key cannot inflate the state.
@@ -95,8 +96,14 @@ impl CoreRow {
     pub(super) fn update_coverage(&mut self) {
         let waits_for_archive = self.awaited_archive_batch().is_some();
         let Some(coverage) = &mut self.coverage else { return };
-        let required = self.configuration.provers.required.into();
-        coverage.proved = coverage.proved.union(&BatchSet::quorum(coverage.proved_by.values(), required));
+        let provers = &self.configuration.provers;
+        let mut quorum = BatchSet::quorum(coverage.proved_by.values(), provers.required.into());
+        if provers.required > 1 {
+            // A removed key and its replacement must not stand in for a second prover that has not reached the batch.
+            let ends = provers.keys.iter().filter_map(|key| coverage.proved_by.get(key)?.last());
+            quorum = quorum.intersection(&(1..=reached_by(provers.required, ends).unwrap_or(0)).into());
+        }
+        coverage.proved = coverage.proved.union(&quorum);
         if !waits_for_archive {
             coverage.released_attestations = self.proofs.count;
         }

@@ -163,8 +163,23 @@ impl Catalog {
 
     pub(super) async fn subtrees(&mut self, wanted: BTreeSet<Subtree>) -> Result<SubtreeHashes, RepositoryFault> {
         let mut hashes = SubtreeHashes::new();
-        for subtree in &wanted {
+        // From right to left, because the frontier of a later object has the earlier subtrees, whose own objects may have expired.
+        let mut ordered = Vec::from_iter(&wanted);
+        ordered.sort_unstable_by_key(|subtree| std::cmp::Reverse(subtree.leaves().map(|leaves| leaves.end)));
+        for subtree in ordered {
             let Some(leaves) = subtree.leaves().filter(|_| !hashes.contains_key(subtree)) else { continue };
+            // the object that begins where the subtree ends
+            if let Some(IndexEntry { tree: Some(tree), .. }) = self.entry_reaching(leaves.end + 1).await?
+                && let Some(mut frontier) =
+                    self.repository.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&leaves.end)
+            {
+                assembly::extend(&mut frontier, std::iter::empty(), |peak, hash| {
+                    hashes.extend(wanted.contains(&peak).then_some((peak, hash)))
+                });
+            }
+            if hashes.contains_key(subtree) {
+                continue;
+            }
             let entries = self.entries_for(leaves).await?;
             let Some(start) = entries.front() else { continue };
             // Without a stored frontier, placeholders stand for the earlier leaves, and only later subtrees count.
@@ -193,12 +208,7 @@ impl Catalog {
 
     /// The objects from which a subtree is computed: from a stored frontier or its first leaf, up to its last leaf.
     async fn entries_for(&mut self, leaves: std::ops::Range<u64>) -> Result<VecDeque<IndexEntry>, RepositoryFault> {
-        let (mut entries, mut next) = (VecDeque::new(), None);
-        for extent in self.extents.clone() {
-            if next.is_none() && !matches!(extent, Extent::Indexed(run) if run.size_after < leaves.end) {
-                next = self.entries(extent).await?.iter().find(|entry| entry.size_after >= leaves.end).cloned();
-            }
-        }
+        let (mut entries, mut next) = (VecDeque::new(), self.entry_reaching(leaves.end).await?);
         while let Some(entry) = next {
             let (is_start, previous) = (entry.tree.is_some() || entry.size_before <= leaves.start, entry.object.0 - 1);
             entries.push_front(entry);
@@ -208,6 +218,18 @@ impl Catalog {
             next = self.entry_of(previous).await?;
         }
         Ok(VecDeque::new())
+    }
+
+    /// The first object after which the Merkle log has at least this size.
+    async fn entry_reaching(&mut self, size: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
+        for extent in self.extents.clone() {
+            if !matches!(extent, Extent::Indexed(run) if run.size_after < size)
+                && let Some(entry) = self.entries(extent).await?.iter().find(|entry| entry.size_after >= size)
+            {
+                return Ok(Some(entry.clone()));
+            }
+        }
+        Ok(None)
     }
 
     async fn entry_of(&mut self, batch: u64) -> Result<Option<IndexEntry>, RepositoryFault> {

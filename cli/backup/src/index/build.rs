@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use ledger::coverage::BatchSet;
 use ledger::identifier::canonical_bytes;
-use ledger::merkle::{MerkleFrontier, assembly};
+use ledger::merkle::MerkleFrontier;
 
 use super::{Frontiers, IndexEntry, KeyPage, Run, SearchKey, tree_path};
 use crate::log::{self, batches_of, continuation};
-use crate::source::BackupNode;
+
 use crate::{Repository, RepositoryFault};
 
 /// The number of objects in a new run, and of runs that are merged. Tests use a small one.
@@ -23,7 +23,7 @@ impl Repository {
     pub(crate) async fn update_index(
         &self,
         log: &[(u64, u64)],
-        nodes: &[impl BackupNode],
+        fetch_frontier: &impl AsyncFn(u64) -> Option<MerkleFrontier>,
     ) -> Result<(), RepositoryFault> {
         let (mut runs, _) = self.runs().await?;
         let stored = batches_of(log);
@@ -39,7 +39,7 @@ impl Repository {
                     break;
                 }
                 let end = last.min(objects[objects.len() - 1].1);
-                let run = self.add_run((next, end), objects, previous, nodes).await;
+                let run = self.add_run((next, end), objects, previous, fetch_frontier).await;
                 // one corrupt object must not stop the indexing of later ones
                 runs.extend(RepositoryFault::unless_damaged(run)?);
                 next = end + 1;
@@ -85,7 +85,7 @@ impl Repository {
         (first, last): (u64, u64),
         objects: &[(u64, u64)],
         previous: Option<&Run>,
-        nodes: &[impl BackupNode],
+        fetch_frontier: &impl AsyncFn(u64) -> Option<MerkleFrontier>,
     ) -> Result<Run, RepositoryFault> {
         let mut frontier = RepositoryFault::unless_damaged(self.frontier_after(previous).await)?.flatten();
         let (mut entries, mut keys, mut frontiers) = (Vec::new(), KeyPage::new(), Frontiers::new());
@@ -98,7 +98,8 @@ impl Repository {
                 keys.extend(found.iter().map(|(key, _)| (key.hash(), position)));
             }
             let before = match frontier.take().filter(|frontier| frontier.size() == entry.size_before) {
-                None => fetch_frontier(nodes, entry.size_before).await,
+                None if entry.size_before == 0 => Some(MerkleFrontier::new()),
+                None => fetch_frontier(entry.size_before).await,
                 known => known,
             };
             if let Some(before) = before {
@@ -178,17 +179,4 @@ fn can_merge(runs: &[Run]) -> bool {
 
 fn take_page(sorted: &mut VecDeque<(u64, u32)>, run: &Run, page: u64) -> KeyPage {
     sorted.drain(..sorted.partition_point(|(hash, _)| run.page_of(*hash) <= Some(page))).collect()
-}
-
-/// The frontier at which a stretch of the log begins. Without it, receipts for that stretch need a running cluster.
-async fn fetch_frontier(nodes: &[impl BackupNode], size: u64) -> Option<MerkleFrontier> {
-    if size == 0 {
-        return Some(MerkleFrontier::new());
-    }
-    for node in nodes {
-        if let Ok(hashes) = node.subtrees(&assembly::peaks(size).collect()).await {
-            return assembly::frontier(size, &hashes);
-        }
-    }
-    None
 }

@@ -1,22 +1,26 @@
 //! Keeps the log complete and searchable, and tells the ledger what it may prune. New batches never wait for this work.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
 use ledger::coverage::BatchSet;
+use ledger::merkle::{MerkleFrontier, assembly};
 use proto::convert::{batch_ranges, batch_set};
 use proto::{ProblemKind, wire};
 use tokio::time::{Instant, timeout};
 
 use super::BackupJob;
+use crate::RepositoryFault;
 use crate::log::{LogEnd, batches_of};
 use crate::source::{BackupNode, NodeReport};
-use crate::{LogRetention, RepositoryFault};
 
 /// The number of log intervals between two rounds.
 const LOG_INTERVALS: u32 = 3;
 /// A round lists the whole log. The pause is at least this many times as long as the listing or a failed round.
 const PAUSE_FACTOR: u32 = 10;
+/// Limits the pause after a round that spent its time waiting for the storage.
+const FAILURE_COST_MAX: Duration = Duration::from_secs(6);
 
 impl<N: BackupNode> BackupJob<N> {
     pub(super) async fn maintenance_loop(&self) -> Result<Infallible, RepositoryFault> {
@@ -26,7 +30,7 @@ impl<N: BackupNode> BackupJob<N> {
             let started = Instant::now();
             let cost = match self.maintain(&mut checked).await {
                 Ok(listing_time) => listing_time,
-                Err(fault) => self.count_failure("archive", fault).map(|()| started.elapsed())?,
+                Err(fault) => self.count_failure("archive", fault).map(|()| started.elapsed().min(FAILURE_COST_MAX))?,
             };
             let pause = self.plan.log_interval.saturating_mul(LOG_INTERVALS).max(cost * PAUSE_FACTOR);
             let _due_or_needed = timeout(pause, self.maintenance_due.notified()).await;
@@ -34,14 +38,11 @@ impl<N: BackupNode> BackupJob<N> {
     }
 
     /// Runs one round, and returns how long the listing took. `checked` has the gaps that the index was last compared with.
-    pub(super) async fn maintain(
-        &self,
-        checked: &mut Option<BatchSet>,
-    ) -> Result<std::time::Duration, RepositoryFault> {
+    pub(super) async fn maintain(&self, checked: &mut Option<BatchSet>) -> Result<Duration, RepositoryFault> {
         let (started, newest) = (Instant::now(), self.metrics.borrow().batch);
         let mut log = self.inspect(newest).await?;
         let listing_time = started.elapsed();
-        let missing = self.missing_batches(&log, newest).await?;
+        let missing = self.repository.missing_batches(&self.plan, &log, newest, self.clock.unix_millis()).await?;
         let mut left = missing.clone();
         let backfilled = self.backfill(&mut left).await;
         if left != missing {
@@ -57,8 +58,17 @@ impl<N: BackupNode> BackupJob<N> {
             self.repository.remove_stale_runs(&log).await?;
             *checked = gaps;
         }
-        self.repository.update_index(&log, &self.nodes).await?;
+        // a later object may belong to a write that seemed to fail, and that a longer one will replace
+        log.retain(|(_, last)| *last <= newest);
+        self.repository.update_index(&log, &async |size| self.fetch_frontier(size).await).await?;
         backfilled.map(|()| listing_time)
+    }
+
+    /// The frontier at which a stretch of the log begins. Without it, receipts for that stretch need a running cluster.
+    async fn fetch_frontier(&self, size: u64) -> Option<MerkleFrontier> {
+        let peaks = assembly::peaks(size).collect();
+        let (_, hashes) = self.with_node(0, async |node: &N| Ok(node.subtrees(&peaks).await?)).await.ok()?;
+        assembly::frontier(size, &hashes)
     }
 
     /// Lists the log, and publishes the result. Batches after `newest` may be stored meanwhile.
@@ -70,23 +80,6 @@ impl<N: BackupNode> BackupJob<N> {
             *contents = wire::RepositoryReport { log: batch_ranges(&later.union(&batch_set(&found.log))), ..found };
         });
         Ok(log)
-    }
-
-    /// The batches up to `newest` that the log should have, and does not.
-    async fn missing_batches(&self, log: &[(u64, u64)], newest: u64) -> Result<BatchSet, RepositoryFault> {
-        let first = match (self.plan.keep_log, self.plan.keep, log.first()) {
-            (None, Some(_), _) => return Ok(BatchSet::default()),
-            (Some(LogRetention::Period(keep)), _, Some(oldest))
-                if self
-                    .repository
-                    .ends_by(*oldest, crate::retention::millis(self.now().saturating_sub(keep)))
-                    .await? =>
-            {
-                oldest.0
-            }
-            _ => 1,
-        };
-        Ok(BatchSet::from(first..=newest).without(&batches_of(log)))
     }
 
     /// Removes from `missing` what it can copy. Nodes come first, because they may be about to prune.

@@ -111,7 +111,16 @@ impl BackupNode for RemoteNode {
     async fn attestation_near(&self, batch: u64) -> Result<u64, Problem> {
         let client = self.client();
         let newest = client.proof_status(Consistency::Linearizable).await?.attestations;
-        let about_it = client.attestations_of(batch).await.unwrap_or_default();
+        let about_it = match client.attestations_of(batch).await {
+            Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(0),
+            found => found?,
+        };
+        if about_it.is_empty()
+            && client.coverage(Consistency::Local).await?.proved_by.values().any(|proved| proved.last() > Some(batch))
+        {
+            // the provers have skipped this batch, so any attestation may be about a later one
+            return Ok(0);
+        }
         Ok(about_it.iter().map(|found| found.number).min().unwrap_or(newest))
     }
 

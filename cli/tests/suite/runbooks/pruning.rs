@@ -16,6 +16,7 @@ use super::clients::{asset, eventually, in_time, issue, key};
 use super::load::{Acknowledged, assert_outcomes_unchanged, assert_same_ledger, total_held};
 use super::pace::Pace;
 use super::roles::{FIRST, attested, key_file, prover, run_ok, wait_for_node_keys};
+use super::single::warns;
 use super::stage::{LEDGER, Running, Stage, errors, run};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/pruning.md");
@@ -264,7 +265,6 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     run_ok(&["admin", "keep-history", "10s", "--endpoint", stage.grpc('a')]).await;
     let directory = stage.path("proving").display().to_string();
     let start_prover = || prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&'f'].http);
-    let warns = |status: &serde_json::Value, condition: &str| status["warnings"].to_string().contains(condition);
     let held_back =
         || eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "pruning_held_back")) });
     let running = start_prover().await;
@@ -285,12 +285,12 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     drop(running);
     let last_attested = attested(&held_back().await, &prover_key).unwrap();
     stage.run_ok("seriatim admin prune-unattested allow --endpoint a:7400").await;
-    let status = eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "proof_overdue")) }).await;
+    let status = eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "proof_gap")) }).await;
     assert!(!warns(&status, "pruning_held_back"), "{status}");
     assert!(refusal(&stage, 'a').await > last_attested + 1);
     stage.run_ok("seriatim admin prune-unattested deny --endpoint a:7400").await;
     eventually(|| async { warns(&stage.status('a').await, "pruning_held_back").then_some(()) }).await;
-    assert!(warns(&stage.status('a').await, "proof_overdue"), "the prover is still stranded");
+    assert!(warns(&stage.status('a').await, "proof_gap"), "the prover is still stranded");
     issuing.stop().await;
     stage.all_ran_in(WAITING_SECTIONS);
 }

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use checker::attestation::Findings;
 use checker::{Attestation, Counterexample, Invariant, Verdict};
+use ledger::coverage::BatchSet;
 use ledger::entry::ConfigurationChange::{self, AddProvers, KeepHistory, RemoveProvers, RequireProvers};
 use ledger::governance::{GovernedSettings, Quorum};
 use ledger::identifier::canonical_bytes;
@@ -12,7 +13,7 @@ use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{Hash, Party};
 use proptest::prelude::*;
-use state::{LedgerState, StateFault, StatePart};
+use state::{ArchiveConfirmation, LedgerState, StateFault, StatePart};
 use storage::Table;
 
 use crate::attestations::{TestProver, joined};
@@ -95,11 +96,26 @@ impl ProvedLedger {
     }
 
     fn attest(&mut self, prover: u8, batches: RangeInclusive<u64>, verdict: Verdict) {
+        assert!(self.try_attest(prover, batches, verdict));
+    }
+
+    /// Continues the prover's chain, or backfills if the batches lie before its end.
+    fn try_attest(&mut self, prover: u8, batches: RangeInclusive<u64>, verdict: Verdict) -> bool {
+        let is_backfill = self.next_of(prover) > Some(*batches.start());
         let [first, last] = [batches.start(), batches.end()].map(|batch| usize::try_from(*batch).unwrap());
-        let predecessor = self.chains.get(&prover).map_or(Attestation::NONE, |(hash, _)| *hash);
+        let predecessor =
+            self.chains.get(&prover).filter(|_| !is_backfill).map_or(Attestation::NONE, |(hash, _)| *hash);
         let attestation = Findings { verdict, predecessor, ..joined(&self.findings, first..=last) }.sign(&key(prover));
-        self.replica.attest(&canonical_bytes(&attestation)).unwrap();
-        self.chains.insert(prover, (attestation.hash(), *batches.end()));
+        let is_kept = self.replica.attest(&canonical_bytes(&attestation)).is_ok();
+        if is_kept && !is_backfill {
+            self.chains.insert(prover, (attestation.hash(), *batches.end()));
+        }
+        is_kept
+    }
+
+    fn confirm_archive(&mut self, batches: RangeInclusive<u64>, last_attestation: u64) {
+        let (first_batch, last_batch) = batches.into_inner();
+        self.replica.apply_bytes(&ArchiveConfirmation { first_batch, last_batch, last_attestation }.encode());
     }
 
     fn next_of(&self, prover: u8) -> Option<u64> {
@@ -243,8 +259,9 @@ fn key_rotation_does_not_delay_pruning() {
 
 #[test]
 fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
-    for (protocol, verdict) in
-        [Protocol::PRIVACY, Protocol::NEWEST].into_iter().flat_map(|it| failures().map(|verdict| (it, verdict)))
+    for (protocol, verdict) in [Protocol::PRIVACY, Protocol::POLICIES, Protocol::NEWEST]
+        .into_iter()
+        .flat_map(|it| failures().map(|verdict| (it, verdict)))
     {
         let mut ledger = ProvedLedger::new(protocol, &[10, 11]);
         ledger.run_with(10);
@@ -254,7 +271,12 @@ fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
         ledger.attest(11, gap + 1..=gap + 1, Verdict::Proved);
         ledger.change(RemoveProvers(parties(&[10])));
         assert_eq!(ledger.attested() > gap, protocol == Protocol::PRIVACY);
-        ledger.replica.raise_protocol();
+        // Protocol 9 does not record where a key began. After a refutation, protocol 12 would also doubt the key's first batch.
+        ledger.replica.raise_protocol_to(if protocol == Protocol::PRIVACY {
+            Protocol::POLICIES
+        } else {
+            Protocol::NEWEST
+        });
         let first = ledger.boundary();
         ledger.run_with(11);
         assert_eq!(ledger.attested(), gap - 1);
@@ -304,10 +326,109 @@ fn only_the_governors_override_the_wait_on_a_governed_ledger() {
     assert_eq!(borsh::from_slice::<GovernedSettings>(&bytes).unwrap(), enough.change.after);
 }
 
+/// A ledger on which a second key has skipped three batches under this protocol. Returns those batches.
+fn with_skipped_batches(protocol: Protocol) -> (ProvedLedger, RangeInclusive<u64>) {
+    let mut ledger = ProvedLedger::new(protocol, &[10, 11]);
+    ledger.run_with(10);
+    let gap = ledger.newest() + 1..=ledger.newest() + 3;
+    ledger.pay(4);
+    ledger.attest(11, gap.end() + 1..=ledger.newest(), Verdict::Proved);
+    ledger.change(RemoveProvers(parties(&[10])));
+    ledger.run_with(11);
+    assert_eq!(ledger.boundary() > *gap.end(), protocol < Protocol::COVERAGE);
+    ledger.replica.raise_protocol();
+    ledger.follow();
+    ledger.restart();
+    let boundary = ledger.boundary();
+    ledger.run_with(11);
+    assert_eq!((ledger.attested(), ledger.boundary()), (gap.start() - 1, boundary));
+    assert_eq!(ledger.state().coverage().gaps, gap.clone().into());
+    (ledger, gap)
+}
+
+#[test]
+fn skipped_batches_are_a_gap_until_they_are_proved_even_if_an_earlier_protocol_pruned_them() {
+    for protocol in [Protocol::POLICIES, Protocol::COVERAGE] {
+        let (mut ledger, gap) = with_skipped_batches(protocol);
+        assert!(
+            !ledger.try_attest(11, *gap.start()..=gap.end() + 1, Verdict::Proved),
+            "a key attests no batch twice"
+        );
+        ledger.attest(11, gap, Verdict::Proved);
+        assert_eq!((ledger.attested(), ledger.state().coverage().gaps), (ledger.newest(), BatchSet::default()));
+        ledger.run_with(11);
+        assert!(ledger.is_fully_pruned());
+    }
+}
+
+#[test]
+fn a_prover_that_replaces_its_key_does_not_count_twice() {
+    let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10, 11, 12]);
+    ledger.change(RequireProvers(2));
+    ledger.catch_up(10);
+    ledger.change(RemoveProvers(parties(&[10])));
+    ledger.catch_up(11);
+    assert_eq!(ledger.attested(), 0);
+    ledger.catch_up(12);
+    assert_eq!(ledger.attested(), ledger.newest());
+}
+
+#[test]
+fn only_the_governors_acknowledge_a_gap_and_it_stays_listed() {
+    let (mut ledger, gap) = with_skipped_batches(Protocol::POLICIES);
+    let setting = |last_batch| Setting::AcknowledgeGap { first_batch: *gap.start(), last_batch }.change();
+    assert!(
+        !ledger.change(setting(ledger.newest())),
+        "batches within the retention period cannot be acknowledged"
+    );
+    assert!(ledger.change(signed(&ledger.replica, appoint, &[71, 72]).carrier()));
+    assert!(!ledger.change(setting(*gap.end())));
+    assert!(
+        ledger
+            .change(signed(&ledger.replica, |it| it.after.acknowledged_gaps.insert(gap.clone()), &[71, 72]).carrier())
+    );
+    assert!(
+        !ledger.change(
+            signed(&ledger.replica, |it| it.after.acknowledged_gaps = BatchSet::default(), &[71, 72]).carrier()
+        )
+    );
+    ledger.restart();
+    ledger.run_with(11);
+    let coverage = ledger.state().coverage();
+    assert_eq!((coverage.gaps, coverage.acknowledged), (BatchSet::default(), gap.into()));
+    assert!(ledger.is_fully_pruned() && ledger.attested() == ledger.newest());
+}
+
+#[test]
+fn batches_and_attestations_are_pruned_only_after_the_archive_has_confirmed_them() {
+    let mut ledger = ProvedLedger::new(Protocol::POLICIES, &[10]);
+    assert!(!ledger.change(Setting::PruneUnarchived(false).change()));
+    ledger.replica.raise_protocol();
+    assert!(ledger.change(Setting::PruneUnarchived(false).change()));
+    assert!(ledger.change(Setting::PruneUnattested(true).change()));
+    ledger.catch_up(10);
+    ledger.run_with(10);
+    for unconnected in [2..=ledger.newest(), 1..=ledger.newest() + 1] {
+        ledger.confirm_archive(unconnected, 0);
+    }
+    assert!(ledger.boundary() == 1 && ledger.state().batches_held_for_archive() > 0);
+    for (last_attestation, is_first_retained) in [(0, true), (1, false)] {
+        ledger.pay(1);
+        ledger.confirm_archive(1..=ledger.newest(), last_attestation);
+        ledger.restart();
+        ledger.restart();
+        assert!(ledger.is_fully_pruned());
+        assert_eq!(ledger.state().attestations(1, 1).unwrap()[0].0 == 1, is_first_retained);
+    }
+    ledger.run_with(10);
+    assert!(!ledger.is_fully_pruned());
+    assert!(ledger.change(Setting::PruneUnarchived(true).change()) && ledger.is_fully_pruned());
+}
+
 #[derive(Debug, Clone)]
 enum EvidenceStep {
     Pay(u64),
-    /// A prover attests up to `count` batches. A new key starts `skip` batches after the boundary.
+    /// A prover attests up to `count` batches. It starts `skip` batches after the boundary if its key is new, and at times otherwise.
     Attest {
         prover: u8,
         skip: u64,
@@ -343,6 +464,8 @@ struct ProofModel {
     failed_keys: BTreeSet<Party>,
     /// The retained batches that a key failed to prove, until enough keys have proved them.
     disputed: BTreeSet<u64>,
+    /// The batches that have had the required number of proofs.
+    proved: BTreeSet<u64>,
 }
 
 impl ProofModel {
@@ -352,9 +475,20 @@ impl ProofModel {
             EvidenceStep::Change(change) => drop(ledger.change(change)),
             EvidenceStep::Restart => ledger.restart(),
             EvidenceStep::Attest { prover, skip, count, verdict } => {
-                let (party, first) = (key(prover).party(), ledger.next_of(prover).unwrap_or(ledger.boundary() + skip));
+                let (party, first) = (
+                    key(prover).party(),
+                    ledger.next_of(prover).filter(|_| skip % 4 > 0).unwrap_or(ledger.boundary() + skip),
+                );
                 let batches = first..=ledger.newest().min(first + count - 1);
                 if batches.is_empty() || !ledger.state().configuration().provers.keys.contains(&party) {
+                    return;
+                }
+                let is_new =
+                    batches.clone().all(|batch| self.proofs.get(&batch).is_none_or(|keys| !keys.contains(&party)));
+                let is_allowed =
+                    ledger.next_of(prover) <= Some(first) || (is_new && !self.failed_keys.contains(&party));
+                assert_eq!(ledger.try_attest(prover, batches.clone(), verdict.clone()), is_allowed);
+                if !is_allowed {
                     return;
                 }
                 if !verdict.is_proved() {
@@ -363,7 +497,6 @@ impl ProofModel {
                 } else if !self.failed_keys.contains(&party) {
                     batches.clone().for_each(|batch| self.proofs.entry(batch).or_default().extend([party]));
                 }
-                ledger.attest(prover, batches, verdict);
             }
         }
     }
@@ -372,12 +505,17 @@ impl ProofModel {
     fn attested(&mut self, state: &LedgerState, boundary: u64) -> u64 {
         let set = state.configuration().provers;
         let required = usize::from(set.required);
-        self.disputed.retain(|batch| *batch >= boundary && self.proofs.get(batch).map_or(0, BTreeSet::len) < required);
         let has_reached = |key: &Party, batch: u64| self.proofs.range(batch..).any(|(_, keys)| keys.contains(key));
-        let is_attested = |batch: &u64| {
-            !self.disputed.contains(batch) && set.keys.iter().filter(|key| has_reached(key, *batch)).count() >= required
-        };
-        (1..).take_while(is_attested).last().unwrap_or(0)
+        let is_reached =
+            |batch: u64| required == 1 || set.keys.iter().filter(|key| has_reached(key, batch)).count() >= required;
+        self.proved.extend(
+            self.proofs
+                .iter()
+                .filter(|(batch, keys)| keys.len() >= required && is_reached(**batch))
+                .map(|(batch, _)| *batch),
+        );
+        self.disputed.retain(|batch| *batch >= boundary && !self.proved.contains(batch));
+        (1..).take_while(|batch| self.proved.contains(batch)).last().unwrap_or(0)
     }
 }
 
@@ -401,15 +539,13 @@ proptest! {
             } else if has_provers || !model.disputed.is_empty() {
                 prop_assert!((before..=before.max(needed)).contains(&after), "{before}, {needed}, {after}");
             }
-            // a gap also includes the batches between two failures of one key, so the ledger may be more cautious
-            let attested = model.attested(state, after);
-            prop_assert!(ledger.attested() <= attested);
-            prop_assert!(ledger.attested() == attested || !model.failed_keys.is_empty());
+            prop_assert_eq!(ledger.attested(), model.attested(state, after));
         }
         ledger.restart();
         assert_serves_evidence(ledger.state(), ledger.boundary());
         ledger.change(AddProvers(parties(&[20])));
         ledger.change(RequireProvers(1));
+        ledger.attest(20, 1..=ledger.newest(), Verdict::Proved);
         ledger.run_with(20);
         prop_assert!(ledger.is_fully_pruned() && ledger.attested() == ledger.newest());
     }

@@ -46,9 +46,9 @@ fn relay(replica: &mut TestReplica, changes: Vec<SignedPolicyChange>) {
     replica.apply(LogPayload::Bundle(bundle_of_bytes(replica.state(), &members)));
 }
 
-fn newest_replica() -> TestReplica {
+fn policy_replica() -> TestReplica {
     let mut replica = TestReplica::new();
-    replica.raise_protocol();
+    replica.raise_protocol_to(Protocol::POLICIES);
     replica
 }
 
@@ -92,7 +92,7 @@ proptest! {
     fn policies_survive_flushes_crashes_pruning_snapshots_imports_and_redo(
         steps in proptest::collection::vec((proptest::collection::vec((0..3_u8, 0..4_u8), 1..5), 0..10_u8), 40),
     ) {
-        let (mut replica, redone) = (newest_replica(), TestReplica::new());
+        let (mut replica, redone) = (policy_replica(), TestReplica::new());
         let (mut table, mut records) = (PolicyTable::default(), Vec::new());
         table.clock.log_time = replica.state().head().log_time;
         table.advance(replica.now(), &[]);
@@ -133,7 +133,7 @@ proptest! {
 #[test]
 fn a_bundle_that_was_prepared_before_a_rotation_is_refused_after_it() {
     for flushes in 0..3 {
-        let mut replica = newest_replica();
+        let mut replica = policy_replica();
         let prepared = replica.state().prepare(&Serial, &founding_key_entry(&replica)).unwrap();
         relay(&mut replica, vec![change(0, None, 0)]);
         (0..flushes).for_each(|_| replica.state().flush().unwrap());
@@ -146,7 +146,7 @@ fn a_bundle_that_was_prepared_before_a_rotation_is_refused_after_it() {
 /// `try_apply` declines whenever it would have to read the disk.
 #[test]
 fn only_the_first_use_of_a_stored_policy_reads_the_disk() {
-    let mut replica = newest_replica();
+    let mut replica = policy_replica();
     relay(&mut replica, vec![change(1, None, 0)]);
     (0..2).for_each(|_| replica.state().flush().unwrap());
     assert!(!is_refused(&replica.state().try_apply(&founding_key_entry(&replica), Bytes::new()).unwrap().result));
@@ -161,7 +161,7 @@ fn only_the_first_use_of_a_stored_policy_reads_the_disk() {
 
 #[test]
 fn every_deleted_or_altered_row_is_detected() {
-    let (mut replica, peer) = (newest_replica(), TestReplica::new());
+    let (mut replica, peer) = (policy_replica(), TestReplica::new());
     relay(&mut replica, vec![change(0, None, 0), change(1, None, 0)]);
     let first = replica.state().policies(&[key(0).party()]).unwrap().0.remove(0);
     relay(&mut replica, vec![change(0, first.as_deref(), 1)]);

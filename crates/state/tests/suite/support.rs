@@ -98,7 +98,11 @@ impl TestReplica {
 
     /// Applies the entry at which replicas copy their states.
     pub(crate) fn seal(&mut self) {
-        self.log.push(state::SEAL_ENTRY.to_vec());
+        self.apply_bytes(state::SEAL_ENTRY);
+    }
+
+    pub(crate) fn apply_bytes(&mut self, entry: &[u8]) {
+        self.log.push(entry.to_vec());
         self.replay(self.log.len() - 1);
     }
 

@@ -48,21 +48,21 @@ enum Expected {
 
 use Expected::{Anything, Forbidden, Marks, NoMark, Permitted, Refused, Served};
 
-const NODE_ACCESS: [&str; 5] = ["public", "own", "everything", "admin", "nodes"];
+const NODE_ACCESS: [&str; 6] = ["public", "own", "everything", "admin", "nodes", "provers"];
 /// A role, whose pass it shows, and what it gets for each access.
-const NODE_CALLERS: [(Option<Role>, Option<&str>, [Expected; 5]); 11] = [
-    (None, None, [Served, Refused, Refused, Refused, Refused]),
-    (Some(Role::Client), None, [Served, Refused, Refused, Refused, Refused]),
-    (Some(Role::Desk), None, [Served, Refused, Refused, Refused, Refused]),
-    (Some(Role::Validator), None, [Served, Refused, Refused, Refused, Refused]),
-    (None, Some("carol"), [Served, NoMark, Refused, Refused, Refused]),
+const NODE_CALLERS: [(Option<Role>, Option<&str>, [Expected; 6]); 11] = [
+    (None, None, [Served, Refused, Refused, Refused, Refused, Refused]),
+    (Some(Role::Client), None, [Served, Refused, Refused, Refused, Refused, Refused]),
+    (Some(Role::Desk), None, [Served, Refused, Refused, Refused, Refused, Refused]),
+    (Some(Role::Validator), None, [Served, Refused, Refused, Refused, Refused, Refused]),
+    (None, Some("carol"), [Served, NoMark, Refused, Refused, Refused, Refused]),
     // an issuer does not see who holds its asset afterwards
-    (Some(Role::Desk), Some("bank"), [Served, NoMark, Refused, Refused, Refused]),
-    (None, Some("marked-alice"), [Served, Marks, Refused, Refused, Refused]),
-    (Some(Role::Auditor), None, [Served, Marks, Permitted, Refused, Refused]),
-    (Some(Role::Prover), None, [Served, Marks, Permitted, Refused, Refused]),
-    (Some(Role::Operator), None, [Served, Marks, Permitted, Permitted, Refused]),
-    (Some(Role::Node(9)), None, [Served, Marks, Permitted, Permitted, Anything]),
+    (Some(Role::Desk), Some("bank"), [Served, NoMark, Refused, Refused, Refused, Refused]),
+    (None, Some("marked-alice"), [Served, Marks, Refused, Refused, Refused, Refused]),
+    (Some(Role::Auditor), None, [Served, Marks, Permitted, Refused, Refused, Refused]),
+    (Some(Role::Prover), None, [Served, Marks, Permitted, Refused, Refused, Permitted]),
+    (Some(Role::Operator), None, [Served, Marks, Permitted, Permitted, Refused, Refused]),
+    (Some(Role::Node(9)), None, [Served, Marks, Permitted, Permitted, Anything, Refused]),
 ];
 
 const DESK_ACCESS: [&str; 4] = ["public", "own", "signed-in", "admin"];

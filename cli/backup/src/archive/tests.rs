@@ -1,0 +1,202 @@
+//! Reads generated logs through the index, and compares the results with the batches themselves.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use client::Key;
+use client::archive::LogArchive;
+use client::testkit::LocalLedger;
+use ledger::batch::BatchRecord;
+use ledger::bundle::BundleBuilder;
+use ledger::commitments::Commitments;
+use ledger::identifier::canonical_bytes;
+use ledger::merkle::MerkleFrontier;
+use ledger::merkle::assembly::{self, SubtreeHashes};
+use ledger::{
+    AssetType, ClusterId, Head, LogTime, OutcomeRecord, Quantity, RecordedOutcome, Sequence, SettlementReference,
+    SignedHead,
+};
+use object_store::memory::InMemory;
+use object_store::{ObjectMeta, ObjectStore};
+
+use crate::log::{LogObject, batches_of, name};
+use crate::seal::Seal;
+use crate::store::{Objects, Request};
+use crate::{ArchiveReader, Repository, SearchKey};
+
+const BATCHES: u64 = 120;
+
+/// Storage in memory that records which objects are read.
+#[derive(Debug)]
+struct RecordingStore(Arc<dyn ObjectStore>, Mutex<Vec<String>>);
+
+impl Objects for RecordingStore {
+    fn fetch<'a>(&'a self, name: &'a str) -> Request<'a, Option<Vec<u8>>> {
+        self.1.lock().unwrap().push(name.to_owned());
+        self.0.fetch(name)
+    }
+
+    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> Request<'a, ()> {
+        self.0.store(name, content)
+    }
+
+    fn listing<'a>(&'a self, folder: &'a str) -> Request<'a, Vec<ObjectMeta>> {
+        self.0.listing(folder)
+    }
+
+    fn partial_listing<'a>(
+        &'a self,
+        folder: &'a str,
+        after: &'a str,
+        until: Option<&'a str>,
+    ) -> Request<'a, Vec<ObjectMeta>> {
+        self.0.partial_listing(folder, after, until)
+    }
+
+    fn remove<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {
+        self.0.remove(names)
+    }
+}
+
+/// Batches of up to two transactions, one millisecond apart, and a repository for them.
+struct Fixture {
+    batches: Vec<BatchRecord>,
+    subtrees: SubtreeHashes,
+    store: Arc<RecordingStore>,
+    repository: Repository,
+}
+
+fn reference(sequence: Sequence) -> SettlementReference {
+    format!("INV-{sequence}").parse().unwrap()
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let (client, key) = (LocalLedger::new("archive").client(), Key::from_seed([1; 32]));
+        let asset = AssetType { issuer: key.party(), symbol: "USD".parse().unwrap() };
+        let genesis = *Commitments::genesis(ClusterId::of_name("archive"), 0).head();
+        let (mut batches, mut tree, mut subtrees) = (Vec::new(), MerkleFrontier::new(), SubtreeHashes::new());
+        for batch in 1..=BATCHES {
+            let (mut bundle, mut records, log_time) =
+                (BundleBuilder::new(), Vec::new(), LogTime::from_unix_millis(batch));
+            for sequence in (tree.size()..tree.size() + batch % 3).map(Sequence::new) {
+                let mut builder = client.begin().await.unwrap();
+                builder.issue(asset, key.party(), Quantity::new(1)).reference(key.party(), reference(sequence));
+                let signed = builder.prepare().unwrap().sign(&key).unwrap().finish().unwrap();
+                bundle.push(sequence, &[signed.bytes()]);
+                let outcome = RecordedOutcome::Committed { chosen: Vec::new() };
+                records.push(OutcomeRecord { sequence, transaction: signed.id(), stamp: sequence, log_time, outcome });
+            }
+            assembly::extend(&mut tree, records.iter().map(OutcomeRecord::leaf), |at, hash| {
+                subtrees.extend([(at, hash)])
+            });
+            let head = Head { batch, size: Sequence::new(tree.size()), log_root: tree.root(), log_time, ..genesis };
+            let members: Vec<u32> = (0..).take(records.len()).collect();
+            // the record ends with two empty lists and no configuration change
+            batches.push(
+                borsh::from_slice(&canonical_bytes(&(head, bundle.finish(), records, members, [0_u8; 9]))).unwrap(),
+            );
+        }
+        let store = Arc::new(RecordingStore(Arc::new(InMemory::new()), Mutex::default()));
+        Self { batches, subtrees, repository: Repository::new(store.clone(), Seal::Checksum), store }
+    }
+
+    fn records(&self, batches: RangeInclusive<u64>) -> Vec<BatchRecord> {
+        self.batches.iter().filter(|record| batches.contains(&record.head.batch)).cloned().collect()
+    }
+
+    async fn store(&self, batches: RangeInclusive<u64>, per_object: usize) {
+        for batches in self.records(batches).chunks(per_object) {
+            let range = (batches[0].head.batch, batches[batches.len() - 1].head.batch);
+            self.repository
+                .put_log_object(range, &LogObject { batches: batches.to_vec(), ..LogObject::default() })
+                .await
+                .unwrap();
+        }
+    }
+
+    async fn index(&self) {
+        let log = self.repository.log().await.unwrap();
+        self.repository.remove_stale_runs(&log).await.unwrap();
+        self.repository.update_index(&log, &async |size| assembly::frontier(size, &self.subtrees)).await.unwrap();
+    }
+
+    fn reader(&self) -> ArchiveReader {
+        ArchiveReader::new(self.repository.clone())
+    }
+
+    /// Every transaction of these batches is found, and gets a receipt under the last batch's head.
+    async fn assert_readable(&self, reader: &ArchiveReader, batches: RangeInclusive<u64>) {
+        let records = self.records(batches);
+        let signed = SignedHead { head: records[records.len() - 1].head, signatures: Vec::new() };
+        let mut read = Vec::new();
+        while let Some(next) = records.get(read.len()) {
+            let more = reader.batches(next.head.batch).await.unwrap();
+            assert!(!more.is_empty(), "batch {}", next.head.batch);
+            read.extend(more);
+        }
+        assert_eq!(read[..records.len()], records);
+        for outcome in records.iter().flat_map(|record| &record.records) {
+            for key in [SearchKey::Transaction(outcome.transaction), SearchKey::Reference(reference(outcome.sequence))]
+            {
+                let found = reader.find(&key).await.unwrap();
+                assert_eq!(found.len(), 1, "{key:?}");
+                assert_eq!(reader.prove(&found[0], &signed, None).await.unwrap().receipt.record, *outcome);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_growing_log_is_readable_before_and_after_each_merge_and_a_search_reads_little_of_it() {
+    let fixture = Fixture::new().await;
+    let reader = fixture.reader();
+    for (first, last) in [(1, 14), (15, 17), (18, 50), (51, BATCHES)] {
+        fixture.store(first..=last, 1).await;
+        assert_eq!(reader.contents().await.unwrap().batches, (1..=last).into());
+        fixture.assert_readable(&reader, last - 10..=last).await;
+        fixture.index().await;
+        // this reader still refers to runs that have been merged
+        fixture.assert_readable(&reader, 1..=last.min(20)).await;
+    }
+    fixture.assert_readable(&fixture.reader(), 1..=BATCHES).await;
+    for (sequence, expected) in [(7, 1), (1_000, 0)] {
+        fixture.store.1.lock().unwrap().clear();
+        let found = fixture.reader().find(&SearchKey::Reference(reference(Sequence::new(sequence)))).await.unwrap();
+        let read = fixture.store.1.lock().unwrap().clone();
+        assert!(found.len() == expected && read.len() <= 8, "{read:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_index_follows_gaps_overlaps_replaced_objects_and_expiry() {
+    let fixture = Fixture::new().await;
+    fixture.store(20..=49, 2).await;
+    fixture.store(70..=99, 5).await;
+    fixture.index().await;
+    // a write that seemed to fail is repeated with more batches
+    fixture.store(95..=BATCHES, 8).await;
+    fixture.index().await;
+    assert_eq!(fixture.reader().contents().await.unwrap().batches, [20..=49, 70..=BATCHES].into_iter().collect());
+    assert_eq!(fixture.reader().batches(50).await.unwrap(), []);
+    fixture.assert_readable(&fixture.reader(), 20..=49).await;
+    fixture.assert_readable(&fixture.reader(), 70..=BATCHES).await;
+
+    fixture.repository.delete(vec![name((30, 31))]).await.unwrap();
+    assert!(fixture.reader().batches(30).await.unwrap_err().message.contains(&name((30, 31))));
+    for gap in [1..=19, 30..=31, 50..=69] {
+        fixture.store(gap, 1).await;
+    }
+    fixture.index().await;
+    fixture.assert_readable(&fixture.reader(), 1..=BATCHES).await;
+
+    // the log's own period and the oldest snapshot both limit what expires
+    for (snapshot, time_ms, first) in [(100, 10, 10), (60, 100, 59)] {
+        fixture.repository.expire_log(snapshot, Some(time_ms)).await.unwrap();
+        assert_eq!(batches_of(&fixture.repository.log().await.unwrap()), (first..=BATCHES).into());
+    }
+    fixture.index().await;
+    fixture.assert_readable(&fixture.reader(), 59..=BATCHES).await;
+}

@@ -1,0 +1,136 @@
+//! Tests the runbook of the archive: the record survives pruning, a backup outage, the loss of every disk and a restore.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::clients::eventually;
+use super::single::{has_pruned, warns};
+use super::stage::{Stage, errors};
+
+const PAGE: &str = include_str!("../../../../docs/runbooks/archive.md");
+const RUN: &str =
+    "seriatim backups run /backups/venue --key-file backup.key --keep 30days --keep-log forever --endpoint a:7400";
+const AUDIT: &str = "seriatim verify ledger --trust trust.toml --archive /backups/venue --key-file backup.key --progress-file audit.progress --endpoint a:7400";
+
+async fn stage() -> Stage {
+    let mut stage = Stage::new(PAGE);
+    for name in ["backup.key", "trust.toml", "audit.progress", "proof.json", "receipt.json"] {
+        stage.replacements.push((name, stage.file(name)));
+    }
+    let http = stage.hosts[&'v'].http.clone();
+    stage.environment.extend([("SERIATIM_HTTP_LISTEN", http), ("SERIATIM_BACKUP_LOG_EVERY", "1s".to_owned())]);
+    for line in ["key backup.key", "wallet keygen"] {
+        stage.must('a', line).await;
+    }
+    stage
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk() {
+    let mut stage = stage().await;
+    let (node, prover) = (stage.start_pruning().await, stage.spawn_empty_prover('a', ""));
+    stage.run_ok("seriatim admin prune-unarchived deny --endpoint a:7400").await;
+    stage.must('a', "wallet issue USD 100 --reference INV-1").await;
+    stage.must('a', "trust init --trust trust.toml").await;
+    let first = stage.commit_briefly('a').await;
+
+    // nothing is pruned before the backup process has copied it
+    let held = stage.commit_until('a', |status| status["earliest_batch"].as_u64() > Some(first)).await;
+    assert!(!has_pruned(&held, 1) && warns(&held, "pruning_held_back"), "{held}");
+    let backups = stage.start('v', RUN).await;
+    stage.commit_until('a', |status| has_pruned(status, first)).await;
+    let listed = stage.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
+    assert!(listed.contains("log: batches 1-") && listed.contains("kept forever\n"), "{listed}");
+
+    let audited = stage.run_ok(AUDIT).await;
+    assert!(audited.starts_with("verified") && !audited.contains("checkpoint"), "{audited}");
+    let kept = stage.commit_briefly('a').await;
+    stage.wait_for_batch('a', "/proofs/attested_batch", kept).await;
+    let audit = "verify ledger --trust trust.toml --key-file backup.key --archive backups/venue";
+    let resumed = stage.must_json('a', &format!("{audit} --progress-file audit.progress")).await;
+    let whole = stage.must_json('a', audit).await;
+    assert!(resumed["resumed_after"].as_u64() > Some(first) && whole["attested_batches"] == kept, "{resumed}");
+    for count in ["batches", "transactions", "signatures", "attested_batches", "attestations", "supply"] {
+        assert_eq!(resumed[count], whole[count], "{count}");
+    }
+
+    let find = "seriatim backups find /backups/venue --key-file backup.key --reference INV-1 --proof proof.json --endpoint a:7400";
+    let id = stage.run_ok(find).await.split([' ', ':']).nth(1).unwrap().to_owned();
+    assert!(stage.run_ok("seriatim verify proof proof.json --trust trust.toml").await.contains("INV-1"));
+    let pruned = errors(&stage.attempt('a', &format!("wallet receipt {id} --output pruned")).await);
+    assert!(pruned.contains("seriatim backups find"), "{pruned}");
+
+    stage.must('a', "wallet issue USD 5 --reference UNDONE").await;
+    let last = stage.commit_briefly('a').await;
+    stage.wait_for_batch('a', "/archived_batch", last).await;
+    drop((backups, prover));
+    stage.run_ok("seriatim admin prune-unarchived allow --endpoint a:7400").await;
+    assert!(stage.status('a').await["archived_batch"].is_null());
+    drop(node);
+    stage.replacements.push(("TRANSACTION-ID", id));
+    stage.run_ok("seriatim backups find /backups/venue TRANSACTION-ID --key-file backup.key --receipt receipt.json --offline").await;
+    stage.run_ok("seriatim verify receipt receipt.json --trust trust.toml").await;
+
+    restore_and_audit(&mut stage, kept, last).await;
+    stage.all_ran();
+}
+
+/// Restores the ledger up to the batch `kept`, although the archive goes on to `last`.
+async fn restore_and_audit(stage: &mut Stage, kept: u64, last: u64) {
+    let (address, data) = (stage.grpc('d'), stage.hosts[&'d'].data.display());
+    let target = format!("--until {kept} --cluster venue --id 4 --advertise {address} --data-dir {data}");
+    stage.must('d', &format!("restore backups/venue --key-file backup.key {target}")).await;
+    let _node = stage.start_alone('d', "--id 4").await;
+    let undone =
+        stage.attempt('d', "backups find backups/venue --key-file backup.key --reference UNDONE --proof undone").await;
+    assert!(errors(&undone).contains("DISCARDED"), "{}", errors(&undone));
+
+    let run = "seriatim backups run /backups/venue-2 --key-file backup.key --keep 30days --keep-log forever --continue-from /backups/venue --endpoint d:7400";
+    let _backups = stage.start('v', run).await;
+    let list = || stage.must_json('d', "backups list backups/venue-2 --key-file backup.key");
+    eventually(|| async { (list().await["log"]["missing"] == json!([])).then_some(()) }).await;
+    fs::remove_dir_all(stage.path("backups/venue")).unwrap();
+    let archive =
+        format!(" --archive {} --archive-key-file {}", stage.file("backups/venue-2"), stage.file("backup.key"));
+    let _prover = stage.spawn_empty_prover('d', &archive);
+    let newest = stage.commit_briefly('d').await;
+    stage.wait_for_batch('d', "/proofs/attested_batch", newest).await;
+
+    stage.must('d', "trust init --trust new.toml").await;
+    let audit =
+        stage.must_json('d', "verify ledger --trust new.toml --archive backups/venue-2 --key-file backup.key").await;
+    assert_eq!((&audit["begins_behind"], &audit["attested_batches"]), (&json!(0), &json!(newest)), "{audit}");
+    let discarded = json!([{ "first_batch": kept + 1, "last_batch": last }]);
+    assert_eq!(audit["restores"], json!([{ "restored_batch": kept, "discarded": discarded }]));
+    stage.must('d', "backups find backups/venue-2 --key-file backup.key --reference INV-1 --proof new.json").await;
+    stage.must('d', "verify proof new.json --trust new.toml").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batches_that_survive_only_in_a_snapshot_are_archived_and_outlast_it() {
+    let stage = stage().await;
+    let (_node, _prover) = (stage.start_pruning().await, stage.spawn_empty_prover('a', ""));
+    let first = stage.commit_briefly('a').await;
+    stage.wait_for_batch('a', "/proofs/attested_batch", first).await;
+    // This repository is not an archive, so its log begins after the first snapshot.
+    let run = ["backups", "run", &stage.file("old"), "--keep", "1day", "--endpoint", stage.grpc('a')];
+    let backups = stage.start_process("backups", run.map(str::to_owned).into()).await;
+    stage.commit_until('a', |status| has_pruned(status, first)).await;
+    stage.must('a', "admin keep-history everything").await;
+    backups.stop().await;
+    stage.must('a', "trust init --trust trust.toml").await;
+    let audit = "verify ledger --trust trust.toml --archive old";
+    let refused = errors(&stage.attempt('a', audit).await);
+    assert!(refused.contains(&format!("pruned batches 1-{first}, which the archive does not have")), "{refused}");
+
+    // Snapshots expire in the same run, and later runs do not repeat the option.
+    stage.must('a', "backups run old --once --keep 1s --keep-log forever").await;
+    let has_expired = || async {
+        stage.must('a', "backups run old --once --keep 1s").await;
+        (stage.must_json('a', "backups list old").await["snapshots"][0]["batch"] != first).then_some(())
+    };
+    eventually(has_expired).await;
+    let audited = stage.must_json('a', audit).await;
+    assert_eq!(audited["attested_batches"], audited["last_batch"], "{audited}");
+}
