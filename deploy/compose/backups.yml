@@ -10,7 +10,7 @@
 x-common:
   - &role {file: common.yml, service: role}
   - &step {file: common.yml, service: step}
-  - &storage "${SERIATIM_INIT_DIR:-.}/secrets/storage.env"
+  - &storage "${SERIATIM_INIT_DIR:-.}/secrets/${SERIATIM_STORAGE_FILE:-storage.env}"
   - &repository
     SERIATIM_BACKUP_REPOSITORY: ${SERIATIM_BACKUP_REPOSITORY:?set it to a URL such as s3://BUCKET/PATH}
     SERIATIM_BACKUP_KEY_FILE: /keys/backup.key
@@ -34,6 +34,7 @@ services:
     extends: *role
     command: [backups, run]
     mem_limit: ${SERIATIM_BACKUPS_MEMORY:-1g}
+    cpu_shares: 256
     env_file: [*storage]
     environment:
       <<: *repository
@@ -44,6 +45,9 @@ services:
       SERIATIM_BACKUP_EVERY:
       SERIATIM_BACKUP_LOG_EVERY:
       SERIATIM_BACKUP_KEEP:
+      SERIATIM_BACKUP_KEEP_LOG:
+      SERIATIM_BACKUP_CONTINUE_FROM:
+      SERIATIM_BACKUP_PREVIOUS_KEY_FILE:
       SERIATIM_ACCEPT_LOST:
     volumes: ["backups:/var/lib/seriatim", "backup-key:/keys:ro"]
     depends_on:
@@ -62,7 +66,7 @@ services:
     volumes: ["backups:/var/lib/seriatim", "backup-key:/keys:ro", "node-1:/restore"]
     depends_on: {backup-key: *made}
 
-  # Serves the prover checkpoints that a restore needs once history is pruned.
+  # Serves the prover checkpoints that an audit needs if the ledger has no archive.
   prover:
     ports: ["127.0.0.1:${SERIATIM_PROVER_PORT:-7680}:7480"]
 

@@ -75,6 +75,8 @@ services:
     extends: *role
     command: [prover]
     mem_limit: ${SERIATIM_PROVER_MEMORY:-2g}
+    # A quarter of the default, so that proofs do not delay commits.
+    cpu_shares: 256
     environment:
       SERIATIM_NODES: *nodes
       # Passed to the container only if set.

@@ -8,8 +8,9 @@ import json
 import pathlib
 import re
 import sys
+from collections.abc import Iterator
 
-from check import reaches_storage
+from check import allowed, reaches_storage
 from generate import COMPONENTS, HERE, by_name, difference, helm_template
 
 ARGUMENTS = {name: [f"--set={values}"] for name, (_, _, values) in COMPONENTS.items()} | {
@@ -58,6 +59,8 @@ REFUSED = {
     f"{RESTORE},initialize=true": "initialize: false",
     f"{BACKUPS},initialize=false,restore.from=s3://bucket/old": "an unused id for every pod",
     f"{RESTORE},{STATE}": "one at a time",
+    "prover.secondKeySecret=prover-key": "must not share a key",
+    f"{BACKUPS},backups.continueFrom=s3://bucket/old": "set backups.keepLog",
     "restore.hold=true": "need restore.from",
 }
 NODE, VALIDATOR, PROVER, JOB = "seriatim-node", "seriatim-validator", "seriatim-prover", "seriatim-admission-1"
@@ -70,6 +73,7 @@ RESTARTED = {
     "backups.repository=s3://bucket/other": {BACKUP},
     "secrets.backup-storage.AWS_REGION=other": {BACKUP},
     "secrets.prover-tls.a=b": set(),
+    "backups.keepLog=forever": {BACKUP, PROVER},
     STATE: set(),
     "nodes.numbers.seriatim-node-2=6": set(),
     f"image.digest=sha256:{'0' * 64}": {NODE, VALIDATOR, PROVER, DESK, BACKUP, JOB},
@@ -121,6 +125,27 @@ def egress_faults():
                 yield f"with {values}, {workload[1]} reaches the ports {found}"
 
 
+def prover_faults() -> Iterator[str]:
+    objects = rendered(f"{BACKUPS},backups.keepLog=forever,prover.secondKeySecret=second,monitoring.enabled=true")
+    policies = [it for (kind, _), it in objects.items() if kind == "NetworkPolicy"]
+    node = objects["StatefulSet", NODE]["spec"]["template"]["metadata"]["labels"]
+    for name, key in [(PROVER, "prover-key"), (f"{PROVER}-2", "second")]:
+        pod = objects["Deployment", name]["spec"]["template"]
+        labels, spec = pod["metadata"]["labels"], pod["spec"]
+        variables = {it["name"]: it.get("value") for it in spec["containers"][0]["env"]}
+        peer = objects["Service", variables["SERIATIM_PEERS"].removesuffix(":7480")]["spec"]["selector"]
+        for called, port in [(peer, 7480), (node, 7400)]:
+            if not (allowed(policies, "egress", labels, called, None, port) and allowed(policies, "ingress", called, labels, None, port)):
+                yield f"{name} does not reach {called}"
+        if not reaches_storage(policies, labels, 443) or spec["serviceAccountName"] != BACKUP:
+            yield f"{name} cannot read the archive"
+        if {it["secret"]["secretName"] for it in spec["volumes"] if "secret" in it} != {key, "backup-key", "prover-tls"}:
+            yield f"{name} has the wrong keys"
+        (rule,) = spec["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+        if rule["labelSelector"]["matchLabels"] != peer or peer.items() <= labels.items():
+            yield f"{name} may share a machine with its peer"
+
+
 def restore_faults():
     for values, expected in {
         RESTORE: {VALIDATOR, "seriatim-restore"},
@@ -143,6 +168,7 @@ def restore_faults():
 def faults(builds):
     yield from secret_faults()
     yield from egress_faults()
+    yield from prover_faults()
     yield from restore_faults()
     for path in builds.iterdir():
         parts = path.stem.split("+")

@@ -25,6 +25,7 @@ use_image() {
     cat >bin/seriatim <<EOF
 #!/bin/sh
 exec docker run --rm --user "$(id -u):$(id -g)" --network host --no-healthcheck --volume "$PWD:$PWD" --workdir "$PWD" \
+    --env AWS_ACCESS_KEY_ID --env AWS_SECRET_ACCESS_KEY --env AWS_REGION --env AWS_ALLOW_HTTP --env AWS_ENDPOINT_URL \
     --env SERIATIM_ENDPOINTS --env SERIATIM_TLS_CA --env SERIATIM_TLS_CERTIFICATE --env SERIATIM_TLS_KEY "$1" "\$@"
 EOF
     chmod +x bin/seriatim

@@ -133,11 +133,11 @@ def is_current(pod, template):
 
 
 def files_image():
-    """Builds an image from this machine's `tar`, `rm` and `sleep`, so that no registry is needed."""
+    """Builds an image from this machine's `tar` and `sleep`, so that no registry is needed."""
     if docker("image", "inspect", FILES_IMAGE, check=False).returncode == 0:
         return
     with tempfile.TemporaryDirectory() as root:
-        for program in ("tar", "rm", "sleep"):
+        for program in ("tar", "sleep"):
             path = shutil.which(program)
             for file in [path, *re.findall(r"/\S+", subprocess.run(["ldd", path], capture_output=True, text=True).stdout)]:
                 to = pathlib.Path(root + file)
@@ -295,7 +295,7 @@ def wanted(found):
         elif thing["kind"] == "Deployment":
             scaler = found.get(f"HorizontalPodAutoscaler/{name}", {}).get("spec", {})
             for number in range(spec.get("replicas", scaler.get("minReplicas", 1))):
-                yield f"{name}-{number}", spec["template"], {}, []
+                yield f"{name}-{number}", spec["template"], {}, [name] if f"Service/{name}" in found else []
         elif thing["kind"] == "Pod":
             yield name, {"spec": spec}, {}, []
 
@@ -557,6 +557,12 @@ def kubectl(arguments):
     match arguments:
         case ["create", "namespace", _]:
             pass
+        case ["delete", "namespace", _]:
+            with objects() as found:
+                found.clear()
+                docker("rm", "--force", *(f"{RUN}-{pod}" for pod in containers()))
+            end_forwards()
+            shutil.rmtree(FOLDER / "disks")
         case ["create", "secret", "generic" | "tls", *rest]:
             secret(rest)
         case ["apply", "-k", folder]:

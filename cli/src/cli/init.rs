@@ -1,7 +1,7 @@
 //! `seriatim init`: writes the files of a hardened deployment, and finishes its setup on the running cluster.
 //!
 //! ```text
-//! options ─► Deployment (deployment.toml) ─► keys and certificates ─► one platform's settings
+//! options ─► Deployment (deployment.toml) ─► keys and certificates ─► one platform's settings ─► offline/
 //!                       └─► --finish: ledger settings, governors ─► doctor
 //! ```
 //!
@@ -15,6 +15,8 @@ mod options;
 mod deployment;
 mod secrets;
 mod storage;
+mod offline;
+mod rebuild;
 mod settings_file;
 mod compose;
 mod helm;
@@ -32,15 +34,16 @@ use clap::Args;
 use serde_json::json;
 
 use super::endpoints::Endpoints;
-use deployment::Platform;
+use deployment::{Platform, SNAPSHOT_RETENTION};
 use options::DeploymentOptions;
+use storage::Storage;
 
 pub(super) use copy::{CopySecretsArguments, copy_secrets};
 pub(super) use deployment::{Deployment, DeploymentDirectory};
 
 /// Write the keys, certificates and settings of a hardened cluster, and finish its setup
 ///
-/// The cluster has TLS, governors, two validator certificates, a prover and continuous backups, unless you decline one.
+/// The cluster has TLS, governors, two validator certificates, two provers and an archive, unless you decline one.
 /// The command is safe to repeat: it never overwrites a key, applies changed options, and renews certificates that expire
 /// within 30 days.
 #[derive(Debug, Args)]
@@ -53,6 +56,8 @@ Examples:
   seriatim init secrets/venue --finish
   # after a restore
   seriatim init secrets/venue --node-ids 6,7,8,9,10 --backups s3://BUCKET/venue-2
+  # in a directory that has only offline/
+  seriatim init secrets/venue --rebuild
 
 Exit codes of --finish: 0 the cluster is ready for production, 1 signatures are missing or a check
 has failed. See docs/operating/go-live.md for the full procedure.")]
@@ -66,22 +71,40 @@ pub(super) struct InitArguments {
     /// With --finish: how long to wait for the cluster [default: 5min]
     #[arg(long, value_name = "TIME", value_parser = super::typed::duration, requires = "finish")]
     timeout: Option<Duration>,
+    /// Rebuild a lost directory from DIRECTORY/offline and the running cluster
+    #[arg(long, conflicts_with = "finish")]
+    rebuild: bool,
+    /// With --rebuild: use only DIRECTORY/offline, because no node is left
+    #[arg(long, requires = "rebuild")]
+    cluster_lost: bool,
     /// Print JSON instead of text
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     options: DeploymentOptions,
-    #[command(flatten, next_help_heading = "Connection for --finish (by default, as in DIRECTORY/operator.env)")]
+    #[command(
+        flatten,
+        next_help_heading = "Connection for --finish and --rebuild (by default, as in DIRECTORY/operator.env)"
+    )]
     endpoints: Endpoints,
 }
 
 pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
-    let InitArguments { directory, finish, timeout, json, options, endpoints } = arguments;
+    let InitArguments { directory, finish, timeout, rebuild, cluster_lost, json, options, endpoints } = arguments;
     if finish {
         let timeout = timeout.unwrap_or(Duration::from_secs(300));
         return finish::run(DeploymentDirectory::open(&directory)?, endpoints, timeout, json).await;
     }
-    let written = write(&directory, &options, SystemTime::now())?;
+    let now = SystemTime::now();
+    let written = if rebuild && Deployment::read(&directory)?.is_none() {
+        let mut found = rebuild::from_offline(&directory, &options, now)?;
+        let warnings = if cluster_lost { Vec::new() } else { rebuild::adopt_cluster(&mut found, endpoints).await? };
+        let mut written = write_over(&directory, Some(found.deployment), &options, now)?;
+        written.warnings.extend(warnings);
+        written
+    } else {
+        write(&directory, &options, now)?
+    };
     println!("{}", if json { format!("{:#}", written.json()) } else { written.text() });
     Ok(ExitCode::SUCCESS)
 }
@@ -92,24 +115,43 @@ struct Written {
     is_new: bool,
     /// The names of the certificates that were issued.
     issued: Vec<String>,
-    warnings: Vec<&'static str>,
+    warnings: Vec<String>,
 }
 
 fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::Result<Written> {
     let earlier = Deployment::read(path)?;
+    anyhow::ensure!(
+        earlier.is_some()
+            || !path.join(deployment::OFFLINE_BACKUP_KEY).exists()
+            || path.join(deployment::BACKUP_KEY).exists(),
+        "{} has the offline files of an existing ledger. To recover that ledger's directory, pass --rebuild. For a new \
+         ledger, specify a new or empty directory",
+        path.display()
+    );
+    write_over(path, earlier, options, now)
+}
+
+fn write_over(
+    path: &Path,
+    earlier: Option<Deployment>,
+    options: &DeploymentOptions,
+    now: SystemTime,
+) -> anyhow::Result<Written> {
     let is_new = earlier.is_none();
     let deployment = options.apply(earlier.clone(), now)?;
-    let storage = options.backup_env.as_deref().map(storage::read).transpose()?;
-    let directory = DeploymentDirectory::create(path, deployment, is_new)?;
+    let storage = Storage::read(path, options.backup_env.as_deref(), &deployment)?;
+    let mut directory = DeploymentDirectory::create(path, deployment, is_new)?;
     settings_file::check_ledger_name(&directory)?;
-    secrets::ensure_keys(&directory, is_new)?;
+    secrets::ensure_keys(&directory, earlier.as_ref())?;
+    offline::check_backup_key(&mut directory, earlier.as_ref())?;
     let issued = secrets::ensure_certificates(&directory, is_new, now)?;
-    let storage = storage::save(&directory, storage)?;
+    storage.save(&directory)?;
     // saved after the secrets, so that its presence shows that they were all created
     directory.save()?;
+    offline::record_backup_key(&directory)?;
     settings_file::write_operator_env(&directory)?;
     match directory.deployment.platform {
-        Platform::Compose => compose::write(&directory)?,
+        Platform::Compose => compose::write(&directory, &storage)?,
         Platform::Helm => helm::write(&directory, &storage)?,
         Platform::Package => package::write(&directory, &storage)?,
     }
@@ -120,13 +162,9 @@ fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::R
              governors must sign each change (docs/runbooks/governors.md)",
         );
     }
-    let is_s3 = directory.deployment.backups.as_ref().is_some_and(|location| location.starts_with("s3://"));
-    if is_s3 && !["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].iter().all(|name| storage.contains_key(*name)) {
-        warnings.push(
-            "--backup-env does not set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, so the backup process needs the \
-             cloud identity of its host or pod",
-        );
-    }
+    let mut warnings: Vec<String> = warnings.into_iter().map(str::to_owned).collect();
+    warnings.extend(storage.warnings(&directory.deployment));
+    warnings.extend(offline::update(&directory)?);
     Ok(Written { directory, is_new, issued, warnings })
 }
 
@@ -145,13 +183,39 @@ impl Written {
         commands
     }
 
+    /// What is retained, where, and for how long.
+    fn retention(&self) -> Vec<(&'static str, &str, String)> {
+        let (directory, deployment) = (&self.directory, &self.directory.deployment);
+        let history = match deployment.keep_history.as_str() {
+            deployment::EVERYTHING => "forever".to_owned(),
+            period if deployment.has_archive() => format!("{period}, or longer until it is archived"),
+            period => period.to_owned(),
+        };
+        let mut rows = vec![("history and receipts", "nodes", history)];
+        let Some(location) = deployment.backups.as_deref() else { return rows };
+        let set_in = |file: &str| {
+            let period = settings_file::value(directory, file, SNAPSHOT_RETENTION.0);
+            format!("{} ({} in {file})", period.as_deref().unwrap_or("forever"), SNAPSHOT_RETENTION.0)
+        };
+        let snapshots = match deployment.platform {
+            Platform::Compose => set_in(compose::FILE),
+            Platform::Helm => format!("{}, unless overrides.yaml sets backups.keep", SNAPSHOT_RETENTION.1),
+            Platform::Package => set_in(&format!("hosts/{}/backups.env", deployment.hosts[0])),
+        };
+        let log = deployment.keep_log.as_deref().unwrap_or("as long as the snapshots");
+        rows.extend([("batches and proofs", location, log.to_owned()), ("snapshots", location, snapshots)]);
+        rows
+    }
+
     fn json(&self) -> serde_json::Value {
+        let retained = |(data, place, period)| json!({ "data": data, "place": place, "period": period });
         json!({
             "ledger": self.directory.deployment.ledger,
             "directory": self.directory.path(""),
             "created": self.is_new,
             "issued_certificates": self.issued,
             "take_offline": self.directory.offline_files(),
+            "retention": self.retention().into_iter().map(retained).collect::<Vec<_>>(),
             "warnings": self.warnings,
             "next": self.next_commands(),
         })
@@ -166,6 +230,8 @@ impl Written {
         for (name, value) in deployment.summary() {
             text.push_str(&format!("\n  {name:<24}{value}"));
         }
+        text.push_str("\n\nRetention:");
+        text.extend(self.retention().iter().map(|(data, place, period)| format!("\n  {data:<24}{place}: {period}")));
         if !is_new && !issued.is_empty() {
             text.push_str(&format!("\n\nIssued new TLS certificates for {}.", issued.join(", ")));
         }

@@ -31,7 +31,7 @@ scrape_configs:
     scheme: https
     tls_config: {ca_file: /tls/ca.crt, server_name: localhost}
     dns_sd_configs:
-      - {names: [prover], type: A, port: 7480, refresh_interval: 10s}
+      - {names: [prover, prover-2], type: A, port: 7480, refresh_interval: 10s}
     relabel_configs:
       - {target_label: component, replacement: prover}
       - {target_label: cluster, replacement: local}

@@ -25,7 +25,7 @@ scrape_configs:
       - {target_label: cluster, replacement: local}
   - job_name: seriatim-provers
     dns_sd_configs:
-      - {names: [prover], type: A, port: 7480, refresh_interval: 10s}
+      - {names: [prover, prover-2], type: A, port: 7480, refresh_interval: 10s}
     relabel_configs:
       - {target_label: component, replacement: prover}
       - {target_label: cluster, replacement: local}

@@ -1,5 +1,5 @@
 # Generated from the Helm chart by deploy/kubernetes/generate.py.
-# Only backups and restores reach object storage. A network policy cannot select a host name, so any address is allowed.
+# Only the repository's users reach object storage. A network policy cannot select a host name, so any address is allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -15,7 +15,7 @@ spec:
     - ports:
         - {port: 443, protocol: TCP}
 ---
-# A separate account, so that only backups and restores get the cloud identity that can access the repository.
+# A separate account, so that only the repository's users get the cloud identity that can access it.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -93,6 +93,8 @@ spec:
             - name: SERIATIM_ENDPOINTS
               valueFrom: {configMapKeyRef: {name: nodes, key: NODES}}
             - {name: SERIATIM_BACKUP_STATE_DIR, value: /var/lib/seriatim}
+            # An unpacked snapshot does not fit into /tmp.
+            - {name: TMPDIR, value: /var/lib/seriatim}
             - {name: SERIATIM_BACKUP_KEY_FILE, value: /keys/backup.key}
           # The backup process serves health checks and metrics without TLS.
           ports:

@@ -260,14 +260,30 @@ spec:
           annotations:
             summary: A batch has been waiting for attestation for more than 5 minutes
             description: Check that the required provers are running and have enough CPU and disk space.
+        - alert: SeriatimProofGap
+          # see: [proof gaps](../runbooks/proof-gaps.md)
+          expr: max by (cluster) (seriatim_proof_gap_batches) > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: Batches were skipped or pruned without proofs
+            description: Attestation and pruning cannot pass the gap. Run `seriatim admin status` to see its batches, and check the provers' logs.
+        - alert: SeriatimArchiveLags
+          # see: [archive](../runbooks/archive.md#override-the-wait)
+          expr: max by (cluster) (seriatim_oldest_unarchived_age_seconds) > 300
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A batch has been waiting for the archive for more than 5 minutes
+            description: Check that the backup process is running with `--keep-log`, and can write to its repository.
         - alert: SeriatimPruningHeldBack
           # see: [pruning](../runbooks/pruning.md#pruning-waits-for-provers)
           expr: max by (cluster) (seriatim_pruning_held_back_batches) > 0
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: Pruning is waiting for the provers, and disk usage is growing
-            description: Nodes retain unattested batches beyond the retention period. Restore the provers. If the disks would fill first, give up these proofs with `seriatim admin prune-unattested allow`.
+            summary: Pruning is waiting for the provers or the archive, and disk usage is growing
+            description: Nodes retain unattested or unarchived batches beyond the retention period. `seriatim admin status` names the cause, and the override to use if the disks would fill first.
         - alert: SeriatimWorkerDown
           expr: up{component=~"validator|prover"} == 0
           for: 5m

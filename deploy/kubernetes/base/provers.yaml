@@ -22,7 +22,7 @@ metadata:
 spec:
   replicas: 1
   revisionHistoryLimit: 5
-  # Two provers must never share a key or a disk. A second prover needs its own Deployment.
+  # Two provers must never share a key or a disk.
   strategy: {type: Recreate}
   selector:
     matchLabels: {app.kubernetes.io/component: prover}

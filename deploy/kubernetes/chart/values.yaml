@@ -9,6 +9,8 @@ initialize: true
 # A UTC time, such as 2027-03-31T12:00:00Z, after which `initialize` has no effect. If it is set, changes of `initialize` and
 # `nodes.members` apply at each node's next start instead of restarting the nodes.
 initializeUntil: ""
+# Whether the ledger has governors. A joining node then never accepts the ledger's state from a single member.
+governed: false
 
 # Secrets to create, as {SECRET-NAME: {FILE: content}}. They survive `helm uninstall`. Any secret that the values below name
 # can be listed here or created separately.
@@ -75,6 +77,9 @@ validators:
 prover:
   # An existing secret with the file prover.key.
   keySecret: prover-key
+  # A secret with another prover.key runs a second prover, on another machine as `nodes.antiAffinity` specifies. Each recovers
+  # from the other, so their TLS certificate must include the names seriatim-prover and seriatim-prover-2.
+  secondKeySecret: ""
   persistence:
     size: 10Gi
     storageClass: ""
@@ -91,7 +96,14 @@ backups:
   every: 6h
   logEvery: 10s
   keep: 30days
-  # A secret with the encryption key in the file backup.key. Keep a copy of the key outside the cluster.
+  # `forever` or a period makes the repository the ledger's archive (docs/runbooks/archive.md). If it is in object storage, the
+  # provers recover from it, and get the secrets, the service account and the egress rules below.
+  keepLog: ""
+  # The previous repository, whose log is copied, and whether it has another key, in the file previous-backup.key of `keySecret`.
+  continueFrom: ""
+  previousKey: false
+  # A secret with the encryption key in the file backup.key. Keep a copy of the key outside the cluster. The secret is mounted at
+  # /keys, and can also hold the files that storage variables name, as in AWS_CA_BUNDLE=/keys/ca.pem.
   keySecret: backup-key
   # A secret whose keys are environment variables, such as AWS_ACCESS_KEY_ID. It can be "" if the pod has a cloud identity.
   storageSecret: backup-storage
@@ -102,7 +114,7 @@ backups:
   egressPorts: [443]
   # Further egress rules in NetworkPolicy syntax, for example for an identity agent.
   extraEgress: []
-  # Enlarge the volume if it holds the repository.
+  # Enlarge the volume if it holds the repository. Filling a gap in the archive also unpacks a snapshot here.
   persistence:
     size: 10Gi
     storageClass: ""

@@ -1,14 +1,21 @@
 //! The variables for the files in `deploy/compose`.
 
-use super::deployment::{Deployment, DeploymentDirectory};
-use super::settings_file::{settings, update};
+use super::deployment::{Deployment, DeploymentDirectory, SNAPSHOT_RETENTION};
+use super::settings_file::{archive_variables, settings, update};
+use super::storage::Storage;
 
-const FILE: &str = "compose.env";
+pub(super) const FILE: &str = "compose.env";
+/// In `secrets/`: the storage variables with the paths that the containers see.
+const CONTAINER_STORAGE: &str = "container-storage.env";
 
-pub(super) fn write(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
-    // a node that joins after a replacement or a restore must not accept the ledger's state from a single member
-    let joins_governed_ledger = deployment.initialize_until.is_none() && !deployment.governors.is_empty();
+    directory.write(&format!("secrets/{CONTAINER_STORAGE}"), &storage.text("/keys"))?;
+    // the provers mount the backup process's volume beside their own
+    let archive = deployment.repository().filter(|_| deployment.has_archive());
+    let archive =
+        archive.map(|it| it.strip_prefix("/var/lib/seriatim").map_or(it.clone(), |rest| format!("/backups{rest}")));
+    let nodes: Vec<String> = deployment.node_hosts().iter().map(|host| format!("{host}:7400")).collect();
     let mut settings = settings([
         ("COMPOSE_PROJECT_NAME", Some(deployment.ledger.clone())),
         ("COMPOSE_PATH_SEPARATOR", Some(":".to_owned())),
@@ -17,9 +24,16 @@ pub(super) fn write(directory: &DeploymentDirectory) -> anyhow::Result<()> {
         ("SERIATIM_CLUSTER", Some(deployment.ledger.clone())),
         ("SERIATIM_INITIALIZE", Some(deployment.initialize_until.is_some().to_string())),
         ("SERIATIM_INITIALIZE_UNTIL", deployment.initialize_until.clone()),
-        ("SERIATIM_GOVERNED", joins_governed_ledger.then(|| "true".to_owned())),
+        ("SERIATIM_GOVERNED", deployment.joins_governed_ledger(1).then(|| "true".to_owned())),
         ("SERIATIM_BACKUP_REPOSITORY", deployment.repository()),
+        ("SERIATIM_STORAGE_FILE", (!storage.files().is_empty()).then(|| CONTAINER_STORAGE.to_owned())),
+        ("SERIATIM_PROVER_ARCHIVE", archive),
+        ("SERIATIM_PROVER_NODES", deployment.second_prover.then(|| nodes.join(","))),
     ]);
+    settings.extend(archive_variables(deployment, "/keys"));
+    if deployment.keep_log.is_some() && !directory.path(FILE).exists() {
+        settings.push((SNAPSHOT_RETENTION.0.to_owned(), Some(SNAPSHOT_RETENTION.1.to_owned())));
+    }
     let ids = (1..).zip(&deployment.node_ids);
     settings.extend(ids.map(|(slot, id): (u8, _)| (format!("SERIATIM_NUMBER_{slot}"), Some(id.to_string()))));
     settings.extend(deployment.image.clone().map(|image| ("SERIATIM_IMAGE".to_owned(), Some(image))));
@@ -38,6 +52,10 @@ fn compose_files(deployment: &Deployment) -> Vec<&'static str> {
         ("five-init-tls.yml", five && tls),
         ("backups.yml", backups),
         ("backups-tls.yml", backups && tls),
+        ("archive.yml", deployment.has_archive()),
+        ("prover-2.yml", deployment.second_prover),
+        ("prover-2-tls.yml", deployment.second_prover && tls),
+        ("prover-2-archive.yml", deployment.second_prover && deployment.has_archive()),
     ];
     files.into_iter().filter_map(|(file, is_used)| is_used.then_some(file)).collect()
 }

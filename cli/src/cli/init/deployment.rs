@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ::backup::{LogRetention, StorageSettings};
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use ledger::Party;
@@ -15,10 +16,12 @@ use ledger::governance::Quorum;
 use serde::{Deserialize, Serialize};
 use tls::{Files, OwnFiles};
 
+use super::storage::Storage;
+use crate::cli::backups::log_retention;
 use crate::cli::doctor::Check;
 use crate::cli::endpoints::Endpoints;
 
-const FILE: &str = "deployment.toml";
+pub(super) const DEPLOYMENT_FILE: &str = "deployment.toml";
 const HEADER: &str = "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
 /// The version of the file's format.
 pub(super) const FORMAT: u32 = 1;
@@ -26,12 +29,19 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const VOLUME: &str = "volume";
 /// The value of `keep-history` that disables pruning.
 pub(super) const EVERYTHING: &str = "everything";
+/// The variable and the default for the retention of snapshots, which the operator may change in the platform's settings.
+pub(super) const SNAPSHOT_RETENTION: (&str, &str) = ("SERIATIM_BACKUP_KEEP", "30days");
 
 pub(super) const AUTHORITY: &str = "offline/authority";
 pub(super) const OFFLINE_BACKUP_KEY: &str = "offline/backup.key";
 pub(super) const VALIDATOR_KEY: &str = "secrets/keys/validator/validator.key";
 pub(super) const PROVER_KEY: &str = "secrets/keys/prover/prover.key";
+pub(super) const SECOND_PROVER_KEY: &str = "secrets/keys/prover-2/prover.key";
+/// The files that every reader of the repository needs. Containers see them in `/keys`.
+pub(super) const BACKUP_SECRETS: &str = "secrets/keys/backups";
 pub(super) const BACKUP_KEY: &str = "secrets/keys/backups/backup.key";
+pub(super) const PREVIOUS_BACKUP_KEY: &str = "secrets/keys/backups/previous-backup.key";
+pub(super) const STORAGE_ENV: &str = "secrets/storage.env";
 /// Where the CA's certificate stays when its key is offline.
 pub(super) const CA_CERTIFICATE: &str = "ca.crt";
 
@@ -47,7 +57,7 @@ pub(super) enum Platform {
     Package,
 }
 
-/// The content of `deployment.toml`.
+/// The content of `deployment.toml`. Unused features are omitted, so that release 0.4.0 can still read the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(in crate::cli) struct Deployment {
@@ -67,7 +77,16 @@ pub(in crate::cli) struct Deployment {
     pub(super) governors_required: u16,
     pub(super) certificates_required: u16,
     pub(super) prover: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) second_prover: bool,
     pub(super) backups: Option<String>,
+    /// How long the repository keeps its log; `None` if the log expires with the snapshots.
+    pub(super) keep_log: Option<String>,
+    /// The previous repository, whose log is copied into the current one.
+    pub(super) continue_from: Option<String>,
+    /// Whether the backup key changed together with the repository.
+    #[serde(default, rename = "previous-key", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_previous_key: bool,
     pub(super) private: bool,
     pub(super) keep_history: String,
     /// Until when the nodes may form the cluster; `None` once a node was replaced.
@@ -84,7 +103,7 @@ pub(in crate::cli) struct Deployment {
 impl Deployment {
     /// `None` if the directory holds no deployment.
     pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {
-        let path = directory.join(FILE);
+        let path = directory.join(DEPLOYMENT_FILE);
         let text = match seams::files::read_text(&path) {
             Err(fault) if fault.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.with_context(|| format!("reading {}", path.display()))?,
@@ -142,7 +161,18 @@ impl Deployment {
     }
 
     fn validate_backups(&self) -> anyhow::Result<()> {
-        let Some(location) = &self.backups else { return Ok(()) };
+        if let Some(Err(why)) = self.keep_log.as_deref().map(log_retention) {
+            bail!("--keep-log is invalid: {why}");
+        }
+        if let Some(previous) = &self.continue_from {
+            ensure!(self.keep_log.is_some(), "a copied log would expire with the snapshots: add --keep-log forever");
+            ensure!(self.backups != self.continue_from, "--continue-from must name another repository than --backups");
+            self.validate_location("--continue-from", previous)?;
+        }
+        self.backups.iter().try_for_each(|location| self.validate_location("--backups", location))
+    }
+
+    fn validate_location(&self, option: &str, location: &str) -> anyhow::Result<()> {
         let bucket = ["s3://", "gs://", "az://"].iter().find_map(|scheme| location.strip_prefix(scheme));
         let is_remote = bucket.is_some_and(|bucket| !bucket.is_empty() && !bucket.starts_with('/'));
         let (is_local, local) = match self.platform {
@@ -157,7 +187,7 @@ impl Deployment {
         };
         ensure!(
             (is_remote || is_local) && has_only(location, "-_./:"),
-            "--backups must be s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or {local}, without spaces or \
+            "{option} must be s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or {local}, without spaces or \
              credentials"
         );
         Ok(())
@@ -215,35 +245,66 @@ impl Deployment {
 
     /// The repository's location as the backup process sees it.
     pub(super) fn repository(&self) -> Option<String> {
-        let location = self.backups.as_ref()?;
-        Some(
-            location
-                .strip_prefix(VOLUME)
-                .map_or(location.clone(), |rest| format!("/var/lib/seriatim/repository{rest}")),
-        )
+        self.backups.as_deref().map(mounted)
+    }
+
+    /// The repository's location, if it is in object storage.
+    pub(super) fn bucket(&self) -> Option<&str> {
+        self.backups.as_deref().filter(|location| location.contains("://"))
+    }
+
+    /// The previous repository's location as the backup process sees it.
+    pub(super) fn previous_repository(&self) -> Option<String> {
+        self.continue_from.as_deref().map(mounted)
+    }
+
+    /// Whether the repository is the ledger's archive, for which pruning waits.
+    pub(super) const fn has_archive(&self) -> bool {
+        self.backups.is_some() && self.keep_log.is_some()
+    }
+
+    /// Whether a node with an empty disk must refuse the ledger's state from a single member.
+    pub(super) const fn joins_governed_ledger(&self, slot: usize) -> bool {
+        !self.governors.is_empty() && (self.initialize_until.is_none() || slot > self.founders)
+    }
+
+    /// The key file of each prover, and its host name within the cluster.
+    pub(super) fn provers(&self) -> Vec<(&'static str, &str)> {
+        let hosts = match self.platform {
+            Platform::Compose => ["prover", "prover-2"],
+            Platform::Helm => ["seriatim-prover", "seriatim-prover-2"],
+            // Neither moves when the cluster grows. The second is beside the backups, so it can read a local repository.
+            Platform::Package => [self.hosts[self.founders - 1].as_str(), self.hosts[0].as_str()],
+        };
+        let count = if self.prover { 1 + usize::from(self.second_prover) } else { 0 };
+        [PROVER_KEY, SECOND_PROVER_KEY].into_iter().zip(hosts).take(count).collect()
+    }
+
+    /// The files of the keys that the ledger has to list. Hosts with the package run no separate validators.
+    pub(super) fn signing_keys(&self) -> Vec<&'static str> {
+        let validator = (self.platform != Platform::Package).then_some(VALIDATOR_KEY);
+        validator.into_iter().chain(self.provers().into_iter().map(|(key, _)| key)).collect()
     }
 
     /// Whether the two differ in settings that the ledger stores, which new files alone cannot change.
     pub(super) fn has_other_ledger_settings(&self, other: &Self) -> bool {
-        (
-            &self.governors,
-            self.governors_required,
-            self.certificates_required,
-            self.private,
-            &self.keep_history,
-        ) != (
-            &other.governors,
-            other.governors_required,
-            other.certificates_required,
-            other.private,
-            &other.keep_history,
-        )
+        let stored = |it: &Self| {
+            let quorums = (it.governors.clone(), it.governors_required, it.certificates_required, it.second_prover);
+            (quorums, it.private, it.keep_history.clone(), it.has_archive())
+        };
+        stored(self) != stored(other)
     }
 
     /// Each protection that the operator has declined, with the check that reports it and the consequence.
     fn declined(&self) -> Vec<(Check, &'static str)> {
         let one_key = self.governors.is_empty() || self.certificates_required < 2;
+        let log_expires = matches!(self.keep_log.as_deref().map(log_retention), Some(Ok(LogRetention::Period(_))));
         let all = [
+            (
+                log_expires,
+                Check::Archive,
+                "once the first batches have left the archive, an audit must trust a checkpoint",
+            ),
             (!self.tls, Check::Tls, "without TLS, anybody who can reach a node can administer the cluster"),
             (one_key, Check::StolenKey, "one stolen key is enough to move anybody's funds"),
             (!self.prover, Check::Attestation, "without a prover, no batch is attested"),
@@ -265,7 +326,16 @@ impl Deployment {
     pub(super) fn warnings(&self) -> Vec<&'static str> {
         let is_local = self.backups.as_ref().is_some_and(|location| !location.contains("://"));
         let local = "the backups are stored beside the cluster: copy them elsewhere, or use object storage";
-        self.declined().into_iter().map(|(_, why)| why).chain(is_local.then_some(local)).collect()
+        let risks = [
+            (is_local, local),
+            (
+                self.backups.is_some() && !self.has_archive(),
+                "the ledger has no archive, so pruned batches can be lost to audits and provers: pass --keep-log forever",
+            ),
+            (self.provers().len() == 1, "attestation depends on a single prover: pass --second-prover"),
+        ];
+        let risks = risks.into_iter().filter_map(|(applies, why)| applies.then_some(why));
+        self.declined().into_iter().map(|(_, why)| why).chain(risks).collect()
     }
 
     pub(super) fn summary(&self) -> Vec<(&'static str, String)> {
@@ -275,19 +345,28 @@ impl Deployment {
             0 => "none".to_owned(),
             count => format!("{} of {count} must sign", self.governors_required),
         };
+        let provers = match self.provers().as_slice() {
+            [] => "none".to_owned(),
+            [(_, host)] => (*host).to_owned(),
+            [(_, first), .., (_, second)] => format!("{first} and {second}, of which one must attest"),
+        };
         let mut rows = vec![
             ("node ids", ids.join(", ")),
             ("TLS", yes(self.tls)),
             ("governors", governors),
             ("validator certificates", self.certificates_required.to_string()),
-            ("prover", yes(self.prover)),
+            ("provers", provers),
             ("backups", self.backups.clone().unwrap_or_else(|| "none".to_owned())),
-            ("history retained", self.keep_history.clone()),
             ("private", yes(self.private)),
         ];
+        rows.extend(self.continue_from.clone().map(|previous| ("archive continued from", previous)));
         rows.extend(self.initialize_until.clone().filter(|_| !self.is_formed).map(|until| ("start it before", until)));
         rows
     }
+}
+
+fn mounted(location: &str) -> String {
+    location.strip_prefix(VOLUME).map_or(location.to_owned(), |rest| format!("/var/lib/seriatim/repository{rest}"))
 }
 
 fn has_only(text: &str, punctuation: &str) -> bool {
@@ -314,7 +393,7 @@ pub(in crate::cli) struct DeploymentDirectory {
 impl DeploymentDirectory {
     pub(in crate::cli) fn open(path: &Path) -> anyhow::Result<Self> {
         let Some(deployment) = Deployment::read(path)? else {
-            bail!("{} has no {FILE}: specify the directory that `seriatim init` wrote", path.display());
+            bail!("{} has no {DEPLOYMENT_FILE}: specify the directory that `seriatim init` wrote", path.display());
         };
         Ok(Self { root: absolute(path)?, deployment })
     }
@@ -329,19 +408,24 @@ impl DeploymentDirectory {
                 let name = entry?.file_name();
                 ensure!(
                     own.iter().any(|own| name == *own),
-                    "{} already contains {}, but no {FILE}: specify a new or empty directory",
+                    "{} already contains {}, but no {DEPLOYMENT_FILE}: specify a new or empty directory",
                     path.display(),
                     name.display()
                 );
             }
-            fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
-            directory.write(".gitignore", "*\n")?;
+            directory.protect()?;
         }
         Ok(directory)
     }
 
+    /// Hides the directory from other users and from Git.
+    pub(super) fn protect(&self) -> anyhow::Result<()> {
+        fs::set_permissions(&self.root, fs::Permissions::from_mode(0o700))?;
+        self.write(".gitignore", "*\n")
+    }
+
     pub(super) fn save(&self) -> anyhow::Result<()> {
-        self.write(FILE, &format!("{HEADER}{}", toml::to_string(&self.deployment)?))
+        self.write(DEPLOYMENT_FILE, &format!("{HEADER}{}", toml::to_string(&self.deployment)?))
     }
 
     /// The absolute path of a file, or of the directory itself for an empty name.
@@ -379,6 +463,19 @@ impl DeploymentDirectory {
         given.or_deployed(&self.deployment.ledger, self.deployment.operator_endpoints(), tls)
     }
 
+    /// Where the offline copy of the backup key is, until the operator moves it.
+    pub(in crate::cli) fn offline_backup_key(&self) -> PathBuf {
+        self.path(OFFLINE_BACKUP_KEY)
+    }
+
+    /// The repository's location, key file and storage settings on this machine. `None` for a container's volume.
+    pub(in crate::cli) fn repository_access(&self) -> Option<(String, PathBuf, StorageSettings)> {
+        let location = self.deployment.backups.clone().filter(|location| !location.starts_with(VOLUME))?;
+        let storage = Storage::read(&self.root, None, &self.deployment).ok()?;
+        let variables = storage.variables(&self.path(BACKUP_SECRETS).to_string_lossy());
+        Some((location, self.path(BACKUP_KEY), StorageSettings::from_variables(variables)))
+    }
+
     /// The files that belong offline, and are still here.
     pub(super) fn offline_files(&self) -> Vec<PathBuf> {
         let files = [format!("{AUTHORITY}/ca.key"), OFFLINE_BACKUP_KEY.to_owned()];
@@ -390,7 +487,10 @@ impl DeploymentDirectory {
             true => "\n  backup.key: without it, no backup can be restored",
             false => "\n  authority/ca.key: it can issue a certificate for any role, and is needed only to renew them",
         };
-        let reasons: String = self.offline_files().iter().map(reason).collect();
+        let copies = self.path(super::offline::COPIES).exists();
+        let copies = copies
+            .then_some("\n  deployment/: the keys and settings from which `init --rebuild` recovers a lost directory");
+        let reasons: String = self.offline_files().iter().map(reason).chain(copies).collect();
         (!reasons.is_empty()).then(|| format!("Move {} to offline storage:{reasons}", self.path("offline").display()))
     }
 }

@@ -16,7 +16,7 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::deployment::{DeploymentDirectory, PROVER_KEY, Platform, VALIDATOR_KEY};
+use super::deployment::{DeploymentDirectory, Platform, VALIDATOR_KEY};
 use crate::cli::admin::{Appointment, appoint, certifiers, configure_provers, configure_validators};
 use crate::cli::doctor::{self, ClusterState};
 use crate::cli::endpoints::{AdminConnection, Endpoints, QUIET_WAIT, failed};
@@ -43,13 +43,12 @@ pub(super) async fn run(
         setup.configure(&state.governance.settings).await?;
         setup.harden().await?
     };
-    let retained_ms = ClusterState::read(&endpoints).await.map(|state| state.governance.settings.keep_history_ms);
-    let planned_ms = directory.deployment.keep_history()?.map(millis);
-    if retained_ms.is_ok_and(|retained_ms| retained_ms != planned_ms) {
-        eprintln!(
-            "warning: the ledger's retention period differs from deployment.toml. To change it, run `seriatim admin \
-             keep-history`, with --prepare if the ledger has governors"
-        );
+    if let Ok(state) = ClusterState::read(&endpoints).await {
+        for (difference, command) in setup.differences(&state.governance.settings)? {
+            eprintln!(
+                "warning: {difference}. Run `seriatim admin {command}`, with --prepare if the ledger has governors"
+            );
+        }
     }
     if !directory.deployment.is_formed {
         directory.deployment.is_formed = true;
@@ -163,17 +162,23 @@ impl Setup<'_> {
     /// Applies the settings that an operator can change alone until there are governors.
     async fn configure(&self, settings: &GovernedSettings) -> anyhow::Result<()> {
         let (deployment, endpoints) = (&self.directory.deployment, self.endpoints);
-        let key = |file| Key::load(&self.directory.path(file)).map(|key| key.party());
-        let wire_keys = |key: Party| vec![key.as_bytes().to_vec().into()];
-        let (validator, prover) = (key(VALIDATOR_KEY)?, key(PROVER_KEY)?);
+        let wire_key = |key: Party| key.as_bytes().to_vec().into();
+        let validator = Key::load(&self.directory.path(VALIDATOR_KEY))?.party();
         // hosts with the package run no separate validators
         if deployment.platform != Platform::Package && !settings.validators.keys.contains(&validator) {
-            let request = wire::ConfigureValidatorsRequest { add: wire_keys(validator), ..Default::default() };
+            let request = wire::ConfigureValidatorsRequest { add: vec![wire_key(validator)], ..Default::default() };
             self.report(configure_validators(endpoints, request).await)?;
         }
-        if deployment.prover && !settings.provers.keys.contains(&prover) {
-            let request = wire::ConfigureProversRequest { add: wire_keys(prover), ..Default::default() };
+        let add: Vec<_> = self.unregistered_provers(settings)?.into_iter().map(wire_key).collect();
+        if !add.is_empty() {
+            let request = wire::ConfigureProversRequest { add, ..Default::default() };
             self.report(configure_provers(endpoints, request).await)?;
+        }
+        // before history is limited, so that no batch is pruned unarchived
+        if deployment.has_archive() && !settings.waits_for_archive {
+            let request = wire::PruneUnarchivedRequest { is_allowed: false };
+            let ask = |mut admin: AdminConnection| async move { admin.prune_unarchived(request).await };
+            self.report(endpoints.ask(ask).await)?;
         }
         // pruning cannot be undone, so a period that is already set is only ever extended
         let keep_ms = deployment.keep_history()?.map(millis);
@@ -189,6 +194,29 @@ impl Setup<'_> {
             self.report(endpoints.ask(ask).await)?;
         }
         Ok(())
+    }
+
+    fn unregistered_provers(&self, settings: &GovernedSettings) -> anyhow::Result<Vec<Party>> {
+        let files = self.directory.deployment.provers().into_iter();
+        let keys: Vec<Key> = files.map(|(file, _)| Key::load(&self.directory.path(file))).collect::<Result<_, _>>()?;
+        Ok(keys.iter().map(Key::party).filter(|key| !settings.provers.keys.contains(key)).collect())
+    }
+
+    /// How the ledger still differs from the deployment, each with the `admin` command that changes it.
+    fn differences(&self, settings: &GovernedSettings) -> anyhow::Result<Vec<(&'static str, String)>> {
+        let (deployment, provers) = (&self.directory.deployment, self.unregistered_provers(settings)?);
+        let mut found: Vec<_> =
+            provers.iter().map(|key| ("a prover is not registered", format!("add-prover {key}"))).collect();
+        if settings.keep_history_ms != deployment.keep_history()?.map(millis) {
+            found.push(("the ledger's retention period differs from deployment.toml", "keep-history".to_owned()));
+        }
+        if deployment.has_archive() && !settings.waits_for_archive {
+            found.push(("pruning does not wait for the archive", "prune-unarchived deny".to_owned()));
+        }
+        if deployment.backups.is_none() && settings.waits_for_archive {
+            found.push(("pruning waits for an archive, but there are no backups", "prune-unarchived allow".to_owned()));
+        }
+        Ok(found)
     }
 
     /// Requires the validator certificates and appoints the governors, once that cannot stop settlement.

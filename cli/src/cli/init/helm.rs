@@ -1,9 +1,15 @@
 //! The values for the chart in `deploy/kubernetes/chart`.
 
+use std::collections::BTreeSet;
+
+use ::backup::StorageSettings;
 use serde_json::{Map, Value, json};
 
-use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, Deployment, DeploymentDirectory, PROVER_KEY, VALIDATOR_KEY};
-use super::storage::StorageVariables;
+use super::deployment::{
+    BACKUP_KEY, CA_CERTIFICATE, Deployment, DeploymentDirectory, PREVIOUS_BACKUP_KEY, PROVER_KEY, SECOND_PROVER_KEY,
+    VALIDATOR_KEY,
+};
+use super::storage::Storage;
 
 const VALUES: &str = "values.yaml";
 const SECRETS: &str = "secrets.yaml";
@@ -14,7 +20,7 @@ const OVERRIDES_HEADER: &str = "# Your own values for deploy/kubernetes/chart. T
 /// of them gets a new id.
 const EXPIRED: &str = "1970-01-01T00:00:00Z";
 
-pub(super) fn write(directory: &DeploymentDirectory, storage: &StorageVariables) -> anyhow::Result<()> {
+pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<()> {
     if !directory.path(OVERRIDES).exists() {
         directory.write(OVERRIDES, OVERRIDES_HEADER)?;
     }
@@ -24,7 +30,7 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &StorageVariables)
     directory.write(SECRETS, &format!("{HEADER}{}", yaml(&secrets, 0)))
 }
 
-fn values(deployment: &Deployment, storage: &StorageVariables) -> Value {
+fn values(deployment: &Deployment, storage: &Storage) -> Value {
     let ids = &deployment.node_ids;
     let renumbered = (1..).zip(ids).filter(|(slot, id)| slot != *id);
     let numbers: Map<_, _> = renumbered.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
@@ -39,12 +45,30 @@ fn values(deployment: &Deployment, storage: &StorageVariables) -> Value {
         "nodes": { "count": ids.len(), "members": members, "numbers": numbers, "priorityClassName": priority_class },
         "tls": { "enabled": deployment.tls },
     });
+    if deployment.joins_governed_ledger(ids.len()) {
+        values["governed"] = true.into();
+    }
+    if deployment.second_prover {
+        values["prover"] = json!({ "secondKeySecret": "prover-2-key" });
+    }
     if let Some(image) = &deployment.image {
         values["image"] = image_values(image);
     }
     if let Some(repository) = deployment.repository() {
-        let ports = Vec::from_iter(repository.contains("://").then(|| storage_port(storage)));
-        values["backups"] = json!({ "repository": repository, "egressPorts": ports });
+        let previous = deployment.previous_repository();
+        let buckets = previous.iter().chain([&repository]).filter(|location| location.contains("://"));
+        let ports: BTreeSet<u16> = buckets.map(|location| storage_port(&storage.settings, location)).collect();
+        let backups = &mut values["backups"];
+        *backups = json!({ "repository": repository, "egressPorts": ports });
+        if let Some(keep_log) = &deployment.keep_log {
+            backups["keepLog"] = json!(keep_log);
+        }
+        if let Some(previous) = previous {
+            backups["continueFrom"] = previous.into();
+        }
+        if deployment.has_previous_key {
+            backups["previousKey"] = true.into();
+        }
     }
     values
 }
@@ -57,22 +81,28 @@ pub(super) fn image_values(image: &str) -> Value {
 }
 
 /// The port that the network policy has to open.
-pub(super) fn storage_port(storage: &StorageVariables) -> u16 {
-    let names = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT"];
-    let endpoint = names.iter().find_map(|name| storage.get(*name)?.parse::<hyper::Uri>().ok());
+pub(super) fn storage_port(settings: &StorageSettings, location: &str) -> u16 {
+    let endpoint = settings.endpoint(location).and_then(|url| url.parse::<hyper::Uri>().ok());
     endpoint.map_or(443, |uri| uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 }))
 }
 
 /// The files of each Secret.
-fn secrets(directory: &DeploymentDirectory, storage: &StorageVariables) -> anyhow::Result<Value> {
+fn secrets(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<Value> {
     let deployment = &directory.deployment;
     let mut secrets = json!({
         "validator-key": { "validator.key": directory.read(VALIDATOR_KEY)? },
         "prover-key": { "prover.key": directory.read(PROVER_KEY)? },
     });
+    if deployment.second_prover {
+        secrets["prover-2-key"] = json!({ "prover.key": directory.read(SECOND_PROVER_KEY)? });
+    }
     if deployment.backups.is_some() {
-        secrets["backup-key"] = json!({ "backup.key": directory.read(BACKUP_KEY)? });
-        secrets["backup-storage"] = json!(storage);
+        secrets["backup-key"] = json!(storage.files());
+        secrets["backup-key"]["backup.key"] = directory.read(BACKUP_KEY)?.into();
+        if deployment.has_previous_key {
+            secrets["backup-key"]["previous-backup.key"] = directory.read(PREVIOUS_BACKUP_KEY)?.into();
+        }
+        secrets["backup-storage"] = json!(storage.variables("/keys"));
     }
     if !deployment.tls {
         return Ok(secrets);

@@ -43,6 +43,16 @@ pub(super) struct DeploymentOptions {
     /// How long the nodes retain history, or `everything` [default: 12h]
     #[arg(long, value_name = "TIME")]
     keep_history: Option<String>,
+    /// How long the repository keeps every batch and attestation: `forever`, or a period. Pruning waits for this archive
+    /// [default for a new deployment: forever]
+    #[arg(long, value_name = "TIME", conflicts_with = "no_backups")]
+    keep_log: Option<String>,
+    /// The repository whose log is copied into a new --backups location, or `none` [default: the previous location]
+    #[arg(long, value_name = "LOCATION", conflicts_with = "no_backups")]
+    continue_from: Option<String>,
+    /// Add a second prover to a deployment that has only one. A new deployment has two
+    #[arg(long, conflicts_with = "no_prover")]
+    second_prover: bool,
     /// Make the ledger private, so that a party can read only the data that involves it. This cannot be undone
     #[arg(long)]
     private: bool,
@@ -94,13 +104,13 @@ impl DeploymentOptions {
         if self.no_governors || !self.governors.is_empty() {
             deployment.governors = self.governors.iter().map(Party::to_string).collect();
         }
-        if self.no_backups || self.backups.is_some() {
-            deployment.backups = self.backups.as_deref().map(trimmed);
-        }
+        self.apply_backups(&mut deployment);
         deployment.governors_required = self.required.unwrap_or(deployment.governors_required);
         deployment.certificates_required =
             if self.no_second_certificate { 1 } else { deployment.certificates_required };
         deployment.prover &= !self.no_prover;
+        deployment.prover |= self.second_prover;
+        deployment.second_prover |= self.second_prover;
         deployment.private |= self.private;
         deployment.keep_history = self.keep_history.as_deref().map_or(deployment.keep_history, trimmed);
         deployment.namespace = self.namespace.as_deref().map_or(deployment.namespace, trimmed);
@@ -117,6 +127,29 @@ impl DeploymentOptions {
         }
         deployment.validate()?;
         Ok(deployment)
+    }
+
+    /// The deployment that these options created with release 0.4.0. `--name` is the ledger's full name.
+    pub(super) fn describe_existing(&self, now: SystemTime) -> anyhow::Result<Deployment> {
+        let ledger = self.name.as_deref().map(trimmed).context("--name is missing")?;
+        self.apply(Some(Deployment { ledger, second_prover: false, keep_log: None, ..self.new_deployment()? }), now)
+    }
+
+    fn apply_backups(&self, deployment: &mut Deployment) {
+        deployment.keep_log = self.keep_log.as_deref().map(trimmed).or(deployment.keep_log.take());
+        let location = self.backups.as_deref().map(trimmed);
+        let place = |location: &Option<String>| location.as_ref().map(|it| it.trim_end_matches('/').to_owned());
+        if (self.no_backups || location.is_some()) && place(&location) != place(&deployment.backups) {
+            let previous = std::mem::replace(&mut deployment.backups, location).or(deployment.continue_from.take());
+            // nothing is pruned before the setup has finished, so the nodes still have the whole log
+            let is_needed =
+                deployment.is_formed && deployment.keep_log.is_some() && place(&previous) != place(&deployment.backups);
+            deployment.continue_from = previous.filter(|_| is_needed);
+            deployment.has_previous_key = false;
+        }
+        if let Some(previous) = self.continue_from.as_deref().map(trimmed) {
+            deployment.continue_from = Some(previous).filter(|previous| previous != "none");
+        }
     }
 
     fn new_deployment(&self) -> anyhow::Result<Deployment> {
@@ -150,7 +183,11 @@ impl DeploymentOptions {
             governors_required: 2,
             certificates_required: 2,
             prover: true,
+            second_prover: true,
             backups: None,
+            keep_log: Some("forever".to_owned()),
+            continue_from: None,
+            has_previous_key: false,
             private: false,
             keep_history: "12h".to_owned(),
             initialize_until: None,
@@ -164,7 +201,10 @@ impl DeploymentOptions {
         let prefix = earlier.ledger.rsplit_once('-').map(|(prefix, _)| prefix);
         for (option, differs) in [
             ("--platform", self.platform.is_some_and(|platform| platform != earlier.platform)),
-            ("--name", self.name.as_deref().is_some_and(|name| Some(name.trim()) != prefix)),
+            (
+                "--name",
+                self.name.as_deref().is_some_and(|name| Some(name.trim()) != prefix && name.trim() != earlier.ledger),
+            ),
             ("--no-tls", self.no_tls && earlier.tls),
         ] {
             ensure!(

@@ -4,9 +4,11 @@ use std::fs;
 
 use anyhow::Context;
 
-use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, DeploymentDirectory, PROVER_KEY};
-use super::settings_file::{Settings, quoted, settings, update};
-use super::storage::StorageVariables;
+use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, DeploymentDirectory, PREVIOUS_BACKUP_KEY, SNAPSHOT_RETENTION};
+use super::settings_file::{self, Settings, archive_variables, quoted, settings, update};
+use super::storage::Storage;
+
+const ETC: &str = "/etc/seriatim";
 
 /// The files of one host.
 struct Host<'a> {
@@ -16,15 +18,14 @@ struct Host<'a> {
     nodes: &'a str,
 }
 
-pub(super) fn write(directory: &DeploymentDirectory, storage: &StorageVariables) -> anyhow::Result<()> {
+pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
     let nodes = &deployment.hosts.iter().map(|host| format!("{host}:7400")).collect::<Vec<_>>().join(",");
     for (slot, (name, id)) in (1..).zip(deployment.hosts.iter().zip(&deployment.node_ids)) {
         let (host, mut units) = (Host { directory, name, nodes }, "seriatim-node\n".to_owned());
         host.write_node(slot, *id)?;
-        // The prover and the backups go on different hosts. The prover stays with its data when the cluster grows.
-        if deployment.prover && slot == deployment.founders {
-            host.write_prover()?;
+        if let Some((key, _)) = deployment.provers().into_iter().find(|(_, host)| *host == name.as_str()) {
+            host.write_prover(slot, key, storage)?;
             units.push_str("seriatim-prover\n");
         }
         if let Some(repository) = deployment.repository().filter(|_| slot == 1) {
@@ -68,24 +69,49 @@ impl Host<'_> {
             ("http-listen", text("0.0.0.0:7480")),
             ("http-advertise", text(&format!("{}:7480", self.name))),
         ]);
+        if deployment.joins_governed_ledger(slot) {
+            settings.push(("governed".to_owned(), Some("true".to_owned())));
+        }
+        // the operator adds a state hash for one node of one restore
+        if settings_file::value(self.directory, &self.file("node.toml"), "id") != Some(id.to_string()) {
+            settings.push(("accept-state".to_owned(), None));
+        }
         settings.extend(self.tls(&format!("node-{slot}"), "node", TLS_SETTINGS)?);
         update(self.directory, &self.file("node.toml"), " = ", &settings)
     }
 
-    fn write_prover(&self) -> anyhow::Result<()> {
-        self.copy(PROVER_KEY, "prover-signing.key")?;
+    fn write_prover(&self, slot: usize, key: &str, storage: &Storage) -> anyhow::Result<()> {
+        let deployment = &self.directory.deployment;
+        self.copy(key, "prover-signing.key")?;
         let mut settings = settings([
-            ("cluster", text(&self.directory.deployment.ledger)),
+            ("cluster", text(&deployment.ledger)),
             ("nodes", text(self.nodes)),
             ("data-dir", text("/var/lib/seriatim/prover")),
             ("key-file", text("/etc/seriatim/prover-signing.key")),
         ]);
+        if let Some((_, peer)) = deployment.provers().into_iter().find(|(_, host)| *host != self.name) {
+            settings.push(("http-listen".to_owned(), text("0.0.0.0:7680")));
+            settings.push(("peers".to_owned(), text(&format!("{peer}:7680"))));
+        }
+        if deployment.keep_log.is_some() {
+            // a directory exists only on the first host
+            let archive = deployment.backups.as_deref().filter(|_| slot == 1 || deployment.bucket().is_some());
+            if archive.is_some() {
+                self.copy_backup_secrets(storage)?;
+                self.directory.write(&self.file("archive.env"), &storage.text(ETC))?;
+            }
+            settings.extend(settings_file::settings([
+                ("archive", archive.and_then(text)),
+                ("archive-key-file", archive.and(text("/etc/seriatim/backup.key"))),
+                ("archive-env", archive.and(text("/etc/seriatim/archive.env"))),
+            ]));
+        }
         settings.extend(self.tls("prover", "prover", TLS_SETTINGS)?);
         update(self.directory, &self.file("prover.toml"), " = ", &settings)
     }
 
-    fn write_backups(&self, repository: String, storage: &StorageVariables) -> anyhow::Result<()> {
-        self.copy(BACKUP_KEY, "backup.key")?;
+    fn write_backups(&self, repository: String, storage: &Storage) -> anyhow::Result<()> {
+        self.copy_backup_secrets(storage)?;
         let mut settings = settings([
             ("SERIATIM_BACKUP_REPOSITORY", Some(repository)),
             ("SERIATIM_BACKUP_STATE_DIR", Some("/var/lib/seriatim".to_owned())),
@@ -93,13 +119,24 @@ impl Host<'_> {
             ("SERIATIM_ENDPOINTS", Some(self.nodes.to_owned())),
         ]);
         settings.extend(self.tls("backups", "backups", TLS_VARIABLES)?);
-        settings.extend(storage.iter().map(|(name, value)| (name.clone(), Some(quoted(value)))));
+        settings.extend(archive_variables(&self.directory.deployment, ETC));
         let file = self.file("backups.env");
         if !self.directory.path(&file).exists() {
-            // only a default, which the operator may change
-            settings.push(("SERIATIM_BACKUP_KEEP".to_owned(), Some("30days".to_owned())));
+            settings.push((SNAPSHOT_RETENTION.0.to_owned(), Some(SNAPSHOT_RETENTION.1.to_owned())));
         }
-        update(self.directory, &file, "=", &settings)
+        settings.extend(storage.variables(ETC).into_iter().map(|(name, value)| (name, Some(quoted(&value)))));
+        let removed =
+            settings_file::read(self.directory, &file).into_iter().filter(|(name, _)| storage.has_removed(name));
+        update(self.directory, &file, "=", &removed.map(|(name, _)| (name, None)).chain(settings).collect())
+    }
+
+    fn copy_backup_secrets(&self, storage: &Storage) -> anyhow::Result<()> {
+        self.copy(BACKUP_KEY, "backup.key")?;
+        // this copy also permits `deploy/package/install` to replace the host's key
+        if self.directory.deployment.has_previous_key {
+            self.copy(PREVIOUS_BACKUP_KEY, "previous-backup.key")?;
+        }
+        storage.write_files(self.directory, &format!("hosts/{}", self.name))
     }
 
     /// Copies a certificate to the host's files, and returns the settings that name them.

@@ -9,7 +9,7 @@ use tls::{Authority, Identity, OwnFiles, Role};
 
 use super::deployment::{
     AUTHORITY, BACKUP_KEY, CA_CERTIFICATE, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY, PROVER_KEY, Platform,
-    VALIDATOR_KEY,
+    SECOND_PROVER_KEY, VALIDATOR_KEY,
 };
 use crate::cli::doctor::RENEWAL_PERIOD;
 
@@ -18,13 +18,14 @@ const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 
 /// Creates the signing keys and the backup key of a new deployment. Later, a missing key is an error, because the ledger or the
 /// repository may depend on it.
-pub(super) fn ensure_keys(directory: &DeploymentDirectory, is_new: bool) -> anyhow::Result<()> {
-    for name in [VALIDATOR_KEY, PROVER_KEY, BACKUP_KEY] {
+pub(super) fn ensure_keys(directory: &DeploymentDirectory, earlier: Option<&Deployment>) -> anyhow::Result<()> {
+    let second = directory.deployment.second_prover.then_some(SECOND_PROVER_KEY);
+    for name in [VALIDATOR_KEY, PROVER_KEY, BACKUP_KEY].into_iter().chain(second) {
         let path = directory.path(name);
         if !path.exists() {
             ensure!(
-                is_new,
-                "{0} is missing: restore it. To replace the key on purpose, run `seriatim key {0}` first",
+                earlier.is_none_or(|earlier| name == SECOND_PROVER_KEY && !earlier.second_prover),
+                "{0} is missing: restore it from offline/. To replace the key on purpose, run `seriatim key {0}` first",
                 path.display()
             );
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -32,7 +33,7 @@ pub(super) fn ensure_keys(directory: &DeploymentDirectory, is_new: bool) -> anyh
         }
         Key::load(&path)?;
     }
-    if is_new && !directory.path(OFFLINE_BACKUP_KEY).exists() {
+    if earlier.is_none() && !directory.path(OFFLINE_BACKUP_KEY).exists() {
         directory.write(OFFLINE_BACKUP_KEY, &directory.read(BACKUP_KEY)?)?;
     }
     Ok(())
@@ -46,7 +47,8 @@ struct Certificate {
     hosts: Vec<String>,
 }
 
-fn needed(deployment: &Deployment) -> Vec<Certificate> {
+/// Release 0.4.0 issued the package's desk certificate without host names. They are added once `can_issue` holds.
+fn needed(deployment: &Deployment, can_issue: bool) -> Vec<Certificate> {
     if !deployment.tls {
         return Vec::new();
     }
@@ -61,10 +63,14 @@ fn needed(deployment: &Deployment) -> Vec<Certificate> {
         hosts.extend(deployment.extra_names.clone());
         needed.push(Certificate { name: format!("node-{slot}"), role: Role::Node(*id), hosts });
     }
-    let desk = if is_helm { with_qualified(&["seriatim-desk"]) } else { vec!["desk".to_owned()] };
+    let mut desk = if is_helm { with_qualified(&["seriatim-desk"]) } else { vec!["desk".to_owned()] };
+    if deployment.platform == Platform::Package && can_issue {
+        desk.extend(deployment.hosts.iter().chain(&deployment.extra_names).cloned());
+    }
+    let peers = deployment.provers().into_iter().filter(|_| deployment.second_prover).map(|(_, host)| host.to_owned());
     let others = [
         ("validator", Role::Validator, Vec::new()),
-        ("prover", Role::Prover, Vec::new()),
+        ("prover", Role::Prover, peers.collect()),
         ("desk", Role::Desk, desk),
         ("backups", Role::Operator, Vec::new()),
         ("operator", Role::Operator, Vec::new()),
@@ -106,11 +112,11 @@ pub(super) fn ensure_certificates(
     is_new: bool,
     now: SystemTime,
 ) -> anyhow::Result<Vec<String>> {
-    let mut due = needed(&directory.deployment);
+    let path = directory.path(AUTHORITY);
+    let mut due = needed(&directory.deployment, is_new || path.join("ca.key").exists());
     if due.is_empty() {
         return Ok(Vec::new());
     }
-    let path = directory.path(AUTHORITY);
     if is_new && !directory.path(CA_CERTIFICATE).exists() {
         Authority::open_or_make(&path)?.copy_to(&directory.path(""))?;
     }
@@ -129,21 +135,27 @@ pub(super) fn ensure_certificates(
         names.join(", "),
         path.display()
     );
-    let compact = |text: &str| text.split_whitespace().collect::<String>();
-    ensure!(
-        compact(&trusted).contains(&compact(&directory.read(&format!("{AUTHORITY}/ca.crt"))?)),
-        "{} is not this deployment's CA: replace it with a CA whose certificate is in {}",
-        path.display(),
-        directory.path(CA_CERTIFICATE).display()
-    );
+    check_authority(directory)?;
     let authority = Authority::open(&path)?;
     due.iter().try_for_each(|certificate| certificate.issue(directory, &authority))?;
     Ok(names)
 }
 
+/// Fails unless the deployment trusts the CA in `offline/`.
+pub(super) fn check_authority(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+    let compact = |file: &str| directory.read(file).map(|text| text.split_whitespace().collect::<String>());
+    ensure!(
+        compact(CA_CERTIFICATE)?.contains(&compact(&format!("{AUTHORITY}/ca.crt"))?),
+        "{} is not this deployment's CA: replace it with a CA whose certificate is in {}",
+        directory.path(AUTHORITY).display(),
+        directory.path(CA_CERTIFICATE).display()
+    );
+    Ok(())
+}
+
 impl DeploymentDirectory {
     /// The expiry of each TLS certificate in the directory; `None` for one that has to be issued again.
     pub(in crate::cli) fn certificate_expiries(&self) -> Vec<(String, Option<SystemTime>)> {
-        needed(&self.deployment).into_iter().map(|it| (it.name.clone(), it.expiry(self))).collect()
+        needed(&self.deployment, false).into_iter().map(|it| (it.name.clone(), it.expiry(self))).collect()
     }
 }

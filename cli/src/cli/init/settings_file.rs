@@ -1,6 +1,6 @@
 //! Files of `NAME=VALUE` lines that `seriatim init` shares with the operator, who may add lines of their own.
 
-use super::deployment::DeploymentDirectory;
+use super::deployment::{Deployment, DeploymentDirectory};
 
 const OPERATOR_ENV: &str = "operator.env";
 const HEADER: &str = "# Written by `seriatim init`, which updates its own settings and keeps any that you add.";
@@ -30,6 +30,31 @@ pub(super) fn update(
         }
     }
     directory.write(file, &(lines.join("\n") + "\n"))
+}
+
+/// The settings in a file, as they are written there. A missing file has none.
+pub(super) fn read(directory: &DeploymentDirectory, file: &str) -> Vec<(String, String)> {
+    let text = directory.read(file).unwrap_or_default();
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    pairs.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect()
+}
+
+/// The last value of a setting in a file.
+pub(super) fn value(directory: &DeploymentDirectory, file: &str, name: &str) -> Option<String> {
+    read(directory, file).into_iter().rfind(|(found, _)| found == name).map(|(_, value)| value)
+}
+
+/// The archive's variables for a backup process that sees its keys in the directory `mount`.
+pub(super) fn archive_variables(deployment: &Deployment, mount: &str) -> Settings {
+    let Some(keep_log) = &deployment.keep_log else { return Settings::new() };
+    settings([
+        ("SERIATIM_BACKUP_KEEP_LOG", Some(quoted(keep_log))),
+        ("SERIATIM_BACKUP_CONTINUE_FROM", deployment.previous_repository()),
+        (
+            "SERIATIM_BACKUP_PREVIOUS_KEY_FILE",
+            deployment.has_previous_key.then(|| format!("{mount}/previous-backup.key")),
+        ),
+    ])
 }
 
 /// A value without single quotes, in the form that shells, Compose and systemd all read literally.

@@ -1,74 +1,137 @@
-//! The environment variables with which the backup process reaches its object storage.
+//! The variables with which the backup process and the provers reach object storage, and the files that they name.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use ::backup::StorageSettings;
+use anyhow::Context;
 
-use super::deployment::DeploymentDirectory;
+use super::deployment::{BACKUP_SECRETS, Deployment, DeploymentDirectory, Platform, STORAGE_ENV};
 use super::settings_file::quoted;
 
-const FILE: &str = "secrets/storage.env";
-/// Several times the size of a service account's key.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
+/// The variables that name a file. Token files are absent, because the platform supplies and rotates them.
+const FILE_VARIABLES: [&str; 6] = [
+    "AWS_CA_BUNDLE",
+    "SSL_CERT_FILE",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "GOOGLE_SERVICE_ACCOUNT",
+    "GOOGLE_SERVICE_ACCOUNT_PATH",
+    "SERVICE_ACCOUNT",
+];
+/// A copy's name continues with a hash of its content, so that new content changes the settings and restarts their readers.
+const COPY_PREFIX: &str = "storage-file-";
 
-pub(super) type StorageVariables = BTreeMap<String, String>;
-
-pub(super) fn read(path: &Path) -> anyhow::Result<StorageVariables> {
-    let unreadable = || format!("--backup-env {}", path.display());
-    let bytes = fs::metadata(path).with_context(unreadable)?.len();
-    ensure!(
-        bytes <= FILE_BYTES_MAX,
-        "{} is larger than 64 KiB: specify a file of NAME=VALUE lines",
-        unreadable()
-    );
-    parse(&seams::files::read_text(path).with_context(unreadable)?).with_context(unreadable)
+pub(super) struct Storage {
+    pub(super) settings: StorageSettings,
+    /// The settings that `--backup-env` has replaced in this run.
+    replaced: Option<StorageSettings>,
+    /// The content of each file that is deployed, by the variable that names it.
+    contents: BTreeMap<&'static str, String>,
 }
 
-/// Errors never quote the text, because it holds secrets.
-pub(super) fn parse(text: &str) -> anyhow::Result<StorageVariables> {
-    let mut variables = StorageVariables::new();
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let assignment = line.strip_prefix("export ").unwrap_or(line).split_once('=');
-        let is_name = |name: &str| {
-            name.starts_with(|it: char| it.is_ascii_uppercase())
-                && name.chars().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_')
+impl Storage {
+    /// Reads the file of `--backup-env`, or else the settings that an earlier run stored in the directory.
+    pub(super) fn read(directory: &Path, given: Option<&Path>, deployment: &Deployment) -> anyhow::Result<Self> {
+        let stored = directory.join(STORAGE_ENV);
+        let stored = if stored.exists() { StorageSettings::read_file(&stored) } else { Ok(StorageSettings::default()) };
+        let (settings, replaced) = match given {
+            Some(file) => (StorageSettings::read_file(file).context("--backup-env")?, Some(stored.unwrap_or_default())),
+            None => (stored?, None),
         };
-        let Some((name, value)) =
-            assignment.map(|(name, value)| (name.trim(), value.trim())).filter(|it| is_name(it.0))
-        else {
-            bail!("line {number} is not a variable: write it as NAME=VALUE, such as AWS_REGION=eu-west-1");
-        };
-        let unquoted = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
-        ensure!(
-            unquoted.is_some() || !value.contains(" #"),
-            "line {number} seems to end with a comment: move the comment to its own line, or quote the value"
-        );
-        let value = unquoted.unwrap_or(value);
-        ensure!(!value.contains('\''), "the value on line {number} has a single quote, which is not supported");
-        ensure!(!variables.contains_key(name), "line {number} sets {name} a second time: remove one of the lines");
-        if !value.is_empty() {
-            variables.insert(name.to_owned(), value.to_owned());
+        if let Some(location) = deployment.bucket() {
+            settings.check(location).context("the backup process would refuse its storage settings (--backup-env)")?;
         }
+        let mut contents = BTreeMap::new();
+        for variable in FILE_VARIABLES {
+            let Some(path) = settings.variables().get(variable).map(Path::new) else { continue };
+            let copy = path.file_name().filter(|name| name.to_string_lossy().starts_with(COPY_PREFIX));
+            let source = match copy {
+                _ if given.is_some() && (path.exists() || path.is_relative()) => path.to_owned(),
+                // the directory may have moved since the copy was made
+                Some(name) => directory.join(BACKUP_SECRETS).join(name),
+                None => continue,
+            };
+            let unreadable = || format!("reading {}: correct {variable}, and pass --backup-env", source.display());
+            contents.insert(variable, seams::files::read_text(&source).with_context(unreadable)?);
+        }
+        Ok(Self { settings, replaced, contents })
     }
-    Ok(variables)
+
+    /// Stores the settings with the paths of this machine, so that the operator's own commands can load them.
+    pub(super) fn save(&self, directory: &DeploymentDirectory) -> anyhow::Result<()> {
+        self.write_files(directory, BACKUP_SECRETS)?;
+        directory.write(STORAGE_ENV, &self.text(&directory.path(BACKUP_SECRETS).to_string_lossy()))
+    }
+
+    /// The names and contents of the files to deploy.
+    pub(super) fn files(&self) -> BTreeMap<String, &str> {
+        self.contents.values().map(|content| (copy_name(content), content.as_str())).collect()
+    }
+
+    /// Writes the files into a subdirectory, and removes those that are no longer named.
+    pub(super) fn write_files(&self, directory: &DeploymentDirectory, subdirectory: &str) -> anyhow::Result<()> {
+        let files = self.files();
+        files.iter().try_for_each(|(name, content)| directory.write(&format!("{subdirectory}/{name}"), content))?;
+        for entry in fs::read_dir(directory.path(subdirectory))? {
+            let path = entry?.path();
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            if name.starts_with(COPY_PREFIX) && !files.contains_key(&name) {
+                fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The variables of a process that sees the files in the directory `mount`.
+    pub(super) fn variables(&self, mount: &str) -> BTreeMap<String, String> {
+        let mut variables = self.settings.variables().clone();
+        for (variable, content) in &self.contents {
+            variables.insert((*variable).to_owned(), format!("{mount}/{}", copy_name(content)));
+        }
+        variables
+    }
+
+    /// As [`Self::variables`], in the form of a file.
+    pub(super) fn text(&self, mount: &str) -> String {
+        self.variables(mount).iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect()
+    }
+
+    /// Whether `--backup-env` has dropped this variable. The prefixes cover those that release 0.4.0 left behind.
+    pub(super) fn has_removed(&self, name: &str) -> bool {
+        let is_for_storage = ["AWS_", "AZURE_", "GOOGLE_"].iter().any(|prefix| name.starts_with(prefix));
+        !self.settings.variables().contains_key(name)
+            && self.replaced.as_ref().is_some_and(|earlier| is_for_storage || earlier.variables().contains_key(name))
+    }
+
+    pub(super) fn warnings(&self, deployment: &Deployment) -> Vec<String> {
+        let is_set = |name: &str| self.settings.variables().contains_key(name);
+        let uncopied = FILE_VARIABLES.into_iter().filter(|name| is_set(name) && !self.contents.contains_key(name));
+        let mut warnings: Vec<String> = uncopied
+            .map(|name| {
+                format!(
+                    "the file that {name} names is not deployed, so it must exist wherever the backup process and the \
+                     provers run. To deploy it, name a file on this machine in --backup-env"
+                )
+            })
+            .collect();
+        for (name, value) in self.settings.variables() {
+            if deployment.platform == Platform::Compose && (value.contains("${") || value.contains(r"\\")) {
+                warnings.push(format!("docker-compose 1.29 would alter the value of {name}: use Compose v2 or later"));
+            }
+        }
+        let is_s3 = deployment.bucket().is_some_and(|location| location.starts_with("s3://"));
+        if is_s3 && !(is_set("AWS_ACCESS_KEY_ID") && is_set("AWS_SECRET_ACCESS_KEY")) {
+            warnings.push(
+                "--backup-env does not set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, so the processes that use \
+                 the repository need the cloud identity of their host or pod"
+                    .to_owned(),
+            );
+        }
+        warnings
+    }
 }
 
-/// Stores the given variables, or returns those that an earlier run stored.
-pub(super) fn save(
-    directory: &DeploymentDirectory,
-    given: Option<StorageVariables>,
-) -> anyhow::Result<StorageVariables> {
-    let path = directory.path(FILE);
-    if given.is_none() && path.exists() {
-        return parse(&directory.read(FILE)?).with_context(|| path.display().to_string());
-    }
-    let variables = given.unwrap_or_default();
-    let lines: String = variables.iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect();
-    directory.write(FILE, &lines)?;
-    Ok(variables)
+fn copy_name(content: &str) -> String {
+    format!("{COPY_PREFIX}{}", hex::encode(&blake3::hash(content.as_bytes()).as_bytes()[..8]))
 }

@@ -1,5 +1,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod record;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -233,25 +235,12 @@ fn only_declined_protections_count_as_accepted() {
 }
 
 #[test]
-fn storage_variables_are_read_as_people_write_them_and_never_quoted_in_errors() {
-    let variables =
-        storage::parse("# keys\r\nexport AWS_A = \"x$y\"\r\n\r\nAWS_B='a b'\r\nAWS_C=p/q+r=\r\nAWS_D=\r\n").unwrap();
-    assert_eq!(variables.into_values().collect::<Vec<_>>(), ["x$y", "a b", "p/q+r="]);
-    for text in
-        ["hunter2", "aws_secret = hunter2", "AWS_A=hunter2 # new", "AWS_A=hunter2\nAWS_A=hunter2", "AWS_A=hunter2's"]
-    {
-        let refusal = storage::parse(text).unwrap_err().to_string();
-        assert!(refusal.contains("line ") && !refusal.contains("hunter2"), "{text}: {refusal}");
-    }
-}
-
-#[test]
 fn the_chart_gets_the_image_and_the_port_of_the_storage() {
     let image = helm::image_values("registry:5000/seriatim");
     assert_eq!((&image["repository"], &image["tag"]), (&json!("registry:5000/seriatim"), &json!("")));
     assert_eq!(helm::image_values("registry:5000/seriatim:0.5.0")["tag"], "0.5.0");
     for (text, port) in [("", 443), ("AWS_ENDPOINT_URL=http://s3", 80), ("AWS_ENDPOINT_URL=https://s3:9000/", 9000)] {
-        assert_eq!(helm::storage_port(&storage::parse(text).unwrap()), port);
+        assert_eq!(helm::storage_port(&::backup::StorageSettings::parse(text).unwrap(), "s3://bucket"), port);
     }
 }
 

@@ -49,20 +49,27 @@ impl Site {
         self.spawn(&format!("node-{host}"), host, "node", &arguments.concat())
     }
 
-    fn spawn_prover(&self) -> Running {
-        let data = self.stage.path("prover").display().to_string();
+    fn spawn_prover(&self, host: char) -> Running {
+        let name = format!("prover-{host}");
+        let [data, archive] = [name.as_str(), "repository"].map(|it| self.stage.path(it).display().to_string());
+        let key = format!("{}/hosts/a/backup.key", self.directory);
+        // the ports of two hosts that run no node
+        let [own, peer] =
+            if host == 'a' { ['d', 'e'] } else { ['e', 'd'] }.map(|it| self.stage.hosts[&it].http.as_str());
+        let storage = format!("{}/hosts/a/archive.env", self.directory);
         let arguments = [
             &["prover", "--config", "/etc/seriatim/prover.toml", "--key-file", "/etc/seriatim/prover-signing.key"][..],
-            &["--data-dir", &data, "--nodes", &self.endpoints, "--http-listen", "127.0.0.1:0"],
+            &["--data-dir", &data, "--nodes", &self.endpoints, "--http-listen", own, "--peers", peer],
+            &["--archive", &archive, "--archive-key-file", &key, "--archive-env", &storage],
         ];
-        self.spawn("prover", 'c', "prover", &arguments.concat())
+        self.spawn(&name, host, "prover", &arguments.concat())
     }
 
     fn spawn_backups(&self) -> Running {
         let repository = self.stage.path("repository").display().to_string();
         let arguments = [
             &["backups", "run", &repository, "--key-file", "/etc/seriatim/backup.key"][..],
-            &["--endpoint", &self.endpoints, "--http-listen", "127.0.0.1:0"],
+            &["--endpoint", &self.endpoints, "--http-listen", "127.0.0.1:0", "--keep-log", "forever"],
         ];
         self.spawn("backups", 'a', "backups", &arguments.concat())
     }
@@ -126,15 +133,15 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     assert_eq!(site.failing(&[]).await, None);
 
     let [_a, _b, c] = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
-    site.wait_until_failing("stolen-key backup attestation retention").await;
+    site.wait_until_failing("stolen-key backup attestation retention offline-key").await;
     assert_eq!(site.signatures_missing().await, 2);
     // the second period is shorter, so it is not applied
     for period in ["30days", "1h"] {
         succeeded(run(&["init", &site.directory, "--keep-history", period]).await);
         assert_eq!(errors(&site.command("init", &["--finish"]).await).contains("period differs"), period == "1h");
     }
-    let _prover = site.spawn_prover();
-    site.wait_until_failing("stolen-key backup").await;
+    let _provers = ['a', 'c'].map(|host| site.spawn_prover(host));
+    site.wait_until_failing("stolen-key backup archive offline-key prover-recovery").await;
 
     // signatures for other governors are neither submitted nor discarded
     site.sign("x").await;
@@ -163,6 +170,15 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
         "{status:#}"
     );
 
+    // the offline copy has the period that was never applied
+    let rebuilt = site.stage.path("rebuilt");
+    fs::create_dir(&rebuilt).unwrap();
+    std::os::unix::fs::symlink(format!("{}/offline", site.directory), rebuilt.join("offline")).unwrap();
+    let init = ["init", rebuilt.to_str().unwrap(), "--endpoint", site.stage.grpc('a')];
+    let summary = succeeded(run(&[&init[..], &["--rebuild"]].concat()).await);
+    assert!(summary.contains("nodes: 30days") && !summary.contains("does not list"), "{summary}");
+    succeeded(run(&[&init[..], &["--finish"]].concat()).await);
+
     drop(c);
     site.wait_until_failing("fault-tolerance health").await;
     let accepting = ["--accept", "fault-tolerance,health"];
@@ -181,7 +197,17 @@ async fn declined_protections_are_reported_as_accepted() {
     let accepted: Vec<_> =
         accepted.map(|check| (check["check"].as_str().unwrap(), check["findings"].as_array().unwrap().len())).collect();
     // the second validator certificate is required even without governors
-    assert_eq!(accepted, [("stolen-key", 1), ("backup", 1), ("attestation", 1)]);
+    assert_eq!(
+        accepted,
+        [
+            ("stolen-key", 1),
+            ("backup", 1),
+            ("attestation", 1),
+            ("archive", 1),
+            ("offline-key", 1),
+            ("prover-recovery", 1)
+        ]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -38,7 +38,7 @@ annotations:
 {{- end }}
 {{- end }}
 
-{{/* The fields that all pods have. Arguments: the root, and the component's values. Only `backups` has its own account. */}}
+{{/* The fields that all pods have. Arguments: the root, and the component's values. Readers of the repository have their own account. */}}
 {{- define "seriatim.pod" -}}
 {{- $values := (first .).Values -}}
 {{- $own := last . -}}
@@ -92,4 +92,9 @@ storageClassName: {{ quote . }}
 {{- end }}
 resources:
   requests: {storage: {{ .size }}}
+{{- end }}
+
+{{/* The provers' components. Each has its own, because the first Deployment's selector cannot change. */}}
+{{- define "seriatim.provers" -}}
+prover{{ if .Values.prover.secondKeySecret }}, prover-2{{ end }}
 {{- end }}

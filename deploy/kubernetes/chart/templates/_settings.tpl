@@ -15,6 +15,9 @@
 {{- end -}}
 SERIATIM_MEMBERS: {{ join "," $members }}
 SERIATIM_INITIALIZE: {{ quote .Values.initialize }}
+{{- if .Values.governed }}
+SERIATIM_GOVERNED: "true"
+{{- end }}
 {{- with .Values.initializeUntil }}
 SERIATIM_INITIALIZE_UNTIL: {{ quote . }}
 {{- end }}

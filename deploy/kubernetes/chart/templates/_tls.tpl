@@ -24,6 +24,8 @@ httpGet: {path: /health/{{ last . }}, port: http{{ if (first .).Values.tls.enabl
 {{- $names = concat $names (list . (print . ".${POD_NAMESPACE}.svc")) -}}
 {{- end -}}
 {{- $names = concat $names (list $values.external.grpcHost $values.external.httpHost) | compact | uniq -}}
+{{- else if and (eq $role "prover") $values.prover.secondKeySecret -}}
+{{- $names = concat $names (list "seriatim-prover" "seriatim-prover-2") -}}
 {{- else if eq $role "desk" -}}
 {{- $names = concat $names (list "seriatim-desk" "seriatim-desk.${POD_NAMESPACE}.svc") -}}
 {{- end -}}

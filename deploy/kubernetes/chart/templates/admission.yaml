@@ -25,9 +25,12 @@ spec:
     spec:
       {{- include "seriatim.pod" (list $ .Values.admission) | nindent 6 }}
       restartPolicy: OnFailure
-      {{- range $role := list "validator" "prover" }}
+      {{- range $key := include "seriatim.provers" . | splitList ", " | concat (list "validator") }}
+      {{- $role := trimSuffix "-2" $key }}
+      {{- if eq $key $role }}
       {{ eq $role "validator" | ternary "initContainers" "containers" }}:
-        - name: {{ $role }}s
+      {{- end }}
+        - name: {{ $role }}s{{ trimPrefix $role $key }}
           {{- include "seriatim.container" (list $ $.Values.admission) | nindent 10 }}
           args: [admin, add-{{ $role }}, --patience, 30min, --key-file, /keys/{{ $role }}/{{ $role }}.key]
           env:
@@ -40,7 +43,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           volumeMounts:
-            - {name: {{ $role }}-key, mountPath: /keys/{{ $role }}, readOnly: true}
+            - {name: {{ $key }}-key, mountPath: /keys/{{ $role }}, readOnly: true}
             {{- if $.Values.tls.enabled }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
@@ -50,6 +53,10 @@ spec:
           secret: {secretName: {{ .Values.validators.keySecret }}, defaultMode: 0440}
         - name: prover-key
           secret: {secretName: {{ .Values.prover.keySecret }}, defaultMode: 0440}
+        {{- with .Values.prover.secondKeySecret }}
+        - name: prover-2-key
+          secret: {secretName: {{ . }}, defaultMode: 0440}
+        {{- end }}
         {{- if .Values.tls.enabled }}
         - name: tls
           {{- include "seriatim.tlsSource" (list $ "operator") | nindent 10 }}

@@ -4,7 +4,7 @@
 {{- if hasKey (.Values.secrets | default dict) .Values.backups.storageSecret }}
 {{- $configuration = append $configuration "storage" }}
 {{- end }}
-# A separate account, so that only backups and restores get the cloud identity that can access the repository.
+# A separate account, so that only the repository's users get the cloud identity that can access it.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -62,6 +62,8 @@ spec:
             - name: SERIATIM_ENDPOINTS
               valueFrom: {configMapKeyRef: {name: nodes, key: NODES}}
             - {name: SERIATIM_BACKUP_STATE_DIR, value: /var/lib/seriatim}
+            # An unpacked snapshot does not fit into /tmp.
+            - {name: TMPDIR, value: /var/lib/seriatim}
             - {name: SERIATIM_BACKUP_KEY_FILE, value: /keys/backup.key}
             {{- if .Values.tls.enabled }}
             {{- include "seriatim.tlsEnv" "/tls/tls" | nindent 12 }}
@@ -107,7 +109,7 @@ spec:
         {{- end }}
 {{- if and .Values.networkPolicy.enabled (or .Values.backups.egressPorts .Values.backups.extraEgress) }}
 ---
-# Only backups and restores reach object storage. A network policy cannot select a host name, so any address is allowed.
+# Only the repository's users reach object storage. A network policy cannot select a host name, so any address is allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -116,7 +118,7 @@ metadata:
 spec:
   podSelector:
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [backups, restore]}
+      - {key: app.kubernetes.io/component, operator: In, values: [backups, restore{{ if include "seriatim.archive" . }}, {{ include "seriatim.provers" . }}{{ end }}]}
   policyTypes: [Egress]
   egress:
     {{- /* A rule with an empty list of ports would allow every port. */}}

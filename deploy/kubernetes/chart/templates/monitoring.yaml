@@ -11,6 +11,9 @@
   relabelings:
     - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
       targetLabel: component
+    {{- if $values.prover.secondKeySecret }}
+    - {sourceLabels: [component], regex: prover-2, targetLabel: component, replacement: prover}
+    {{- end }}
     {{- if not $values.monitoring.externalClusterLabel }}
     - sourceLabels: [__meta_kubernetes_namespace]
       targetLabel: cluster
@@ -32,7 +35,7 @@ metadata:
 spec:
   selector:
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [validator, prover, desk]}
+      - {key: app.kubernetes.io/component, operator: In, values: [validator, {{ include "seriatim.provers" . }}, desk]}
   podMetricsEndpoints:
     {{- include "seriatim.scrape" (list $ .Values.tls.enabled) | nindent 4 }}
 ---

@@ -48,7 +48,7 @@ spec:
     - from:
         - podSelector:
             matchExpressions:
-              - {key: app.kubernetes.io/component, operator: In, values: [node, validator, prover, desk, backups, admission, workload]}
+              - {key: app.kubernetes.io/component, operator: In, values: [node, validator, {{ include "seriatim.provers" . }}, desk, backups, admission, workload]}
       ports: [{port: 7400, protocol: TCP}]
     # A support bundle made in one node's pod collects the metrics of all nodes.
     - from:
@@ -87,6 +87,25 @@ spec:
         - podSelector:
             matchLabels: {app.kubernetes.io/component: node}
       ports: [{port: 7400, protocol: TCP}]
+{{- if .Values.prover.secondKeySecret }}
+---
+# The provers download each other's checkpoints.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: seriatim-provers
+  {{- include "seriatim.metadata" (list $ "") | nindent 2 }}
+spec:
+  {{- $provers := "{matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [prover, prover-2]}]}" }}
+  podSelector: {{ $provers }}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - from: [{podSelector: {{ $provers }}}]
+      ports: [{port: 7480, protocol: TCP}]
+  egress:
+    - to: [{podSelector: {{ $provers }}}]
+      ports: [{port: 7480, protocol: TCP}]
+{{- end }}
 ---
 # Prometheus scrapes these roles. The desk's own policy admits it too.
 apiVersion: networking.k8s.io/v1
@@ -97,7 +116,7 @@ metadata:
 spec:
   podSelector:
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [node, validator, prover, backups]}
+      - {key: app.kubernetes.io/component, operator: In, values: [node, validator, {{ include "seriatim.provers" . }}, backups]}
   policyTypes: [Ingress]
   ingress:
     - from:

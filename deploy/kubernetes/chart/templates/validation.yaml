@@ -33,6 +33,12 @@
     {{- end -}}
   {{- end -}}
 {{- end -}}
+{{- if eq .prover.keySecret (.prover.secondKeySecret | default "") -}}
+  {{- fail "two provers must not share a key: name another secret in prover.secondKeySecret" -}}
+{{- end -}}
+{{- if and (.backups).continueFrom (not .backups.keepLog) -}}
+  {{- fail "the log of backups.continueFrom would expire with the snapshots: set backups.keepLog" -}}
+{{- end -}}
 {{- if (.restore).from -}}
   {{- if not (.backups).repository -}}
     {{- fail "restore.from uses the key and the credentials of `backups`: set backups.repository to a new repository" -}}

@@ -1,0 +1,178 @@
+//! The directory `offline/`: the CA, the backup key, and copies from which the rest of a deployment can be rebuilt.
+//!
+//! Invariant: the backup key changes only together with its offline copy and the repository.
+
+use std::fs;
+
+use anyhow::{Context, ensure};
+use client::Key;
+
+use super::deployment::{
+    AUTHORITY, BACKUP_KEY, CA_CERTIFICATE, DEPLOYMENT_FILE, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY,
+    PREVIOUS_BACKUP_KEY, STORAGE_ENV,
+};
+use super::secrets::check_authority;
+
+/// Has the same layout as the deployment's directory.
+pub(super) const COPIES: &str = "offline/deployment";
+/// Identifies what was last copied, while `offline/` is away.
+const DIGEST: &str = "secrets/offline.digest";
+/// The public key of the backup key that is in use, by which a replaced key is noticed.
+const KEY_RECORD: &str = "secrets/backup-key.public";
+
+/// The public key of a key file; `None` if there is no such file.
+fn public_key(directory: &DeploymentDirectory, file: &str) -> anyhow::Result<Option<String>> {
+    let path = directory.path(file);
+    Ok(path.exists().then(|| Key::load(&path)).transpose()?.map(|key| key.party().to_string()))
+}
+
+/// Records that the current backup key encrypts the repository.
+pub(super) fn record_backup_key(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+    directory.write(KEY_RECORD, &public_key(directory, BACKUP_KEY)?.unwrap_or_default())
+}
+
+/// Refuses a backup key that was replaced unsafely. Otherwise, keeps the old key for reading the previous repository.
+pub(super) fn check_backup_key(
+    directory: &mut DeploymentDirectory,
+    earlier: Option<&Deployment>,
+) -> anyhow::Result<()> {
+    let (current, offline) = (public_key(directory, BACKUP_KEY)?, public_key(directory, OFFLINE_BACKUP_KEY)?);
+    let has_moved = earlier.is_some_and(|it| it.backups.is_none() || it.backups != directory.deployment.backups);
+    let recorded = earlier.and(directory.read(KEY_RECORD).ok());
+    if offline.is_some() && offline != current && offline != recorded {
+        check_owner(directory)?;
+    }
+    // release 0.4.0 recorded no key
+    let former = recorded.or_else(|| offline.clone().filter(|_| has_moved));
+    if former.is_none() || former == current {
+        return Ok(());
+    }
+    let (key, copy) = (directory.path(BACKUP_KEY), directory.path(OFFLINE_BACKUP_KEY));
+    ensure!(
+        has_moved,
+        "{} is not the key that encrypts the repository: replace it with {}. To change the key on purpose, pass a new \
+         --backups location",
+        key.display(),
+        copy.display()
+    );
+    let is_continued = directory.deployment.continue_from.is_some();
+    ensure!(
+        offline == former || (offline == current && !is_continued),
+        "the backup key has changed, so its offline copy must change too: put the previous key back at {}, and repeat the \
+         command. If that key is lost, put the new key there, and give up the old repository with --continue-from none",
+        copy.display()
+    );
+    if offline == former {
+        let text = directory.read(OFFLINE_BACKUP_KEY)?;
+        directory.write(PREVIOUS_BACKUP_KEY, &text)?;
+        directory.deployment.has_previous_key = true;
+    }
+    Ok(())
+}
+
+/// Refuses another deployment's `offline/`, unless its CA is replacing this deployment's.
+fn check_owner(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+    if directory.path(AUTHORITY).exists() && directory.path(CA_CERTIFICATE).exists() {
+        return check_authority(directory);
+    }
+    let owner = Deployment::read(&directory.path(COPIES))?.map(|copy| copy.ledger);
+    ensure!(
+        owner.is_none_or(|owner| owner == directory.deployment.ledger),
+        "{} belongs to another ledger: replace it with this deployment's",
+        directory.path("offline").display()
+    );
+    Ok(())
+}
+
+/// Brings `offline/` up to date if it is present. Returns a warning if the operator has to act.
+pub(super) fn update(directory: &DeploymentDirectory) -> anyhow::Result<Option<String>> {
+    let (files, place) = (copied_files(directory, "")?, directory.path("offline"));
+    let digest = digest(directory, &files)?;
+    let is_current = directory.read(DIGEST).is_ok_and(|copied| copied == digest);
+    let Some(offline_key) = public_key(directory, OFFLINE_BACKUP_KEY)? else {
+        return Ok((!is_current).then(|| {
+            format!(
+                "the offline files lack the current keys or storage settings, which a disaster needs: put {} back with \
+                 its backup.key, and repeat `seriatim init`",
+                place.display()
+            )
+        }));
+    };
+    let mut warning = None;
+    if offline_key != directory.read(KEY_RECORD)? {
+        copy_out(directory, BACKUP_KEY, OFFLINE_BACKUP_KEY)?;
+        warning = Some(format!(
+            "{OFFLINE_BACKUP_KEY} was not the current backup key, and has been replaced. Replace all of your copies of \
+             offline/. The old key is now offline/replaced/{offline_key}.key"
+        ));
+    }
+    let mut files = files.iter().map(String::as_str).chain([DEPLOYMENT_FILE]);
+    match files.try_for_each(|file| copy_out(directory, file, &format!("{COPIES}/{file}"))) {
+        Ok(()) => directory.write(DIGEST, &digest).map(|()| warning),
+        // offline storage may be mounted read-only for a renewal
+        Err(fault) => Ok(Some(format!(
+            "{} is out of date ({fault:#}): make it writable, and repeat `seriatim init`",
+            place.display()
+        ))),
+    }
+}
+
+fn copy_out(directory: &DeploymentDirectory, from: &str, to: &str) -> anyhow::Result<()> {
+    let text = directory.read(from)?;
+    if directory.read(to).is_ok_and(|copy| copy == text) {
+        return Ok(());
+    }
+    if to.ends_with(".key")
+        && let Some(replaced) = public_key(directory, to)?
+    {
+        directory.write(&format!("offline/replaced/{replaced}.key"), &directory.read(to)?)?;
+    }
+    directory.write(to, &text)
+}
+
+/// Restores the missing files from their copies, except `deployment.toml`.
+pub(super) fn copy_back(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+    let copies =
+        copied_files(directory, &format!("{COPIES}/"))?.into_iter().map(|file| (format!("{COPIES}/{file}"), file));
+    let originals = [
+        (OFFLINE_BACKUP_KEY.to_owned(), BACKUP_KEY.to_owned()),
+        (format!("{AUTHORITY}/ca.crt"), CA_CERTIFICATE.to_owned()),
+    ];
+    for (from, to) in copies.chain(originals) {
+        if directory.path(&from).exists() && !directory.path(&to).exists() {
+            directory.write(&to, &directory.read(&from)?)?;
+        }
+    }
+    Ok(())
+}
+
+/// The files below `root` that `init` cannot create again: keys, storage settings, and files with the operator's own settings.
+fn copied_files(directory: &DeploymentDirectory, root: &str) -> anyhow::Result<Vec<String>> {
+    let mut files = [CA_CERTIFICATE, STORAGE_ENV, "compose.env", "overrides.yaml"].map(str::to_owned).to_vec();
+    for host in &directory.deployment.hosts {
+        files.extend(["node.toml", "prover.toml", "backups.env"].map(|file| format!("hosts/{host}/{file}")));
+    }
+    for role in ["validator", "prover", "prover-2", "backups"] {
+        let path = directory.path(&format!("{root}secrets/keys/{role}"));
+        if path.exists() {
+            for entry in fs::read_dir(&path).with_context(|| format!("reading {}", path.display()))? {
+                files.push(format!("secrets/keys/{role}/{}", entry?.file_name().display()));
+            }
+        }
+    }
+    files.retain(|file| {
+        file != BACKUP_KEY && !file.contains("/.") && directory.path(&format!("{root}{file}")).is_file()
+    });
+    files.sort();
+    Ok(files)
+}
+
+/// Covers what a restore needs. The operator's other settings can change without a trip to offline storage.
+fn digest(directory: &DeploymentDirectory, files: &[String]) -> anyhow::Result<String> {
+    let Deployment { backups, keep_log, .. } = &directory.deployment;
+    let mut parts = [backups, keep_log].map(|part| part.clone().unwrap_or_default()).to_vec();
+    for file in files.iter().map(String::as_str).filter(|file| file.starts_with("secrets/")).chain([KEY_RECORD]) {
+        parts.push(directory.read(file)?);
+    }
+    Ok(format!("{}\n", blake3::hash(parts.join("\0").as_bytes())))
+}

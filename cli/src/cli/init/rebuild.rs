@@ -1,0 +1,161 @@
+//! `seriatim init --rebuild`: recovers a lost directory from `offline/`, and corrects it with the running cluster's state.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use ::backup::Repository;
+use anyhow::{Context, ensure};
+use ledger::Party;
+use ledger::governance::GovernedSettings;
+use proto::wire;
+
+use super::deployment::{
+    BACKUP_KEY, Deployment, DeploymentDirectory, EVERYTHING, OFFLINE_BACKUP_KEY, Platform, SECOND_PROVER_KEY,
+    VALIDATOR_KEY,
+};
+use super::options::DeploymentOptions;
+use super::{offline, secrets};
+use crate::cli::doctor::ClusterState;
+use crate::cli::endpoints::{AdminConnection, Endpoints};
+
+/// Restores the keys and the operator's settings. `deployment.toml` is not written yet, so a failed run can be repeated.
+pub(super) fn from_offline(
+    path: &Path,
+    options: &DeploymentOptions,
+    now: SystemTime,
+) -> anyhow::Result<DeploymentDirectory> {
+    ensure!(
+        path.join(OFFLINE_BACKUP_KEY).exists(),
+        "{} is missing: copy the deployment's offline/ directory into {}",
+        path.join(OFFLINE_BACKUP_KEY).display(),
+        path.display()
+    );
+    let deployment = match Deployment::read(&path.join(offline::COPIES))? {
+        Some(copy) => copy,
+        None => options.describe_existing(now).context(
+            "release 0.4.0 kept no settings in offline/, so repeat the options of the first `seriatim init`, with the \
+             ledger's full name in --name",
+        )?,
+    };
+    let deployment = Deployment { is_formed: true, initialize_until: None, ..deployment };
+    let directory = DeploymentDirectory::create(path, deployment, false)?;
+    directory.protect()?;
+    offline::copy_back(&directory)?;
+    let deployed = directory.deployment.signing_keys();
+    for file in &deployed {
+        ensure!(
+            directory.path(file).exists(),
+            "offline/ has no copy of {0}: copy the deployed key there from its host, volume or secret. If it is lost, run \
+             `seriatim key {0}`, and register the new key (docs/runbooks/key-rotation.md)",
+            directory.path(file).display()
+        );
+    }
+    // only keys that no process uses are still missing
+    secrets::ensure_keys(&directory, None)?;
+    Ok(directory)
+}
+
+/// Takes over the members and the ledger's settings, which may have changed since `offline/` was written. Returns warnings.
+pub(super) async fn adopt_cluster(
+    directory: &mut DeploymentDirectory,
+    given: Endpoints,
+) -> anyhow::Result<Vec<String>> {
+    secrets::ensure_certificates(directory, false, SystemTime::now())?;
+    let endpoints = directory.endpoints(given);
+    let unreachable =
+        "the cluster cannot be read. Pass a node's address with --endpoint, or --cluster-lost if no node is left";
+    let state = ClusterState::read(&endpoints).await.context(unreachable)?;
+    let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
+    let members = endpoints.ask(ask).await.context(unreachable)?.members.into_iter().filter_map(|it| it.member);
+    adopt_members(&mut directory.deployment, members.filter(|it| it.voter).map(|it| (it.node, it.address)).collect())?;
+    let settings = &state.governance.settings;
+    adopt_settings(&mut directory.deployment, settings)?;
+    let report = state.statuses().filter_map(|status| status.backup.as_ref()).min_by_key(|report| report.age_ms);
+    if let Some(repository) = report.and_then(|report| report.repository.as_ref()) {
+        ensure!(
+            Repository::key_opens(Some(&directory.path(BACKUP_KEY)), &repository.key_check)?,
+            "{OFFLINE_BACKUP_KEY} does not open the cluster's backups: start again with the newest copy of offline/, or \
+             copy the backup process's key to {}",
+            directory.path(BACKUP_KEY).display()
+        );
+        offline::record_backup_key(directory)?;
+        if repository.is_archive {
+            directory.deployment.keep_log = Some(repository.keep_log_ms.map_or("forever".to_owned(), period));
+        }
+    }
+    let mut warnings = Vec::new();
+    for file in directory.deployment.signing_keys() {
+        let registered = if file == VALIDATOR_KEY { &settings.validators } else { &settings.provers };
+        if !registered.keys.contains(&client::Key::load(&directory.path(file))?.party()) {
+            warnings.push(format!(
+                "the ledger does not list {file}. Before you deploy, register it, or replace it with the deployed key and \
+                 repeat `seriatim init`"
+            ));
+        }
+    }
+    if settings.provers.keys.len() > 1 && !directory.deployment.second_prover {
+        warnings.push(format!(
+            "the ledger has several provers, but offline/ describes one. If `seriatim init` added the second, copy its key to \
+             {SECOND_PROVER_KEY}, and pass --second-prover before you deploy"
+        ));
+    }
+    Ok(warnings)
+}
+
+/// Assigns the voters, given by id and address, to their containers, pods or hosts.
+pub(super) fn adopt_members(deployment: &mut Deployment, mut voters: BTreeMap<u64, String>) -> anyhow::Result<()> {
+    ensure!(
+        [3, 5].contains(&voters.len()),
+        "the cluster has {} voters instead of 3 or 5: finish the membership change, or pass --cluster-lost to use the \
+         node ids in offline/",
+        voters.len()
+    );
+    if deployment.node_ids.len() == voters.len() && deployment.node_ids.iter().all(|id| voters.contains_key(id)) {
+        return Ok(());
+    }
+    voters.values_mut().for_each(|address| address.truncate(address.rfind(':').unwrap_or(address.len())));
+    deployment.node_ids.resize(voters.len(), 0);
+    deployment.founders = deployment.founders.min(voters.len());
+    let mut hosts = deployment.node_hosts();
+    hosts.resize(voters.len(), String::new());
+    // a host keeps its position, which decides where the provers and the backups run
+    let mut newcomers = voters.iter().filter(|(_, host)| !hosts.contains(host));
+    let is_package = deployment.platform == Platform::Package;
+    let mut slots = Vec::new();
+    for host in &hosts {
+        let voter = voters.iter().find(|(_, it)| *it == host).or_else(|| newcomers.next().filter(|_| is_package));
+        let (id, host) =
+            voter.with_context(|| format!("no voter has the address {host}: check `seriatim admin members`"))?;
+        slots.push((*id, host.clone()));
+    }
+    let (ids, hosts) = slots.into_iter().unzip();
+    (deployment.node_ids, deployment.hosts) = (ids, if is_package { hosts } else { Vec::new() });
+    Ok(())
+}
+
+fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> anyhow::Result<()> {
+    deployment.private |= settings.is_private;
+    // until `--finish` has run, the ledger has neither a retention period nor governors
+    let is_set = settings.has_governors() || settings.keep_history_ms.is_some();
+    if is_set && deployment.keep_history()? != settings.keep_history_ms.map(Duration::from_millis) {
+        deployment.keep_history = settings.keep_history_ms.map_or(EVERYTHING.to_owned(), period);
+    }
+    let governed = Deployment {
+        governors: settings.governors.keys.iter().map(Party::to_string).collect(),
+        governors_required: settings.governors.required,
+        certificates_required: settings.validators.required.min(2),
+        ..deployment.clone()
+    };
+    // the governors may have chosen a quorum that `init` does not offer
+    if settings.has_governors() && governed.governors().is_ok() {
+        *deployment = governed;
+    }
+    Ok(())
+}
+
+/// A period in the form that the options accept, which excludes a final `m`.
+fn period(milliseconds: u64) -> String {
+    let text = humantime::format_duration(Duration::from_millis(milliseconds)).to_string();
+    if text.ends_with('m') { format!("{text}in") } else { text }
+}

@@ -1,0 +1,10 @@
+# Like archive.yml, for the second prover.
+
+services:
+  prover-2:
+    env_file: ["${SERIATIM_INIT_DIR:-.}/secrets/${SERIATIM_STORAGE_FILE:-storage.env}"]
+    environment:
+      SERIATIM_ARCHIVE: ${SERIATIM_PROVER_ARCHIVE:?set it to the URL of the repository, or to /backups/repository}
+      SERIATIM_ARCHIVE_KEY_FILE: /keys/backup.key
+    volumes: ["backup-key:/keys:ro", "backups:/backups:ro"]
+    depends_on: {backup-key: {condition: service_completed_successfully}}
