@@ -1,13 +1,15 @@
 //! `seriatim doctor`: the checklist that a cluster has to pass before it holds value.
 //!
 //! ```text
-//! one node ─► ClusterState (every member's health conditions, backup reports, governance) ─► one Outcome for each Check
+//! one node ─► ClusterState (health conditions, backup and prover reports, governance) ─┬─► one Outcome for each Check
+//!                                      the repository, the offline key, certificates ──┘
 //! ```
 //!
 //! Invariant: a check passes only on evidence. Whatever cannot be read is a finding.
 
 mod state;
 mod checks;
+mod repository;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::endpoints::{Endpoints, failed};
 use super::init::DeploymentDirectory;
 use checks::{Evidence, Outcome};
+use repository::RepositoryReader;
 
 pub(super) use checks::{Check, RENEWAL_PERIOD};
 pub(super) use state::ClusterState;
@@ -38,6 +41,8 @@ checked.
 
 Examples:
   seriatim doctor secrets/venue
+  # after offline/ has been moved
+  seriatim doctor secrets/venue --offline /media/vault/offline
   # a cluster that `seriatim init` did not create, whose backups run from cron
   seriatim doctor --endpoint a:7400 --tls-ca ca.crt --tls-certificate operator.crt \\
       --tls-key operator.key --accept backup")]
@@ -45,6 +50,9 @@ pub(super) struct DoctorArguments {
     /// Directory that `seriatim init` wrote. It supplies the endpoints, certificates and accepted findings
     #[arg(value_name = "DIRECTORY")]
     directory: Option<PathBuf>,
+    /// The offline/ directory that `seriatim init` wrote, or the offline copy of the backup key [default: DIRECTORY/offline]
+    #[arg(long, value_name = "PATH")]
+    offline: Option<PathBuf>,
     /// Report the findings of this check, but do not fail because of them; repeat for several
     #[arg(long, value_enum, value_name = "CHECK", value_delimiter = ',')]
     accept: Vec<Check>,
@@ -59,12 +67,13 @@ pub(super) struct DoctorArguments {
 }
 
 pub(super) async fn run(arguments: DoctorArguments) -> anyhow::Result<ExitCode> {
-    let DoctorArguments { directory, accept, timeout, json, mut endpoints } = arguments;
+    let DoctorArguments { directory, offline, accept, timeout, json, mut endpoints } = arguments;
     let directory = directory.as_deref().map(DeploymentDirectory::open).transpose()?;
     if let Some(directory) = &directory {
         endpoints = directory.endpoints(endpoints);
     }
-    examine(&endpoints, directory.as_ref(), &accept, timeout, json).await
+    let offline_key = offline.map(|path| if path.is_dir() { path.join("backup.key") } else { path });
+    examine_with_key(&endpoints, directory.as_ref(), offline_key, &accept, timeout, json).await
 }
 
 /// Runs the checks until they pass or the time is up, and prints the checklist.
@@ -75,18 +84,37 @@ pub(super) async fn examine(
     timeout: Duration,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
+    examine_with_key(endpoints, directory, None, accept, timeout, as_json).await
+}
+
+async fn examine_with_key(
+    endpoints: &Endpoints,
+    directory: Option<&DeploymentDirectory>,
+    offline_key: Option<PathBuf>,
+    accept: &[Check],
+    timeout: Duration,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
     let mut accepted = accept.to_vec();
     accepted.extend(directory.into_iter().flat_map(|directory| directory.deployment.accepted()));
     let mut certificates = directory.map(DeploymentDirectory::certificate_expiries).unwrap_or_default();
     let own = endpoints.tls.identity()?.and_then(|identity| identity.expires());
     certificates.extend(own.map(|expiry| ("this command".to_owned(), Some(expiry))));
-    let (deadline, mut reported) = (Instant::now() + timeout, String::new());
+    let offline_key =
+        offline_key.or_else(|| directory.map(DeploymentDirectory::offline_backup_key).filter(|file| file.exists()));
+    let mut reader = RepositoryReader::of(directory);
+    let (started, mut reported) = (Instant::now(), String::new());
     let checklist = loop {
-        let checklist = ClusterState::read(endpoints).await.map(|state| {
+        // in this order, the repository has every batch that the nodes know to be stored
+        let state = ClusterState::read(endpoints).await;
+        let repository = reader.read().await;
+        let checklist = state.map(|state| {
             let evidence = Evidence {
                 state: &state,
                 certificates: &certificates,
                 planned_voters: directory.map_or(0, |directory| directory.deployment.node_ids.len()),
+                repository: &repository,
+                offline_key: offline_key.as_deref(),
                 now: SystemTime::now(),
             };
             Checklist::of(&evidence, &accepted)
@@ -96,7 +124,7 @@ pub(super) async fn examine(
             Ok(checklist) => format!("these checks do not pass yet: {}", checklist.remaining().join(", ")),
             Err(problem) => problem.to_string(),
         };
-        if why.is_empty() || Instant::now() >= deadline {
+        if why.is_empty() || started.elapsed() >= timeout {
             break checklist.map_err(|problem| failed(&problem, as_json))?;
         }
         if why != reported {
@@ -139,7 +167,7 @@ impl Checklist {
     fn of(evidence: &Evidence<'_>, accepted: &[Check]) -> Self {
         let judge = |check: &Check| {
             let outcome = check.run(evidence);
-            let verdict = match (outcome.findings.is_empty(), accepted.contains(check)) {
+            let verdict = match (outcome.findings.is_empty(), accepted.iter().any(|it| check.is_accepted_by(*it))) {
                 (true, _) => Verdict::Passed,
                 (false, true) => Verdict::Accepted,
                 (false, false) => Verdict::Failed,

@@ -13,6 +13,7 @@ mod backups;
 mod disks;
 mod health;
 mod hostile;
+mod lost_provers;
 mod lost_state;
 mod names;
 mod other_ledgers;

@@ -1,20 +1,22 @@
-//! The checks of `seriatim doctor`. Each is a pure function of the evidence.
+//! The checks of `seriatim doctor`. Each is a function of the evidence, and uses no network.
+
+mod backups;
+mod provers;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ::node::api::checkup::BACKUP_REPORT_AGE_MAX;
 use clap::ValueEnum;
 use proto::wire;
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
+use super::repository::RepositoryReading;
 use crate::cli::admin::member_steps;
 
 /// A certificate that expires sooner is a finding, and `seriatim init` renews it. Processes warn only after half of this period.
 pub(in crate::cli) const RENEWAL_PERIOD: Duration = Duration::from_secs(30 * 86_400);
-/// Provers normally attest a batch within seconds.
-const ATTESTATION_LAG_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -25,9 +27,9 @@ pub(in crate::cli) enum Check {
     StolenKey,
     /// No TLS certificate expires within 30 days
     Certificates,
-    /// A backup process is running, and its repository is current
+    /// A backup process is running, and its repository has a snapshot and every batch after it
     Backup,
-    /// Provers attest the batches within a minute
+    /// Every prover is healthy, and batches are attested within a minute and without gaps
     Attestation,
     /// Every voter is ready, and the cluster survives the loss of one
     FaultTolerance,
@@ -35,6 +37,12 @@ pub(in crate::cli) enum Check {
     Retention,
     /// No node reports any other health condition, and the newest protocol version is active
     Health,
+    /// The archive has every pruned batch, and pruning waits for it
+    Archive,
+    /// The offline copy of the backup key opens the repository
+    OfflineKey,
+    /// Every running prover could resume after the loss of its disk
+    ProverRecovery,
 }
 
 pub(super) struct Evidence<'a> {
@@ -43,6 +51,9 @@ pub(super) struct Evidence<'a> {
     pub(super) certificates: &'a [(String, Option<SystemTime>)],
     /// The number of voters in the deployment's description; 0 without one.
     pub(super) planned_voters: usize,
+    pub(super) repository: &'a RepositoryReading,
+    /// The offline copy of the backup key, if it is at hand.
+    pub(super) offline_key: Option<&'a Path>,
     pub(super) now: SystemTime,
 }
 
@@ -73,16 +84,28 @@ impl Check {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
+    /// An operator who does without backups or provers has also accepted the checks that depend on them.
+    pub(super) fn is_accepted_by(self, accepted: Self) -> bool {
+        self == accepted
+            || matches!(
+                (accepted, self),
+                (Self::Backup, Self::Archive | Self::OfflineKey) | (Self::Attestation, Self::ProverRecovery)
+            )
+    }
+
     pub(super) fn run(self, evidence: &Evidence<'_>) -> Outcome {
         let mut outcome = match self {
             Self::Tls => tls(evidence.state),
             Self::StolenKey => stolen_key(evidence.state),
             Self::Certificates => certificates(evidence),
-            Self::Backup => backup(evidence),
-            Self::Attestation => attestation(evidence.state),
+            Self::Backup => backups::backup(evidence),
+            Self::Attestation => provers::attestation(evidence.state),
             Self::FaultTolerance => fault_tolerance(evidence),
             Self::Retention => retention(evidence.state),
             Self::Health => health(evidence.state),
+            Self::Archive => backups::archive(evidence),
+            Self::OfflineKey => backups::offline_key(evidence),
+            Self::ProverRecovery => provers::recovery(evidence.state),
         };
         self.add_conditions(evidence.state, &mut outcome);
         outcome
@@ -91,9 +114,10 @@ impl Check {
     /// The check that lists a health condition of a node. `None` if a check already reports its cause.
     fn of_condition(name: &str) -> Option<Self> {
         match name {
-            "certificate_expiring" | "certificate_expired" => None,
+            "certificate_expiring" | "certificate_expired" | "archive_gap" => None,
+            "archive_overdue" => Some(Self::Archive),
             // accepting a slow prover must not hide `proof_refuted`
-            "proof_overdue" | "proof_inconclusive" | "pruning_held_back" => Some(Self::Attestation),
+            "proof_overdue" | "proof_gap" | "proof_inconclusive" | "pruning_held_back" => Some(Self::Attestation),
             _ => Some(Self::Health),
         }
     }
@@ -162,8 +186,11 @@ fn certificates(evidence: &Evidence<'_>) -> Outcome {
     const RENEW: &str = "repeat `seriatim init DIRECTORY` and deploy the result, or see docs/operating/security.md";
     let state = evidence.state;
     let nodes = state.statuses().map(|it| (format!("running node {}", it.node), it.health_details.as_ref()));
-    let backups = backup_report(state).map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
-    let running = nodes.chain(backups).filter_map(|(owner, health)| Some((owner, Some(expiry(health)?))));
+    let backups = backups::backup_report(state).map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
+    let provers =
+        provers::prover_reports(state).filter_map(|(name, it)| Some((format!("running {name}"), it?.health.as_ref())));
+    let running =
+        nodes.chain(backups).chain(provers).filter_map(|(owner, health)| Some((owner, Some(expiry(health)?))));
     let all: Vec<(String, Option<SystemTime>)> = running.chain(evidence.certificates.iter().cloned()).collect();
     let owners = |is_affected: &dyn Fn(Option<SystemTime>) -> bool| {
         let affected = all.iter().filter(|(_, expiry)| is_affected(*expiry));
@@ -178,64 +205,6 @@ fn certificates(evidence: &Evidence<'_>) -> Outcome {
     }
     if let Some(owners) = owners(&|expiry| expiry.is_none()) {
         outcome.add(format!("in the directory, the certificates of {owners} are missing, expired or outdated"), RENEW);
-    }
-    outcome
-}
-
-/// The report of a running process if there is one, and otherwise of the most recent backup.
-fn backup_report(state: &ClusterState) -> Option<&wire::BackupReport> {
-    let reports = state.statuses().filter_map(|status| status.backup.as_ref());
-    reports.max_by_key(|report| (is_running(report), report.complete_until_ms, std::cmp::Reverse(report.age_ms)))
-}
-
-fn is_running(report: &wire::BackupReport) -> bool {
-    report.health.is_some() && Duration::from_millis(report.age_ms) <= BACKUP_REPORT_AGE_MAX
-}
-
-fn backup(evidence: &Evidence<'_>) -> Outcome {
-    const START: &str =
-        "start the backup container, pod or unit, or read its log (docs/runbooks/backup-and-restore.md)";
-    let report = backup_report(evidence.state);
-    let mut outcome = Outcome::new(match report.filter(|report| report.complete_until_ms > 0) {
-        Some(report) => {
-            let time = UNIX_EPOCH + Duration::from_millis(report.complete_until_ms);
-            let age = seconds(evidence.now.duration_since(time).unwrap_or_default());
-            format!("the last backup is {age} old, and ends at batch {}", report.batch)
-        }
-        None => "no backup is known".to_owned(),
-    });
-    match report.map(|report| (report, &report.health)) {
-        None => outcome.add("no backup process has reported to the nodes since they started", START),
-        Some((_, None)) => outcome.add("backups are not continuous, because the last run used --once", START),
-        Some((report, Some(_))) if !is_running(report) => {
-            let silence = seconds(Duration::from_millis(report.age_ms));
-            outcome.add(format!("the backup process has not reported for {silence}"), START);
-        }
-        Some((_, Some(health))) => {
-            for condition in health.conditions.iter().filter(|it| Check::of_condition(&it.name).is_some()) {
-                outcome.add(format!("backup process: {}", condition.message), condition_remedy(&condition.name));
-            }
-        }
-    }
-    outcome
-}
-
-fn attestation(state: &ClusterState) -> Outcome {
-    const RESTART: &str = "start the provers, or read their logs (docs/runbooks/proof-alarms.md)";
-    if state.governance.settings.provers.keys.is_empty() {
-        let mut outcome = Outcome::new("no batch is attested");
-        outcome.add("the ledger has no prover", "start a prover, and register it with `seriatim admin add-prover`");
-        return outcome;
-    }
-    // a node that is catching up would report its own lag
-    let newest = state.statuses().max_by_key(|status| status.applied_index);
-    let attested = newest.and_then(|status| status.proofs.as_ref()).map_or(0, |proofs| proofs.attested_batch);
-    let lag = Duration::from_millis(newest.map_or(0, |status| status.unattested_age_ms));
-    let mut outcome = Outcome::new(format!("attested up to batch {attested}, with a lag of {}", seconds(lag)));
-    if attested == 0 {
-        outcome.add("no batch has been attested yet", RESTART);
-    } else if lag > ATTESTATION_LAG_MAX {
-        outcome.add(format!("a batch has been waiting for attestation for {}", seconds(lag)), RESTART);
     }
     outcome
 }

@@ -1,6 +1,7 @@
 //! The state of a whole cluster, read through one of its nodes.
 
 use ::node::api::status::Health;
+use ledger::coverage::BatchSet;
 use ledger::governance::GovernanceStatus;
 use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
@@ -46,6 +47,25 @@ impl ClusterState {
     pub(in crate::cli) fn inactive_protocol(&self) -> Option<u32> {
         let supported = self.members.iter().map(|member| member.status.as_ref().map_or(0, |it| it.protocol_newest));
         supported.min().filter(|newest| *newest > u32::from(self.governance.settings.protocol.number()))
+    }
+
+    /// The status of the member that has applied the most. A node that is catching up would report its own lag.
+    pub(super) fn newest_status(&self) -> Option<&wire::NodeStatus> {
+        self.statuses().max_by_key(|status| status.applied_index)
+    }
+
+    /// The batches that provers and auditors can no longer get from the nodes.
+    pub(super) fn pruned_batches(&self) -> BatchSet {
+        let earliest = self.newest_status().map_or(0, |status| match status.earliest_evidence_batch {
+            0 => status.earliest_batch,
+            batch => batch,
+        });
+        (1..=earliest.saturating_sub(1)).into()
+    }
+
+    /// Whether the nodes have every batch, and will keep it.
+    pub(super) fn retains_everything(&self) -> bool {
+        self.governance.settings.keep_history_ms.is_none() && self.pruned_batches().is_empty()
     }
 
     /// The statuses of the members that have responded.

@@ -1,5 +1,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::path::Path;
+use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
 use ledger::commitments::Commitments;
@@ -8,6 +10,7 @@ use ledger::governance::{GovernanceStatus, GovernedSettings, Quorum};
 use ledger::{ClusterId, Party};
 use proto::wire;
 
+use super::repository::RepositoryReading;
 use super::state::MemberState;
 use super::*;
 
@@ -22,6 +25,31 @@ fn health(conditions: &[&str], days_left: Option<u64>) -> Option<wire::HealthDet
     })
 }
 
+/// The key check of a new repository.
+fn key_check(key_file: Option<&Path>) -> bytes::Bytes {
+    let directory = tempfile::tempdir().unwrap();
+    let inspect = async {
+        ::backup::Repository::open_or_create(directory.path().to_str().unwrap(), key_file).await?.inspect().await
+    };
+    tokio::runtime::Runtime::new().unwrap().block_on(inspect).unwrap().key_check
+}
+
+fn batches(ranges: &[(u64, u64)]) -> Vec<wire::BatchRange> {
+    ranges.iter().map(|&(first, last)| wire::BatchRange { first, last }).collect()
+}
+
+fn complete_archive() -> wire::RepositoryReport {
+    static UNENCRYPTED: LazyLock<bytes::Bytes> = LazyLock::new(|| key_check(None));
+    wire::RepositoryReport {
+        log: batches(&[(1, 9)]),
+        snapshot_batch: Some(6),
+        is_archive: true,
+        keep_log_ms: None,
+        key_check: UNENCRYPTED.clone(),
+    }
+}
+
+/// A ledger of nine batches, of which three are pruned.
 fn hardened() -> ClusterState {
     let key = |number| Party::from_bytes([number; 32]);
     let mut settings = GovernedSettings::ungoverned(&Configuration::genesis(), [1; 16], [], None);
@@ -30,7 +58,15 @@ fn hardened() -> ClusterState {
     settings.validators = Quorum::new(2, [1, 2, 3].map(key));
     settings.provers = Quorum::new(1, [key(7)]);
     settings.keep_history_ms = Some(DAY_MS);
+    settings.waits_for_archive = true;
+    let prover = wire::ProverReport {
+        key: vec![7; 32].into(),
+        health: health(&[], Some(300)),
+        can_replay_archive: true,
+        ..Default::default()
+    };
     let backup = wire::BackupReport {
+        repository: Some(complete_archive()),
         complete_until_ms: NOW_MS - 4_000,
         batch: 9,
         health: health(&[], Some(300)),
@@ -44,6 +80,9 @@ fn hardened() -> ClusterState {
             health: "ready".to_owned(),
             health_details: health(&[], Some(300)),
             backup: Some(backup.clone()),
+            prover_reports: vec![prover.clone()],
+            earliest_evidence_batch: 4,
+            coverage: Some(wire::Coverage { is_tracked: true, ..Default::default() }),
             proofs: Some(wire::ProofStatus { attested_batch: 9, ..Default::default() }),
             ..Default::default()
         }),
@@ -55,9 +94,20 @@ fn hardened() -> ClusterState {
     }
 }
 
-fn checklist(state: &ClusterState, certificates: &[(String, Option<SystemTime>)], accepted: &[Check]) -> Checklist {
+fn evidence(state: &ClusterState) -> Evidence<'_> {
     let now = UNIX_EPOCH + Duration::from_millis(NOW_MS);
-    Checklist::of(&Evidence { state, certificates, planned_voters: 3, now }, accepted)
+    Evidence {
+        state,
+        certificates: &[],
+        planned_voters: 3,
+        repository: &RepositoryReading::Inaccessible,
+        offline_key: None,
+        now,
+    }
+}
+
+fn checklist(state: &ClusterState, certificates: &[(String, Option<SystemTime>)], accepted: &[Check]) -> Checklist {
+    Checklist::of(&Evidence { certificates, ..evidence(state) }, accepted)
 }
 
 fn on_every_node(state: &mut ClusterState, change: impl Fn(&mut wire::NodeStatus)) {
@@ -72,10 +122,29 @@ fn on_the_backup(state: &mut ClusterState, change: impl Fn(&mut wire::BackupRepo
     on_every_node(state, |node| change(node.backup.as_mut().unwrap()));
 }
 
+fn on_the_repository(state: &mut ClusterState, change: impl Fn(&mut wire::RepositoryReport)) {
+    on_the_backup(state, |backup| change(backup.repository.as_mut().unwrap()));
+}
+
+fn on_the_prover(state: &mut ClusterState, change: impl Fn(&mut wire::ProverReport)) {
+    on_every_node(state, |node| change(&mut node.prover_reports[0]));
+}
+
+type Weakness = fn(&mut ClusterState);
+
+fn assert_failing_checks(table: &[(Weakness, &str)]) {
+    for (row, (weaken, expected)) in table.iter().enumerate() {
+        let mut state = hardened();
+        weaken(&mut state);
+        let checklist = checklist(&state, &[], &[]);
+        assert_eq!(checklist.remaining().join(" "), *expected, "row {row}:\n{}", checklist.text());
+        assert_eq!(checklist.json()["ready"], expected.is_empty());
+    }
+}
+
 #[test]
 fn each_weakness_fails_exactly_the_checks_that_cover_it() {
-    type Weakness = fn(&mut ClusterState);
-    let table: [(Weakness, &str); 25] = [
+    assert_failing_checks(&[
         (|_| {}, ""),
         (|it| on_every_node(it, |node| node.health_details = health(&[], None)), "tls"),
         (|it| it.governance.settings.governors = Quorum::default(), "stolen-key"),
@@ -86,13 +155,13 @@ fn each_weakness_fails_exactly_the_checks_that_cover_it() {
             |it| on_the_backup(it, |backup| backup.health = health(&["certificate_expiring"], Some(3))),
             "certificates",
         ),
-        (|it| on_every_node(it, |node| node.backup = None), "backup"),
+        (|it| on_every_node(it, |node| node.backup = None), "backup archive offline-key"),
         // a node that has just restarted has no report yet
         (|it| on_one_node(it).backup = None, ""),
-        (|it| on_the_backup(it, |backup| backup.age_ms = 31_000), "backup"),
+        (|it| on_the_backup(it, |backup| backup.age_ms = 31_000), "backup archive offline-key"),
         (|it| on_the_backup(it, |backup| backup.health = None), "backup"),
         (|it| on_the_backup(it, |backup| backup.health = health(&["repository_failed"], Some(300))), "backup"),
-        (|it| it.governance.settings.provers.keys.clear(), "attestation"),
+        (|it| it.governance.settings.provers.keys.clear(), "attestation prover-recovery"),
         (|it| on_every_node(it, |node| node.proofs = None), "attestation"),
         (|it| on_every_node(it, |node| node.unattested_age_ms = 61_000), "attestation"),
         (|it| on_one_node(it).health_details = health(&["proof_inconclusive"], Some(300)), "attestation"),
@@ -105,13 +174,88 @@ fn each_weakness_fails_exactly_the_checks_that_cover_it() {
         (|it| it.members[2].status = Err("connection refused".to_owned()), "fault-tolerance health"),
         (|it| it.members[2].is_voter = false, "fault-tolerance"),
         (|it| it.governance.settings.keep_history_ms = None, "retention"),
-    ];
-    for (row, (weaken, expected)) in table.into_iter().enumerate() {
-        let mut state = hardened();
-        weaken(&mut state);
-        let checklist = checklist(&state, &[], &[]);
-        assert_eq!(checklist.remaining().join(" "), expected, "row {row}:\n{}", checklist.text());
-        assert_eq!(checklist.json()["ready"], expected.is_empty());
+    ]);
+}
+
+#[test]
+fn whatever_would_prevent_a_restore_or_an_audit_is_a_finding() {
+    assert_failing_checks(&[
+        (|it| on_the_backup(it, |backup| backup.repository = None), "backup archive offline-key"),
+        (|it| on_the_repository(it, |found| found.snapshot_batch = None), "backup"),
+        (|it| on_the_repository(it, |found| found.log = batches(&[(1, 6), (8, 9)])), "backup"),
+        (|it| on_the_repository(it, |found| found.log = batches(&[(1, 8)])), "backup"),
+        (|it| on_the_repository(it, |found| found.log = batches(&[(2, 9)])), "archive"),
+        (|it| on_the_repository(it, |found| found.log = batches(&[(1, 2), (4, 9)])), "archive"),
+        // the nodes and the snapshot still have these batches
+        (|it| on_the_repository(it, |found| found.log = batches(&[(1, 3), (7, 9)])), ""),
+        (|it| on_the_repository(it, |found| found.is_archive = false), "archive"),
+        (|it| it.governance.settings.waits_for_archive = false, "archive"),
+        (|it| on_one_node(it).health_details = health(&["archive_overdue"], Some(300)), "archive"),
+        (|it| on_one_node(it).health_details = health(&["proof_gap"], Some(300)), "attestation"),
+        (|it| on_every_node(it, |node| node.coverage = Some(wire::Coverage::default())), "attestation"),
+    ]);
+}
+
+#[test]
+fn every_prover_has_to_be_healthy_and_recoverable() {
+    assert_failing_checks(&[
+        (|it| on_the_prover(it, |prover| prover.health = health(&["prover_stuck"], Some(300))), "attestation"),
+        (|it| on_the_prover(it, |prover| prover.health = health(&[], Some(29))), "certificates"),
+        (|it| on_the_prover(it, |prover| prover.age_ms = 11_000), "attestation prover-recovery"),
+        (|it| on_one_node(it).prover_reports[0].age_ms = 11_000, ""),
+        (|it| it.governance.settings.provers.keys.extend([Party::from_bytes([8; 32])]), "attestation"),
+        (|it| on_the_prover(it, |prover| prover.can_replay_archive = false), "prover-recovery"),
+        (
+            |it| on_the_prover(it, |prover| (prover.can_replay_archive, prover.reachable_peers) = (false, 1)),
+            "",
+        ),
+        (
+            |it| on_the_prover(it, |prover| prover.recovery_problems.push("no peer".to_owned())),
+            "prover-recovery",
+        ),
+    ]);
+}
+
+#[test]
+fn a_ledger_needs_no_archive_only_if_it_has_never_pruned() {
+    let mut state = hardened();
+    state.governance.settings.keep_history_ms = None;
+    on_the_repository(&mut state, |found| found.is_archive = false);
+    on_the_prover(&mut state, |prover| prover.can_replay_archive = false);
+    assert_eq!(checklist(&state, &[], &[]).remaining(), ["retention", "archive", "prover-recovery"]);
+    on_every_node(&mut state, |node| node.earliest_evidence_batch = 1);
+    assert_eq!(checklist(&state, &[], &[]).remaining(), ["retention"]);
+}
+
+#[test]
+fn the_repository_itself_overrides_the_report_of_the_backup_process() {
+    for (repository, expected) in &[
+        (RepositoryReading::Read(complete_archive()), ""),
+        (
+            RepositoryReading::Read(wire::RepositoryReport { log: Vec::new(), ..complete_archive() }),
+            "backup archive",
+        ),
+        (RepositoryReading::Unusable("deleted".to_owned()), "backup archive offline-key"),
+    ] {
+        assert_eq!(
+            Checklist::of(&Evidence { repository, ..evidence(&hardened()) }, &[]).remaining().join(" "),
+            *expected
+        );
+    }
+}
+
+#[test]
+fn the_offline_key_passes_only_if_it_was_read_and_opens_the_repository() {
+    let (directory, mut state) = (tempfile::tempdir().unwrap(), hardened());
+    let [right, wrong, missing] = ["right", "wrong", "missing"].map(|name| directory.path().join(name));
+    tls::write_seed(&right, &[1; 32]).unwrap();
+    tls::write_seed(&wrong, &[2; 32]).unwrap();
+    on_the_repository(&mut state, |found| found.key_check = key_check(Some(&right)));
+    for (offline_key, expected) in
+        [(Some(&*right), ""), (Some(&*wrong), "offline-key"), (Some(&*missing), "offline-key"), (None, "offline-key")]
+    {
+        let checklist = Checklist::of(&Evidence { offline_key, ..evidence(&state) }, &[]);
+        assert_eq!(checklist.remaining().join(" "), expected, "{}", checklist.text());
     }
 }
 

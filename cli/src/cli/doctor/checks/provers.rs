@@ -1,0 +1,98 @@
+//! The checks of the provers: whether they attest every batch, and whether they would survive the loss of their disks.
+
+use std::time::Duration;
+
+use ledger::identifier::canonical_bytes;
+use proto::convert::batch_set;
+use proto::wire;
+
+use super::{Check, ClusterState, Outcome, condition_remedy, seconds};
+use crate::cli::prover::REPORT_AGE_MAX;
+
+/// Provers normally attest a batch within seconds.
+const ATTESTATION_LAG_MAX: Duration = Duration::from_secs(60);
+
+/// The name of each registered prover, with its latest report if it is running.
+pub(super) fn prover_reports(state: &ClusterState) -> impl Iterator<Item = (String, Option<&wire::ProverReport>)> {
+    state.governance.settings.provers.keys.iter().map(|key| {
+        let reports = state.statuses().flat_map(|status| &status.prover_reports);
+        let latest = reports.filter(|report| report.key == canonical_bytes(key)).min_by_key(|report| report.age_ms);
+        (
+            format!("prover {key}"),
+            latest.filter(|report| Duration::from_millis(report.age_ms) <= REPORT_AGE_MAX),
+        )
+    })
+}
+
+pub(super) fn attestation(state: &ClusterState) -> Outcome {
+    const RESTART: &str = "start the provers, or read their logs (docs/runbooks/proof-alarms.md)";
+    if state.governance.settings.provers.keys.is_empty() {
+        let mut outcome = Outcome::new("no batch is attested");
+        outcome.add("the ledger has no prover", "start a prover, and register it with `seriatim admin add-prover`");
+        return outcome;
+    }
+    let newest = state.newest_status();
+    let attested = newest.and_then(|status| status.proofs.as_ref()).map_or(0, |proofs| proofs.attested_batch);
+    let lag = Duration::from_millis(newest.map_or(0, |status| status.unattested_age_ms));
+    let mut outcome = Outcome::new(format!("attested up to batch {attested}, with a lag of {}", seconds(lag)));
+    if attested == 0 {
+        outcome.add("no batch has been attested yet", RESTART);
+    } else if lag > ATTESTATION_LAG_MAX {
+        outcome.add(format!("a batch has been waiting for attestation for {}", seconds(lag)), RESTART);
+    }
+    // an open gap is the nodes' condition `proof_gap`
+    match newest.and_then(|status| status.coverage.as_ref()).filter(|coverage| coverage.is_tracked) {
+        None => outcome.add(
+            "gaps in the proofs cannot be detected before protocol 12",
+            "upgrade the nodes, and raise the protocol (docs/runbooks/upgrades.md)",
+        ),
+        Some(coverage) if coverage.acknowledged.is_empty() => {}
+        Some(coverage) => {
+            outcome.summary += &format!("; acknowledged as unproved: {}", batch_set(&coverage.acknowledged))
+        }
+    }
+    for (prover, report) in prover_reports(state) {
+        let Some(health) = report.and_then(|report| report.health.as_ref()) else {
+            outcome.add(
+                format!("{prover} has not reported in the last {}", seconds(REPORT_AGE_MAX)),
+                "start the prover with release 0.5.0 or later, or remove an unused key with `seriatim admin remove-prover`",
+            );
+            continue;
+        };
+        for condition in health.conditions.iter().filter(|it| Check::of_condition(&it.name).is_some()) {
+            outcome.add(format!("{prover}: {}", condition.message), condition_remedy(&condition.name));
+        }
+    }
+    outcome
+}
+
+pub(super) fn recovery(state: &ClusterState) -> Outcome {
+    const SOURCES: &str =
+        "check the prover's --peers and --archive settings (docs/runbooks/archive.md#let-provers-recover)";
+    if state.retains_everything() {
+        return Outcome::new("a prover can replay every batch from the nodes");
+    }
+    let running: Vec<_> = prover_reports(state).filter_map(|(prover, report)| Some((prover, report?))).collect();
+    if running.is_empty() {
+        let mut outcome = Outcome::new("no prover was checked");
+        outcome.add("no registered prover is running", "follow the remedy under `attestation`");
+        return outcome;
+    }
+    let from_peer = running.iter().filter(|(_, report)| report.reachable_peers > 0).count();
+    let from_archive = running.iter().filter(|(_, report)| report.can_replay_archive).count();
+    let mut outcome = Outcome::new(format!(
+        "{from_peer} of {} running provers can recover from a peer, and {from_archive} from the archive",
+        running.len()
+    ));
+    for (prover, report) in running {
+        if !report.recovery_problems.is_empty() {
+            outcome.add(format!("{prover}: {}", report.recovery_problems.join("; ")), SOURCES);
+        } else if report.reachable_peers == 0 && !report.can_replay_archive {
+            outcome.add(
+                format!("{prover} has neither a peer nor an archive, so it cannot resume if it loses its disk"),
+                SOURCES,
+            );
+        }
+    }
+    outcome
+}

@@ -1,0 +1,59 @@
+//! Reads the backup repository from the operator's machine, if that machine has access to it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ::backup::{Repository, RepositoryFault, StorageSettings};
+use proto::wire;
+use tokio::time::timeout;
+
+use crate::cli::init::DeploymentDirectory;
+
+/// Short, because the storage may be reachable only from within the cluster.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone)]
+pub(super) enum RepositoryReading {
+    Read(wire::RepositoryReport),
+    /// The storage responded, but the repository is missing, corrupt or has another key.
+    Unusable(String),
+    /// This machine has no access, so the backup process's report counts.
+    Inaccessible,
+}
+
+/// The repository's location, key file and storage settings, until the storage has proved inaccessible.
+pub(super) struct RepositoryReader(Option<(String, PathBuf, StorageSettings)>);
+
+impl RepositoryReader {
+    pub(super) fn of(directory: Option<&DeploymentDirectory>) -> Self {
+        let access = directory.and_then(DeploymentDirectory::repository_access);
+        // a directory or a cloud identity may exist only on the backup host
+        Self(access.filter(|(location, key_file, settings)| {
+            Repository::may_be_at(location) && key_file.exists() && !settings.needs_host_identity(location)
+        }))
+    }
+
+    pub(super) async fn read(&mut self) -> RepositoryReading {
+        let Some((location, key_file, settings)) = &self.0 else { return RepositoryReading::Inaccessible };
+        let silent = |_elapsed| RepositoryFault::StoreUnavailable("no response in time".to_owned());
+        let inspect = async {
+            let opened = timeout(OPEN_TIMEOUT, Repository::open_with(location, Some(key_file), settings)).await;
+            let repository = opened.map_err(silent)??.with_retry_timeout(OPEN_TIMEOUT);
+            timeout(LISTING_TIMEOUT, repository.inspect()).await.map_err(silent)?
+        };
+        match Box::pin(inspect).await {
+            Ok(report) => RepositoryReading::Read(report),
+            Err(RepositoryFault::StoreFailed(why) | RepositoryFault::StoreUnavailable(why)) => {
+                let why = client::visible_text(&why);
+                eprintln!("using the backup process's report, because this machine cannot read {location}: {why}");
+                self.0 = None;
+                RepositoryReading::Inaccessible
+            }
+            Err(RepositoryFault::WrongKey(_)) => {
+                RepositoryReading::Unusable(format!("{} does not open {location}", key_file.display()))
+            }
+            Err(fault) => RepositoryReading::Unusable(fault.to_string()),
+        }
+    }
+}

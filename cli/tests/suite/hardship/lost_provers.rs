@@ -1,0 +1,139 @@
+//! Provers that have lost their disks or fallen behind on a pruned ledger, and what `seriatim doctor` says about them.
+
+use std::fs;
+use std::time::Duration;
+
+use client::{Access, Client, Consistency};
+use ledger::Party;
+use ledger::coverage::Coverage;
+use serde_json::Value;
+use test_cluster::addresses::free_addresses;
+
+use super::clients::{eventually, issue, key, patient};
+use super::site::{Server, Site};
+
+struct PruningLedger {
+    _node: Server,
+    site: Site,
+    endpoint: String,
+    client: Client,
+}
+
+impl PruningLedger {
+    fn start() -> Self {
+        let site = Site::new();
+        let ([_node], endpoints) = site.cluster("");
+        // a transaction is pruned only after it has expired
+        let client = patient(&Access::plain(endpoints.clone())).validity(Duration::from_secs(8)).connect().unwrap();
+        Self { _node, site, endpoint: endpoints[0].clone(), client }
+    }
+
+    fn must(&self, arguments: &str) -> String {
+        let output = self.site.command("", arguments).env("SERIATIM_ENDPOINTS", &self.endpoint).output().unwrap();
+        assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    fn register(&self, name: &str) -> Party {
+        let key = self.must(&format!("key {name}.key"));
+        self.must(&format!("admin add-prover {key}"));
+        key.parse().unwrap()
+    }
+
+    fn spawn_prover(&self, name: &str, options: &str) -> Server {
+        self.site.spawn(&format!(
+            "prover --nodes {} --data-dir {name} --key-file {name}.key --workers 1 {options}",
+            self.endpoint
+        ))
+    }
+
+    async fn commit_until(&self, holds: impl Fn(&Coverage) -> bool) {
+        eventually(|| async {
+            drop(self.client.submit(&issue(&self.client, &key(1), key(2).party(), 1).await).await);
+            // pruning follows log time, so more batches would not speed it up
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            self.client.coverage(Consistency::Linearizable).await.ok().filter(&holds)
+        })
+        .await;
+    }
+
+    async fn next_batch(&self) -> u64 {
+        self.client.position(Consistency::Linearizable).await.unwrap().batch + 1
+    }
+
+    async fn prune_past_the_head(&self) {
+        self.must("admin keep-history 10s");
+        let next = self.next_batch().await;
+        self.commit_until(|coverage| coverage.earliest_evidence_batch > next).await;
+    }
+
+    /// Waits until this key has proved a new batch, and every batch before it is proved.
+    async fn until_attesting(&self, prover: Party) {
+        let next = self.next_batch().await;
+        self.commit_until(|it| {
+            it.proved_by.get(&prover).is_some_and(|own| own.last() >= Some(next)) && it.proved.first_missing(1) > next
+        })
+        .await;
+    }
+
+    async fn until_doctor_says(&self, check: &str, verdict: &str, text: &str) {
+        eventually(|| async {
+            let output = self.site.run(&format!("doctor --json --offline . --endpoint {}", self.endpoint));
+            let report: Value = serde_json::from_slice(&output.stdout).ok()?;
+            let found = report["checks"].as_array()?.iter().find(|it| it["check"] == check).unwrap();
+            println!("{found}");
+            (found["verdict"] == verdict && found.to_string().contains(text)).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prover_that_fell_behind_pruning_or_lost_its_disk_resumes_from_a_peer() {
+    let ledger = PruningLedger::start();
+    let [main_key, spare_key] = ["main", "spare"].map(|name| ledger.register(name));
+    let main = ledger.spawn_prover("main", "--peers '' --archive '' --archive-key-file '' --archive-env ''");
+    let peers = format!("--peers {},{}", free_addresses(1)[0], main.http);
+    let spare = ledger.spawn_prover("spare", &peers);
+    ledger.until_attesting(spare_key).await;
+    spare.stop().await;
+    ledger.prune_past_the_head().await;
+    ledger.until_doctor_says("attestation", "failed", &format!("{spare_key} has not reported")).await;
+    ledger.until_doctor_says("prover-recovery", "failed", "neither a peer nor an archive").await;
+    let spare = ledger.spawn_prover("spare", &peers);
+    ledger.until_attesting(spare_key).await;
+
+    drop(main);
+    fs::remove_dir_all(ledger.site.path("main")).unwrap();
+    let main = ledger.spawn_prover("main", &format!("--peers {}", spare.http));
+    ledger.until_attesting(main_key).await;
+    ledger.until_doctor_says("attestation", "passed", "").await;
+    for log in [spare.log(), main.log()] {
+        assert!(log.contains("another prover's checkpoint"), "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prover_without_peers_resumes_once_the_archive_is_readable() {
+    let ledger = PruningLedger::start();
+    let key = ledger.register("only");
+    ledger.must("key backup.key");
+    ledger.must("admin prune-unarchived deny");
+    // the repository does not exist yet
+    let prover = ledger.spawn_prover("only", "--archive archive --archive-key-file backup.key");
+    ledger.until_attesting(key).await;
+    let run = "backups run archive --key-file backup.key --keep-log forever --log-every 1s";
+    let _backups = ledger.site.spawn(&format!("{run} --endpoint {}", ledger.endpoint));
+    ledger.prune_past_the_head().await;
+    for check in ["attestation", "archive", "offline-key", "prover-recovery"] {
+        ledger.until_doctor_says(check, "passed", "").await;
+    }
+
+    drop(prover);
+    fs::remove_dir_all(ledger.site.path("only")).unwrap();
+    let _prover = ledger.spawn_prover("only", "--archive archive --archive-key-file late.key");
+    ledger.until_doctor_says("attestation", "failed", "prover_stuck").await;
+    ledger.until_doctor_says("prover-recovery", "failed", "late.key").await;
+    fs::copy(ledger.site.path("backup.key"), ledger.site.path("late.key")).unwrap();
+    ledger.until_attesting(key).await;
+}
