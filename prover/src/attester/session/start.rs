@@ -144,7 +144,11 @@ impl LedgerFollower {
         self.verdicts.update(&self.all).await?;
         let mut gaps = self.verdicts.gaps(None, status.required);
         // a checkpoint can be ahead of the attestations, for example if its key was removed while the prover was running
-        gaps.push(self.verdicts.last_proved(status.required).max(status.attested_batch) + 1);
+        let last_proved = match &self.recovery.coverage {
+            coverage if coverage.is_tracked => coverage.proved.last().unwrap_or(0),
+            _ => self.verdicts.last_proved(status.required),
+        };
+        gaps.push(last_proved.max(status.attested_batch) + 1);
         gaps.sort_unstable();
         for gap in gaps.into_iter().take_while(|gap| *gap <= newest) {
             let before = gap.saturating_sub(1);
