@@ -70,8 +70,9 @@ cargo_test() {
 
 compatibility() { scripts/check-compatibility; }
 
-# new_seeds [SECONDS [DESK_SECONDS]]: simulates new seeds, by default for two minutes. Split votes, governors, swaps, private ledgers,
-# SDK applications and signing policies get an eighth of the time each. DESK_SECONDS, less than a quarter, go to desks and settlement days.
+# new_seeds [SECONDS [DESK_SECONDS]]: simulates new seeds, by default for two minutes. Split votes, governors, private ledgers,
+# SDK applications and signing policies get an eighth of the time each. Swaps and archives share another eighth.
+# DESK_SECONDS, less than a quarter, go to desks and settlement days.
 new_seeds() {
     [ $# -gt 0 ] || set -- 120
     local program="$target_dir/debug/seriatim-lab" reports code=0
@@ -80,7 +81,8 @@ new_seeds() {
     reports=$(mktemp)
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 4 - ${2:-0}))s" --json >"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --governors --json >>"$reports" || code=$?
-    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --swaps --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --swaps --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --archive --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --private --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --private --json >>"$reports" || code=$?

@@ -23,8 +23,13 @@ pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Resu
     if state.protocol() < Protocol::PRUNING_WAITS || proofs.provers.is_empty() || state.prunes_unattested() {
         return Ok(());
     }
+    // Before protocol 12, pruning passed batches that the provers had skipped.
+    let activates = |it: ConfigurationChange| it == ConfigurationChange::RaiseProtocol(Protocol::COVERAGE);
+    let activation = batches.iter().find(|batch| batch.change.iter().flat_map(plain_changes).any(activates));
+    let held_from = state.coverage().gaps.first().map(|gap| gap.max(activation.map_or(0, |batch| batch.head.batch)));
     let is_proved = |batch: u64| {
-        proofs.provers.values().flatten().filter(|it| it.proved_batch >= batch).count() >= proofs.required.into()
+        held_from.is_none_or(|first| batch < first)
+            && proofs.provers.values().flatten().filter(|it| it.proved_batch >= batch).count() >= proofs.required.into()
     };
     let mut bounds = PruningBounds { heads: Vec::new(), history_ms: u64::MAX, references_ms: u64::MAX };
     let mut released_at = LogTime::ZERO;

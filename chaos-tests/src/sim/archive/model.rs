@@ -78,7 +78,10 @@ impl RecordModel {
             let applied = self.unarchived.range(..=state.proof_status().attestations);
             pruned.extend(applied.filter(|number| !retained.contains_key(*number)));
         }
-        reader.contents().await.map_err(|problem| problem.message)?;
+        if self.archived_batch + 1 < first_retained || !pruned.is_empty() {
+            // makes the reader see new objects
+            reader.contents().await.map_err(|problem| problem.message)?;
+        }
         for batch in self.archived_batch + 1..first_retained {
             world.count_checks(Property::WholeRecord, 1);
             let found = reader.batches(batch).await.map_err(|problem| problem.message)?;

@@ -167,10 +167,10 @@ impl ArchiveNemesis {
         world.tally(if succeeds.is_some() { "a key succeeds another" } else { "a key starts without a predecessor" });
         let checkpoint = provers.newest_checkpoint((prover + usize::from(dice.chance(600))) % provers.count());
         // without peers and the archive, a checkpoint that is too new leaves a gap
-        let is_isolated = dice.chance(500);
+        let is_isolated = dice.chance(600);
         provers.setup(prover, |setup| {
             (setup.options.key, setup.options.succeeds) = (key, succeeds);
-            if dice.chance(600) {
+            if is_isolated || dice.chance(400) {
                 setup.replace_disk(checkpoint);
             }
             if is_isolated {

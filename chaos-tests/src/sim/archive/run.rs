@@ -31,7 +31,7 @@ use crate::workload::WorkloadMarket;
 /// The default number of steps lasts almost five retention periods.
 const STEP: Duration = Duration::from_millis(1_500);
 const TICK: Duration = Duration::from_millis(1);
-/// The pause between two calls of the client. Every restarted prover has to solve their patterns again.
+/// The pause between two calls of the client.
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(900);
 /// The time between two checks of invariant 13, and their number for each check of invariant 14.
 const CHECKS: (Duration, usize) = (Duration::from_millis(50), 10);
@@ -101,6 +101,8 @@ fn draw_pruning_cluster(world: &Simulation, options: &SimulationOptions) -> Clus
         provers: (0..=u8::from(world.chance(700))).map(prover).collect(),
         ..draw_cluster(world, options)
     };
+    // most of a long run's messages would be heartbeats
+    cluster.heartbeat *= 2;
     // only a flush deletes attestations
     cluster.flush_size.rows /= 10;
     cluster
@@ -109,12 +111,12 @@ fn draw_pruning_cluster(world: &Simulation, options: &SimulationOptions) -> Clus
 /// Makes pruning wait for the archive, and starts the provers. A spare prover may have only its peer to recover from.
 async fn set_up(archive: SimArchive) -> ArchiveNemesis {
     let (provers, dice) = (Provers::new(&archive.world, &archive.network, &archive.cluster), archive.world.branch());
-    let required = 1 + u16::from(provers.count() > 1 && dice.chance(400));
+    let required = 1 + u16::from(provers.count() > 1 && dice.chance(500));
     for number in 0..provers.count() {
         provers.setup(number, |setup| {
             setup.archive = (number < usize::from(required) || dice.chance(500)).then(|| archive.repository());
             setup.has_peers = setup.archive.is_none() || dice.chance(600);
-            setup.options.interval *= if dice.chance(300) { 12 } else { 1 };
+            setup.options.interval *= if dice.chance(500) { 12 } else { 1 };
         });
     }
     let nemesis = ArchiveNemesis { archive, provers, required: required.into(), dice };

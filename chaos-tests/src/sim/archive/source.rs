@@ -75,7 +75,10 @@ impl BackupNode for SimBackupNode {
 
     async fn attestation_near(&self, batch: u64) -> Result<u64, Problem> {
         let newest = self.client.proof_status(Consistency::Linearizable).await?.attestations;
-        let found = self.client.attestations_of(batch).await.unwrap_or_default();
+        let found = match self.client.attestations_of(batch).await {
+            Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(0),
+            found => found?,
+        };
         Ok(found.iter().map(|found| found.number).min().unwrap_or(newest))
     }
 
