@@ -31,7 +31,12 @@ impl ArchiveReader {
     /// Reads nothing yet.
     #[must_use]
     pub fn new(repository: Repository) -> Self {
-        Self { catalog: Mutex::new(Catalog::new(repository.clone())), repository }
+        Self { catalog: Mutex::new(Catalog::new(repository.clone(), None)), repository }
+    }
+
+    /// A reader that ignores indexed objects which this listing of the log does not have.
+    pub(crate) fn limited_to(repository: Repository, log: Vec<(u64, u64)>) -> Self {
+        Self { catalog: Mutex::new(Catalog::new(repository.clone(), Some(log))), repository }
     }
 
     /// Reads through the catalog. A missing object is looked up once more, because the writer may have merged its run.

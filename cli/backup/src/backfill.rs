@@ -56,10 +56,11 @@ impl Repository {
     /// The snapshots that may have some of the missing batches, each with those batches.
     pub(crate) async fn unsearched_snapshots(
         &self,
+        source: &Self,
         missing: &BatchSet,
     ) -> Result<Vec<(SnapshotName, BatchSet)>, RepositoryFault> {
         let (searched, mut found, mut first_possible) = (self.numbered(SEARCHED).await?, Vec::new(), 1);
-        for snapshot in self.readable_snapshots().await? {
+        for snapshot in source.readable_snapshots().await? {
             // A later snapshot never begins earlier, so only the first one after a batch can have it.
             let earlier = searched.iter().filter(|(batch, _)| (1..=snapshot.batch).contains(batch));
             first_possible = earlier.map(|(_, begins)| *begins).fold(first_possible, u64::max);
@@ -70,22 +71,36 @@ impl Repository {
         Ok(found)
     }
 
-    /// Copies the missing batches that snapshots contain. Each such snapshot is unpacked in the directory for temporary files.
-    pub(crate) async fn backfill_from_snapshots(&self, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
+    /// Copies the missing batches that the snapshots up to batch `last` contain. Each such snapshot is unpacked in the directory for temporary files.
+    pub(crate) async fn backfill_from_snapshots(
+        &self,
+        source: &Self,
+        last: u64,
+        missing: &mut BatchSet,
+    ) -> Result<(), RepositoryFault> {
         let mut result = Ok(());
-        for (snapshot, wanted) in self.unsearched_snapshots(missing).await? {
+        for (snapshot, wanted) in
+            self.unsearched_snapshots(source, missing).await?.into_iter().take_while(|(it, _)| it.batch <= last)
+        {
             tracing::info!(snapshot = snapshot.batch, %wanted, "searching a snapshot for batches that the log lacks");
             // a corrupt snapshot must not keep the others from being searched
             result = result.and(
-                self.copy_from_snapshot(snapshot, &wanted).await.map(|copied| *missing = missing.without(&copied)),
+                self.copy_from_snapshot(source, snapshot, &wanted)
+                    .await
+                    .map(|copied| *missing = missing.without(&copied)),
             );
         }
         result
     }
 
-    async fn copy_from_snapshot(&self, snapshot: SnapshotName, wanted: &BatchSet) -> Result<BatchSet, RepositoryFault> {
+    async fn copy_from_snapshot(
+        &self,
+        source: &Self,
+        snapshot: SnapshotName,
+        wanted: &BatchSet,
+    ) -> Result<BatchSet, RepositoryFault> {
         let (backup, pin) =
-            recover(self.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
+            recover(source.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
         // Retention spares an unsearched snapshot anyway. After a failure, the pin would also hold every later one.
         pin.release().await;
         let scratch = ScratchDirectory::below(&std::env::temp_dir()).map_err(unreadable)?;
@@ -104,7 +119,8 @@ impl Repository {
         Ok(found)
     }
 
-    /// Copies the missing batches from the previous repository, and records the restore that ended it. This happens once.
+    /// Copies the missing batches from the previous repository, and records the restore that ended it. Once the log is complete,
+    /// that repository is never opened again.
     pub(crate) async fn continue_from(
         &self,
         previous: &PreviousRepository,
@@ -116,11 +132,26 @@ impl Repository {
         if self.numbered(SEARCHED).await?.contains(&marker) {
             return Ok(());
         }
-        let source = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
-        // the index may still list expired batches
-        let (batches, source) = (batches_of(&source.log().await?), ArchiveReader::new(source));
+        self.copy_previous(previous, cluster, missing).await.map_err(|fault| {
+            let why = if let RepositoryFault::Node(problem) = fault { problem.message } else { fault.to_string() };
+            let why = why.replace("--key-file", "--previous-key-file");
+            RepositoryFault::NotContinued(format!("{} cannot be continued: {why}", previous.location))
+        })?;
+        if missing.is_empty() { self.mark(SEARCHED, marker).await } else { Ok(()) }
+    }
+
+    async fn copy_previous(
+        &self,
+        previous: &PreviousRepository,
+        cluster: &Coverage,
+        missing: &mut BatchSet,
+    ) -> Result<(), RepositoryFault> {
+        let repository = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
+        // nobody maintains its index, which may list objects that are gone
+        let log = repository.log().await?;
+        let (batches, source) = (batches_of(&log), ArchiveReader::limited_to(repository.clone(), log));
         let contents = ArchiveContents { batches, ..source.contents().await? }.in_history_of(cluster);
-        let last_shared = self.require_shared_batch(&source, &contents.batches, previous).await?;
+        let last_shared = self.require_shared_batch(&source, &contents.batches).await?;
         for restore in &contents.restores {
             self.add_restore(restore).await?;
         }
@@ -130,16 +161,11 @@ impl Repository {
         }
         *missing = missing.without(&wanted);
         tracing::info!(from = previous.location, copied = %wanted, "the previous repository has been copied");
-        self.mark(SEARCHED, marker).await
+        self.backfill_from_snapshots(&repository, last_shared, missing).await
     }
 
     /// Returns the last batch that both repositories have, if its head is the same. A head commits to all earlier outcomes.
-    async fn require_shared_batch(
-        &self,
-        source: &ArchiveReader,
-        offered: &BatchSet,
-        previous: &PreviousRepository,
-    ) -> Result<u64, RepositoryFault> {
+    async fn require_shared_batch(&self, source: &ArchiveReader, offered: &BatchSet) -> Result<u64, RepositoryFault> {
         let own = ArchiveReader::new(self.clone());
         let head =
             async |archive: &ArchiveReader, batch| archive.batches(batch).await.map(|it| it.first().map(|it| it.head));
@@ -148,7 +174,9 @@ impl Repository {
             Some(batch) => format!("its batch {batch} differs from this ledger's"),
             None => "it has no batch in common with this repository".to_owned(),
         };
-        Err(RepositoryFault::NotContinued(format!("{} cannot be continued: {why}", previous.location)))
+        Err(RepositoryFault::NotContinued(format!(
+            "{why}. Set --continue-from to the repository that the ledger was restored from"
+        )))
     }
 
     async fn copy_from_archive(

@@ -60,8 +60,8 @@ pub enum RepositoryFault {
     /// The moment that was asked for cannot be restored.
     #[error("{0}. `seriatim backups list` shows what can be restored")]
     NotCovered(String),
-    /// The previous repository does not lead up to this one.
-    #[error("{0}. Set --continue-from to the repository that the ledger was restored from")]
+    /// The previous repository cannot be read, or does not lead up to this one.
+    #[error("{0}")]
     NotContinued(String),
     /// A node failed.
     #[error(transparent)]

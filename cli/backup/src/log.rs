@@ -266,6 +266,9 @@ impl Repository {
                     if self.ends_by(expired[middle], time_ms).await? { (middle + 1, recent) } else { (old, middle) };
             }
             expired.truncate(old.saturating_sub(1));
+            if !expired.is_empty() {
+                tracing::info!(expired = %batches_of(&expired), "deleting batches that are older than --keep-log");
+            }
         }
         self.delete(expired.into_iter().map(name).collect()).await
     }

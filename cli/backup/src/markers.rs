@@ -46,7 +46,12 @@ impl Repository {
         let keep_ms = if let LogRetention::Period(keep) = retention { millis(keep) } else { 0 };
         match self.markers(RETENTION).await?.pop() {
             Some((_, recorded)) if recorded == keep_ms => Ok(()),
-            last => self.mark(RETENTION, (last.map_or(1, |(number, _)| number + 1), keep_ms)).await,
+            last => {
+                if last.is_some() {
+                    tracing::warn!(?retention, "the retention of the archive's log has changed");
+                }
+                self.mark(RETENTION, (last.map_or(1, |(number, _)| number + 1), keep_ms)).await
+            }
         }
     }
 

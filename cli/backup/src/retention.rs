@@ -125,6 +125,7 @@ impl Repository {
         let unsearched = match (plan.keep_log, space) {
             (Some(_), Space::Available) => {
                 self.unsearched_snapshots(
+                    self,
                     &self.missing_batches(plan, &self.log().await?, u64::MAX, clocks.local_ms).await?,
                 )
                 .await?

@@ -77,6 +77,7 @@ pub struct BackupJob<N> {
     maintenance_due: Notify,
     contents: watch::Sender<wire::RepositoryReport>,
     previous: Option<PreviousRepository>,
+    has_read_previous: AtomicBool,
 }
 
 /// Where the log continues, and from which node it last came.
@@ -105,6 +106,7 @@ impl<N: BackupNode> BackupJob<N> {
             maintenance_due: Notify::new(),
             contents: watch::Sender::default(),
             previous: None,
+            has_read_previous: AtomicBool::new(false),
         }
     }
 
@@ -147,9 +149,13 @@ impl<N: BackupNode> BackupJob<N> {
         let summary = self.snapshot(progress).await?;
         let mut cursor = LogCursor::default();
         while_catching_up(async || self.copy_log(&mut cursor).await).await?;
-        // the backup is complete even if earlier batches cannot be copied
-        if let Err(fault) = Box::pin(self.maintain(&mut None)).await {
-            self.count_failure("archive", fault)?;
+        match Box::pin(self.maintain(&mut None)).await {
+            // without these options, only a backup was asked for, and it is complete
+            Err(fault) if self.plan.keep_log.is_none() && self.previous.is_none() => {
+                tracing::warn!(%fault, "the log could not be completed or indexed. The next run tries again")
+            }
+            Err(fault) => return Err(fault),
+            Ok(_) => {}
         }
         if self.plan.keep_log.is_some() {
             // confirms the batches that were backfilled
@@ -377,6 +383,10 @@ impl<N: BackupNode> BackupJob<N> {
             *guard = Some(lineage.extended(end.head));
             drop(guard);
             if self.metrics.borrow().log_time.is_zero() {
+                // only now is it certain that this process belongs to the repository's ledger
+                if let Some(retention) = self.plan.keep_log {
+                    self.repository.set_log_retention(retention).await?;
+                }
                 self.maintenance_due.notify_one();
             }
             self.metrics.send_modify(|metrics| {

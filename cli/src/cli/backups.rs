@@ -11,16 +11,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use ::backup::{
-    BackupJob, BackupMetrics, BackupPlan, LogRetention, PreviousRepository, RecoveryTarget, Repository,
+    ArchiveReader, BackupJob, BackupMetrics, BackupPlan, LogRetention, PreviousRepository, RecoveryTarget, Repository,
     RepositoryFault, RepositoryRecord, SnapshotPin, WriterClaim, recover, restorable,
 };
 use ::node::backup::{Backup, BackupFault, FILES, MANIFEST};
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
-use client::archive::ArchivedRestore;
+use client::archive::{ArchivedRestore, LogArchive};
 use json::proofs::batch_ranges;
 use ledger::Head;
 use ledger::coverage::BatchSet;
+use proto::{Problem, ProblemKind};
 use seams::SystemClock;
 use serde_json::json;
 use service::health::{HealthMonitor, ProcessHealth};
@@ -142,6 +143,35 @@ pub(super) fn log_retention(text: &str) -> Result<LogRetention, String> {
     retention(text).map(LogRetention::Period).map_err(|why| format!("{why}. To delete nothing, write `forever`"))
 }
 
+// The archive as a second source beside the nodes.
+#[derive(Debug, Args)]
+pub(super) struct ArchiveSource {
+    /// Read the history that the nodes have pruned from this backup repository
+    #[arg(long, value_name = "REPOSITORY")]
+    archive: Option<String>,
+    /// File with the key of an encrypted repository
+    #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl ArchiveSource {
+    pub(super) async fn open(&self) -> anyhow::Result<Option<Arc<dyn LogArchive>>> {
+        let Some(location) = &self.archive else { return Ok(None) };
+        service::telemetry::init(LogFormat::Text);
+        Ok(Some(Arc::new(ArchiveReader::new(Repository::open(location, self.key_file.as_deref()).await?))))
+    }
+}
+
+/// Reduces a problem of the archive to its message, because the catalogue's advice is about nodes.
+pub(super) fn archive_failed(fault: anyhow::Error) -> anyhow::Error {
+    let is_of_archive =
+        |it: &&Problem| matches!(it.kind, ProblemKind::StorageFailed | ProblemKind::PositionUnavailable);
+    match fault.downcast_ref::<Problem>().filter(is_of_archive) {
+        Some(problem) => anyhow!(problem.message.clone()),
+        None => fault,
+    }
+}
+
 // Which backup of a repository to read. This is no doc comment, because that would replace the command's description.
 #[derive(Debug, Args)]
 pub(super) struct RecoveryArguments {
@@ -187,6 +217,7 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
             service::telemetry::init(LogFormat::Text);
             Box::pin(arguments.run())
                 .await
+                .map_err(archive_failed)
                 .inspect_err(|fault| super::trust::print_fault(fault, arguments.place.json))?;
             Ok(ExitCode::SUCCESS)
         }
@@ -241,26 +272,20 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         previous.is_none() || keep_log.is_some() || keep.is_none(),
         "the copied log would expire with the snapshots: use --continue-from together with --keep-log"
     );
+    anyhow::ensure!(
+        previous.as_ref().is_none_or(|previous| Path::new(&previous.location) != Path::new(&place.repository)),
+        "a repository cannot continue itself: back up into a new one, and name the old one with --continue-from"
+    );
     let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep, keep_log };
     let job = |repository| BackupJob::new(repository, nodes.clone(), Arc::new(SystemClock), plan);
-    let start = async || {
-        if claim.get().is_none() {
-            let taken = WriterClaim::take(repository.clone()).await?;
-            claim.get_or_init(|| taken);
-        }
-        let repository = claim.get().expect("it was set above").repository();
-        if let Some(retention) = keep_log {
-            repository.set_log_retention(retention).await?;
-        }
-        Ok::<_, RepositoryFault>(repository)
-    };
-    let mut started = start().await;
+    let mut taken = WriterClaim::take(repository.clone()).await;
     // Full storage may refuse even the claim. No other writer is running, because that is checked first.
-    if started.as_ref().is_err_and(RepositoryFault::is_full) {
+    if taken.as_ref().is_err_and(RepositoryFault::is_full) {
         job(repository.clone()).free_space().await.map_err(explained)?;
-        started = start().await;
+        taken = WriterClaim::take(repository.clone()).await;
     }
-    let job = job(started.map_err(explained)?).continuing(previous);
+    let taken = taken.map_err(explained)?;
+    let job = job(claim.get_or_init(|| taken).repository()).continuing(previous);
     if !once {
         let (health, routes) = monitor(&repository, job.metrics(), access.tls.clone())?;
         let server = HttpServer::serve(http_listen, routes, None).await?;

@@ -12,7 +12,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::{Head, SignedHead};
 use serde_json::{Value, json};
 
-use super::backups::time_of;
+use super::backups::{ArchiveSource, time_of};
 use super::endpoints::{Endpoints, NamedEndpoints};
 
 /// The usual name of a trust file.
@@ -67,6 +67,8 @@ enum TrustCommand {
         /// Accept the ledger's current history after a fork, a rollback or pruning. The trust file retains the evidence
         #[arg(long)]
         accept_history: bool,
+        #[command(flatten)]
+        archive: ArchiveSource,
     },
 }
 
@@ -75,10 +77,10 @@ pub(crate) async fn run(arguments: TrustCommandArguments) -> anyhow::Result<Exit
     let done = match command {
         TrustCommand::Init { endpoints, fingerprint } => init(path, &endpoints.into(), fingerprint, json).await,
         TrustCommand::Show { fingerprint } => return show(path, fingerprint, json),
-        TrustCommand::Update { endpoints, accept, accept_history } => {
+        TrustCommand::Update { endpoints, accept, accept_history, archive } => {
             let mut acceptance = Acceptance::default();
             (acceptance.keys, acceptance.history) = (accept, accept_history);
-            update(path, &endpoints, acceptance, json).await
+            update(path, &endpoints, &archive, acceptance, json).await
         }
     };
     done.map(|()| ExitCode::SUCCESS).inspect_err(|fault| print_fault(fault, json))
@@ -172,9 +174,15 @@ fn show(path: PathBuf, expected: Option<Fingerprint>, as_json: bool) -> anyhow::
     fault.map_or(Ok(ExitCode::SUCCESS), |fault| Err(anyhow::anyhow!(fault)))
 }
 
-async fn update(path: PathBuf, endpoints: &Endpoints, acceptance: Acceptance, as_json: bool) -> anyhow::Result<()> {
+async fn update(
+    path: PathBuf,
+    endpoints: &Endpoints,
+    archive: &ArchiveSource,
+    acceptance: Acceptance,
+    as_json: bool,
+) -> anyhow::Result<()> {
     let mut file = TrustFile::open(path)?;
-    let client = endpoints.client()?.ledger(file.trust().cluster()).connect()?;
+    let client = endpoints.client()?.ledger(file.trust().cluster()).connect()?.with_archive(archive.open().await?);
     let before = file.trust().fingerprint();
     let update = awaiting_nodes(file.update(&client, acceptance)).await?;
     update.warnings.iter().for_each(|warning| eprintln!("warning: {}", visible_text(warning)));

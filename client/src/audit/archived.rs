@@ -117,8 +117,10 @@ impl<'a> ArchiveAudit<'a> {
         let missing = BatchSet::from(reached + 1..=last_batch).without(&contents.batches);
         let lost = missing.without(&(coverage.earliest_evidence_batch..=u64::MAX).into());
         if !lost.is_empty() {
-            let why =
-                format!("the nodes have pruned {lost}, which the archive does not have. See docs/runbooks/archive.md");
+            let why = format!(
+                "the nodes have pruned {lost}, which the archive does not have. `seriatim backups run --keep-log` copies them if a \
+                 snapshot has them. Otherwise, start from a checkpoint. See docs/runbooks/archive.md"
+            );
             return Err(Problem::new(ProblemKind::PositionUnavailable, why));
         }
         let has_gap = missing.first().is_some_and(|batch| Some(batch) < contents.batches.last());

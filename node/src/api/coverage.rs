@@ -2,6 +2,7 @@
 
 use ledger::Hash;
 use ledger::coverage::{BatchSet, Coverage};
+use ledger::governance::ChangeFault;
 use ledger::merkle::assembly::Subtree;
 use ledger::protocol::Protocol;
 use ledger::setting::{ACKNOWLEDGED_GAPS_MAX, Setting};
@@ -92,7 +93,9 @@ impl Api {
         let state = self.replica()?.state();
         let (gaps, acknowledged) = (state.coverage().gaps, state.governance([]).settings.acknowledged_gaps);
         let new = batches.without(&acknowledged);
-        let why = if !new.without(&gaps).is_empty() {
+        let why = if gaps.is_empty() && !new.is_empty() {
+            "the ledger has no open gap".to_owned()
+        } else if !new.without(&gaps).is_empty() {
             format!("the ledger's gaps consist of {gaps}. Name one of the ranges that `seriatim admin status` lists")
         } else if new.last() >= Some(state.earliest_batch()) {
             "the gap is still within the retention period, so a prover may yet close it. See docs/runbooks/proof-gaps.md"
@@ -102,7 +105,10 @@ impl Api {
         } else {
             return Ok(());
         };
-        Err(Problem::new(ProblemKind::MembershipUnsafe, format!("cannot acknowledge {new}: {why}")))
+        Err(Problem::bad_request(
+            "batches",
+            ChangeFault::NotAllowed(format!("cannot acknowledge {new}: {why}")).to_string(),
+        ))
     }
 
     /// Records what the archive has stored. Nothing is written to the log unless pruning waits for these batches.

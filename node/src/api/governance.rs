@@ -68,9 +68,11 @@ impl Api {
             return Ok(done);
         }
         let replica = self.replica()?;
+        // before the signatures, so that `--prepare` finds the mistake
+        self.check_acknowledgement(&signed.change.after.acknowledged_gaps)?;
         replica.state().check_change(signed).map_err(refused)?;
         let (before, after) = (&signed.change.before, &signed.change.after);
-        self.check_acknowledgement(&after.acknowledged_gaps)?;
+
         if !before.has_governors() {
             self.check_appointment(signed, submitter)?;
         }

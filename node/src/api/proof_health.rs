@@ -145,6 +145,11 @@ fn held_back(state: &LedgerState) -> Option<String> {
     let provers = format!(
         "Restore the provers ({RUNBOOK}), or give up these proofs with `seriatim admin prune-unattested allow`"
     );
+    let provers = if state.coverage().gaps.is_empty() {
+        provers
+    } else {
+        "Close or acknowledge the gap in the proofs".to_owned()
+    };
     let archive = "Restore the backup process, or give up these batches with `seriatim admin prune-unarchived allow`";
     let (cause, remedy) = match (state.held_back_batches() > 0, state.batches_held_for_archive() > 0) {
         (false, false) => return None,

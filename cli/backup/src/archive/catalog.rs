@@ -41,6 +41,8 @@ impl Extent {
 /// A reader's view of the log.
 pub(super) struct Catalog {
     repository: Repository,
+    /// The objects that exist, if the index may be outdated.
+    listing: Option<Vec<(u64, u64)>>,
     extents: Vec<Extent>,
     unindexed: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
     manifests: VecDeque<(Run, Arc<[IndexEntry]>)>,
@@ -54,9 +56,13 @@ impl std::fmt::Debug for Catalog {
 }
 
 impl Catalog {
-    pub(super) fn new(repository: Repository) -> Self {
+    pub(super) fn new(repository: Repository, listing: Option<Vec<(u64, u64)>>) -> Self {
         let (extents, unindexed, manifests, objects) = Default::default();
-        Self { repository, extents, unindexed, manifests, objects }
+        Self { repository, listing, extents, unindexed, manifests, objects }
+    }
+
+    fn exists(&self, entry: &IndexEntry) -> bool {
+        self.listing.as_ref().is_none_or(|log| log.binary_search(&entry.object).is_ok())
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -86,11 +92,20 @@ impl Catalog {
             Some(extent) => self.entries(extent).await?.last().cloned(),
             None => None,
         };
+        let mut batches: BatchSet = self.extents.iter().map(Extent::range).map(|(first, last)| first..=last).collect();
+        if let Some(Extent::Indexed(oldest)) = self.extents.first().copied()
+            && self.repository.log_retention().await? != Some(crate::LogRetention::Forever)
+        {
+            // a run stays until all its objects have expired
+            let kept =
+                self.repository.log_within(1..=oldest.last).await?.first().map_or(oldest.last + 1, |(first, _)| *first);
+            batches = batches.intersection(&(kept..=u64::MAX).into());
+        }
         Ok(ArchiveContents {
             last_attestation: newest.map_or(0, |entry| entry.last_attestation),
             incarnation: self.repository.recorded_identity().await?.unwrap_or_default().incarnation,
             restores: self.repository.restores().await?,
-            batches: self.extents.iter().map(Extent::range).map(|(first, last)| first..=last).collect(),
+            batches,
         })
     }
 
@@ -121,7 +136,9 @@ impl Catalog {
                 let entries = self.entries(extent).await?;
                 let overlaps =
                     |entry: &&IndexEntry| entry.attested.ranges().any(|it| *it.start() <= last && first <= *it.end());
-                wanted.extend(entries.iter().filter(overlaps).map(|entry| entry.object));
+                wanted.extend(
+                    entries.iter().filter(overlaps).filter(|entry| self.exists(entry)).map(|entry| entry.object),
+                );
             }
         }
         let mut found = Vec::new();
@@ -236,7 +253,10 @@ impl Catalog {
         let extent = self.extents.get(self.extents.partition_point(|extent| extent.range().1 < batch)).copied();
         let Some(extent) = extent.filter(|extent| extent.range().0 <= batch) else { return Ok(None) };
         let entries = self.entries(extent).await?;
-        Ok(entries.get(entries.partition_point(|entry| entry.object.1 < batch)).cloned())
+        Ok(entries
+            .get(entries.partition_point(|entry| entry.object.1 < batch))
+            .filter(|entry| self.exists(entry))
+            .cloned())
     }
 
     async fn entries(&mut self, extent: Extent) -> Result<Arc<[IndexEntry]>, RepositoryFault> {

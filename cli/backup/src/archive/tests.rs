@@ -186,6 +186,8 @@ async fn the_index_follows_gaps_overlaps_replaced_objects_and_expiry() {
 
     fixture.repository.delete(vec![name((30, 31))]).await.unwrap();
     assert!(fixture.reader().batches(30).await.unwrap_err().message.contains(&name((30, 31))));
+    let limited = ArchiveReader::limited_to(fixture.repository.clone(), fixture.repository.log().await.unwrap());
+    assert_eq!(limited.batches(20).await.unwrap(), fixture.records(20..=29));
     for gap in [1..=19, 30..=31, 50..=69] {
         fixture.store(gap, 1).await;
     }
@@ -198,5 +200,6 @@ async fn the_index_follows_gaps_overlaps_replaced_objects_and_expiry() {
         assert_eq!(batches_of(&fixture.repository.log().await.unwrap()), (first..=BATCHES).into());
     }
     fixture.index().await;
+    assert_eq!(fixture.reader().contents().await.unwrap().batches, (59..=BATCHES).into());
     fixture.assert_readable(&fixture.reader(), 59..=BATCHES).await;
 }

@@ -1,6 +1,7 @@
 //! Keeps the log complete and searchable, and tells the ledger what it may prune. New batches never wait for this work.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
@@ -41,7 +42,8 @@ impl<N: BackupNode> BackupJob<N> {
     pub(super) async fn maintain(&self, checked: &mut Option<BatchSet>) -> Result<Duration, RepositoryFault> {
         let (started, newest) = (Instant::now(), self.metrics.borrow().batch);
         let mut log = self.inspect(newest).await?;
-        let listing_time = started.elapsed();
+        // time spent waiting for failed storage says nothing about the cost of the next listing
+        let listing_time = started.elapsed().min(Duration::from_millis(u64::try_from(log.len()).unwrap_or(u64::MAX)));
         let missing = self.repository.missing_batches(&self.plan, &log, newest, self.clock.unix_millis()).await?;
         let mut left = missing.clone();
         let backfilled = self.backfill(&mut left).await;
@@ -88,16 +90,21 @@ impl<N: BackupNode> BackupJob<N> {
             self.with_node(0, async |node: &N| self.backfill_from(node, missing).await).await?;
         }
         let continued = async {
-            let Some(previous) = &self.previous else { return Ok(()) };
+            let Some(previous) = self.previous.as_ref().filter(|_| !self.has_read_previous.load(Ordering::Relaxed))
+            else {
+                return Ok(());
+            };
             let coverage = async |node: &N| {
                 drop(self.admit(node).await?);
                 Ok(node.coverage().await?)
             };
-            self.repository.continue_from(previous, &self.with_node(0, coverage).await?.1, missing).await
+            self.repository.continue_from(previous, &self.with_node(0, coverage).await?.1, missing).await?;
+            self.has_read_previous.store(true, Ordering::Relaxed);
+            Ok(())
         };
         let continued = continued.await;
         if !missing.is_empty() {
-            self.repository.backfill_from_snapshots(missing).await?;
+            self.repository.backfill_from_snapshots(&self.repository, u64::MAX, missing).await?;
         }
         continued
     }

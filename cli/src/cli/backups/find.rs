@@ -68,13 +68,15 @@ struct Found {
 impl FindArguments {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         self.receipt.iter().chain(&self.proof).try_for_each(|file| refuse_key_file(file))?;
+        ensure!(self.proof.is_none() || self.proof != self.receipt, "--proof and --receipt need different files");
         let archive = ArchiveReader::new(self.place.open().await?);
         eprintln!("Searching the archive");
         let found = self.search(&archive).await?;
         let Some(last) = found.transactions.last() else {
             bail!(
                 "the archive has no such transaction. Its log holds {}. Check the id or the reference, and ask the cluster \
-                 for a recent transaction (`seriatim wallet receipt` or `seriatim wallet proof`)",
+                 for a recent transaction (`seriatim wallet receipt` or `seriatim wallet proof`). A rejected \
+                 transaction is found only by its id",
                 archive.contents().await?.batches
             );
         };
@@ -93,8 +95,11 @@ impl FindArguments {
     async fn search(&self, archive: &ArchiveReader) -> anyhow::Result<Found> {
         if let Some(id) = self.id {
             let transactions = archive.find(&SearchKey::Transaction(id)).await?;
-            let subjects: BTreeSet<_> =
+            let mut subjects: BTreeSet<_> =
                 transactions.iter().flat_map(|found| &found.events).map(ProofFile::subject_of).collect();
+            if subjects.is_empty() {
+                subjects.insert(Hash::from_bytes(*id.as_bytes()));
+            }
             return Ok(Found { subject: subjects.first().copied().filter(|_| subjects.len() == 1), transactions });
         }
         let (mut settlements, mut uses) = (BTreeMap::new(), Vec::new());
@@ -140,8 +145,9 @@ impl FindArguments {
                 Ok(coverage) => {
                     ensure!(
                         archive.contents().await?.in_history_of(&coverage).batches.contains(batch),
-                        "the transaction is in batch {batch}, which a restore has DISCARDED. To prove what the old cluster \
-                         acknowledged, add --offline"
+                        "batch {batch} of this repository is not part of the cluster's history. Either --endpoint names another \
+                         ledger, or a restore has DISCARDED the transaction. To prove what the old cluster acknowledged, add \
+                         --offline, and verify the file with the old nodes' keys (--node-key)"
                     );
                     if let Some(signed) = majority_head(&client, batch).await? {
                         return Ok((signed, Some(client)));
@@ -171,7 +177,12 @@ impl FindArguments {
                 Some((descriptions, policies)) => {
                     view.with(&last.receipt, Some(&last.transaction)).with_policies(&policies).describing(&descriptions)
                 }
-                None => view,
+                None => {
+                    eprintln!(
+                        "warning: the receipt shows only the outcome. To include a transaction under a signing policy, name a running node with --endpoint"
+                    );
+                    view
+                }
             };
             save("receipt", file, &format!("{:#}\n", json::value(view)))?;
         }

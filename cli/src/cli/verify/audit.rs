@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use super::supply::supplies;
 use super::trust::{TrustArguments, Trusted};
+use crate::cli::backups::archive_failed;
 use crate::cli::endpoints::Endpoints;
 use crate::cli::evidence::{EvidenceWriter, save_replay, start_replay};
 use crate::cli::progress;
@@ -107,7 +108,7 @@ pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> 
 impl LedgerArguments {
     async fn audit(&self) -> anyhow::Result<Summary> {
         let mut trusted = self.trust.load()?;
-        let archive = self.archive.open().await?;
+        let archive = self.archive.source.open().await?;
         let client = self.client(trusted.cluster()).await?.with_archive(archive.clone());
         let (saved, start) = match self.archive.load(trusted.cluster())? {
             Some((saved, replay)) => (Some(saved), replay),
@@ -129,8 +130,15 @@ impl LedgerArguments {
         let trust = trusted.file().map(client::trust::TrustFile::trust);
         let (report, archive) = if let Some(archive) = &archive {
             saved.iter().try_for_each(|saved| saved.require_valid_for(&options))?;
+            let last = options.last_batch.or(trust.map(|trust| trust.newest().head.batch));
+            ensure!(
+                saved.is_none() || last.is_none_or(|last| reached <= last),
+                "the saved audit has reached batch {reached}, which is after the last batch to audit. If the ledger was restored, name a new --progress-file"
+            );
             let earlier = saved.unwrap_or_default().progress;
-            let audit = ArchiveAudit::begin(&client, &**archive, trust, &options, (start, earlier)).await?;
+            let audit = ArchiveAudit::begin(&client, &**archive, trust, &options, (start, earlier))
+                .await
+                .map_err(|problem| archive_failed(problem.into()))?;
             let (report, findings) = self.archive.run(audit, SavedAudit::new(start_batch, &options), on_record).await?;
             (report, Some(findings))
         } else {

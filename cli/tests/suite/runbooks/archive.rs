@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use super::clients::eventually;
+use super::clients::{eventually, key};
 use super::single::{has_pruned, warns};
 use super::stage::{Stage, errors};
 
@@ -32,6 +32,9 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     let (node, prover) = (stage.start_pruning().await, stage.spawn_empty_prover('a', ""));
     stage.run_ok("seriatim admin prune-unarchived deny --endpoint a:7400").await;
     stage.must('a', "wallet issue USD 100 --reference INV-1").await;
+    let payment = stage.must_json('a', &format!("wallet transfer {} 7 USD", key(2).party())).await;
+    let unnamed = payment["transaction"].as_str().unwrap();
+    stage.must('a', "trust init --trust stale.toml").await;
     stage.must('a', "trust init --trust trust.toml").await;
     let first = stage.commit_briefly('a').await;
 
@@ -58,6 +61,13 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     let find = "seriatim backups find /backups/venue --key-file backup.key --reference INV-1 --proof proof.json --endpoint a:7400";
     let id = stage.run_ok(find).await.split([' ', ':']).nth(1).unwrap().to_owned();
     assert!(stage.run_ok("seriatim verify proof proof.json --trust trust.toml").await.contains("INV-1"));
+    stage.must('a', &format!("backups find backups/venue --key-file backup.key {unnamed} --proof unnamed")).await;
+    assert!(stage.must('a', "verify proof unnamed --trust trust.toml").await.contains("settled"));
+    assert_eq!(
+        stage.must_json('a', "trust update --trust stale.toml --archive backups/venue --key-file backup.key").await["update"]
+            ["continuity"],
+        "proved"
+    );
     let pruned = errors(&stage.attempt('a', &format!("wallet receipt {id} --output pruned")).await);
     assert!(pruned.contains("seriatim backups find"), "{pruned}");
 
@@ -85,6 +95,17 @@ async fn restore_and_audit(stage: &mut Stage, kept: u64, last: u64) {
     let undone =
         stage.attempt('d', "backups find backups/venue --key-file backup.key --reference UNDONE --proof undone").await;
     assert!(errors(&undone).contains("DISCARDED"), "{}", errors(&undone));
+
+    // a process of another cluster changes nothing, and a failed copy is an error
+    assert!(
+        !stage
+            .attempt('d', "backups run backups/venue --key-file backup.key --once --keep-log 1s")
+            .await
+            .status
+            .success()
+    );
+    assert!(stage.must_json('d', "backups list backups/venue --key-file backup.key").await["log"]["keep_ms"].is_null());
+    assert!(!stage.attempt('d', "backups run other --once --continue-from mistyped").await.status.success());
 
     let run = "seriatim backups run /backups/venue-2 --key-file backup.key --keep 30days --keep-log forever --continue-from /backups/venue --endpoint d:7400";
     let _backups = stage.start('v', run).await;
@@ -123,6 +144,9 @@ async fn batches_that_survive_only_in_a_snapshot_are_archived_and_outlast_it() {
     let audit = "verify ledger --trust trust.toml --archive old";
     let refused = errors(&stage.attempt('a', audit).await);
     assert!(refused.contains(&format!("pruned batches 1-{first}, which the archive does not have")), "{refused}");
+
+    stage.must('a', "backups run moved --once --continue-from old").await;
+    stage.must('a', "verify ledger --trust trust.toml --archive moved").await;
 
     // Snapshots expire in the same run, and later runs do not repeat the option.
     stage.must('a', "backups run old --once --keep 1s --keep-log forever").await;

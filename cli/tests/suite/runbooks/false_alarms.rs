@@ -207,7 +207,9 @@ async fn governors_supersede_the_verdicts_of_two_required_provers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_key_returns_to_a_batch_that_an_earlier_successor_skipped() {
-    let stage = new_stage(PAGE);
+    let mut stage = new_stage(PAGE);
+    // from protocol 12 on, the successor returns to the batch itself
+    stage.limit_protocol(Some("11"));
     let _nodes = stage.start_cluster(&[]).await;
     let (client, node_keys) = (stage.client("abc"), wait_for_node_keys(&stage).await.join(","));
     let mut current = add_prover(&stage, "first.key").await;

@@ -90,6 +90,9 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     let (node, client, address) = restored(&backup_dir, &directory.path().join("data")).await;
     let kept = copies(&files);
     assert_eq!(kept.len(), 2);
+    // Without a record of the old incarnation, as after release 0.4.0, a restore looks like falsified history.
+    let (marker, saved_marker) = (files.join("incarnation"), directory.path().join("incarnation"));
+    fs::rename(&marker, &saved_marker).unwrap();
     // the newer copy has batches that are missing in the restored ledger, and later batches that differ from it
     for longer in [false, true] {
         while longer && client.position(Consistency::Linearizable).await.unwrap().batch <= lost {
@@ -101,8 +104,9 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
         assert_eq!(attested_batch(&client).await, before, "and nothing is said of true evidence");
     }
 
-    fs::remove_file(&kept[1]).unwrap();
+    fs::rename(&saved_marker, &marker).unwrap();
     prove(std::slice::from_ref(&address), &files, &client).await;
+    assert!(files.join("discarded").join(kept[1].file_name().unwrap()).exists());
     work(&client, 2).await;
     // it needs nothing but its key
     prove(std::slice::from_ref(&address), &directory.path().join("nothing"), &client).await;

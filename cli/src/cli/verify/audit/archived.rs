@@ -5,20 +5,19 @@
 use std::fs::File;
 use std::io::{BufReader, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::backup::{ArchiveReader, Repository};
 use anyhow::{Context, ensure};
 use borsh::{BorshDeserialize, BorshSerialize};
 use checker::{Replay, copy};
 use clap::Args;
-use client::archive::{ArchiveAudit, ArchivedRestore, AuditProgress, LogArchive};
+use client::archive::{ArchiveAudit, ArchivedRestore, AuditProgress};
 use client::{AuditFault, AuditOptions, AuditReport};
 use ledger::batch::BatchRecord;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{ClusterId, Party};
 
+use crate::cli::backups::{ArchiveSource, archive_failed};
 use crate::cli::evidence::read_replay;
 
 const MAGIC: [u8; 17] = *b"seriatim audit 1\n";
@@ -27,12 +26,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(super) struct ArchiveArguments {
-    /// Read pruned batches and attestations from this backup repository, so that the audit needs no checkpoint
-    #[arg(long, value_name = "REPOSITORY")]
-    archive: Option<String>,
-    /// File with the key of an encrypted repository
-    #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
-    key_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) source: ArchiveSource,
     /// Save the audit's progress to this file as it runs, and resume from the file if it exists
     #[arg(long, value_name = "FILE", requires = "archive", conflicts_with_all = ["save_evidence", "from"])]
     progress_file: Option<PathBuf>,
@@ -77,12 +72,6 @@ impl SavedAudit {
 }
 
 impl ArchiveArguments {
-    pub(super) async fn open(&self) -> anyhow::Result<Option<Arc<dyn LogArchive>>> {
-        let Some(location) = &self.archive else { return Ok(None) };
-        service::telemetry::init(service::settings::LogFormat::Text);
-        Ok(Some(Arc::new(ArchiveReader::new(Repository::open(location, self.key_file.as_deref()).await?))))
-    }
-
     /// The saved audit and its replay, if the file exists.
     pub(super) fn load(&self, cluster: ClusterId) -> anyhow::Result<Option<(SavedAudit, Replay)>> {
         let Some(path) = self.progress_file.as_ref().filter(|path| path.exists()) else { return Ok(None) };
@@ -139,8 +128,8 @@ fn save(path: &Path, saved: &SavedAudit, replay: &Replay) -> std::io::Result<()>
 }
 
 fn with_advice(fault: AuditFault) -> anyhow::Error {
-    if matches!(fault, AuditFault::Problem(_)) {
-        return fault.into();
+    if let AuditFault::Problem(problem) = fault {
+        return archive_failed(problem.into());
     }
     anyhow::Error::from(fault).context(
         "either the ledger is incorrect, or the archive is not a true copy of it. Check that the repository belongs to this \

@@ -153,6 +153,8 @@ impl Summary {
             // after another problem, this advice could lead the auditor to skip a disputed batch
             let advice =
                 " (if earlier provers attested them, list every key with --prover-key, or start later with --from)";
+            let advice =
+                if self.record.coverage.gaps.is_empty() { advice } else { " (see docs/runbooks/proof-gaps.md)" };
             let advice = if problems.is_empty() { advice } else { "" };
             problems.push(format!("{missing} batches are not attested by the trusted provers{advice}"));
         }
