@@ -118,16 +118,7 @@ impl ProofFile {
         let transactions = self.transactions.iter().map(|proof| verified(proof, &self.policies, keys, &mut unchecked));
         let transactions = transactions.collect::<Result<_, _>>()?;
         let mut file = VerifiedFile::of(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
-        // a transaction without references or terms has no events, and is its own subject
-        let is_subject = |it: &VerifiedTransaction| {
-            it.events.is_empty() && self.subject == Some(Hash::from_bytes(*it.receipt.record.transaction.as_bytes()))
-        };
-        file.settlements.extend(file.transactions.iter().filter(|it| is_subject(it)).filter_map(|it| {
-            super::ProvedSettlement::without_reference(&it.receipt.record, &it.transaction.as_ref()?.transaction().body)
-        }));
-        let is_about = |it: &VerifiedTransaction| {
-            is_subject(it) || it.events.iter().any(|event| Some(id_of(event)) == self.subject)
-        };
+        let is_about = |it: &VerifiedTransaction| it.events.iter().any(|event| Some(id_of(event)) == self.subject);
         if self.subject.is_some() && !file.transactions.iter().all(is_about) {
             return inconsistent("one of its transactions does not belong to the stated settlement");
         }

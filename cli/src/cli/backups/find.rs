@@ -95,10 +95,13 @@ impl FindArguments {
     async fn search(&self, archive: &ArchiveReader) -> anyhow::Result<Found> {
         if let Some(id) = self.id {
             let transactions = archive.find(&SearchKey::Transaction(id)).await?;
-            let mut subjects: BTreeSet<_> =
+            let subjects: BTreeSet<_> =
                 transactions.iter().flat_map(|found| &found.events).map(ProofFile::subject_of).collect();
-            if subjects.is_empty() {
-                subjects.insert(Hash::from_bytes(*id.as_bytes()));
+            if self.proof.is_some() && subjects.is_empty() && !transactions.is_empty() {
+                eprintln!(
+                    "warning: the transaction has no reference or terms, so its proof shows only that it committed and was attested. \
+                     To show who paid what, use --receipt"
+                );
             }
             return Ok(Found { subject: subjects.first().copied().filter(|_| subjects.len() == 1), transactions });
         }

@@ -61,8 +61,14 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     let find = "seriatim backups find /backups/venue --key-file backup.key --reference INV-1 --proof proof.json --endpoint a:7400";
     let id = stage.run_ok(find).await.split([' ', ':']).nth(1).unwrap().to_owned();
     assert!(stage.run_ok("seriatim verify proof proof.json --trust trust.toml").await.contains("INV-1"));
-    stage.must('a', &format!("backups find backups/venue --key-file backup.key {unnamed} --proof unnamed")).await;
-    assert!(stage.must('a', "verify proof unnamed --trust trust.toml").await.contains("settled"));
+    stage
+        .must(
+            'a',
+            &format!("backups find backups/venue --key-file backup.key {unnamed} --proof unnamed --receipt paid"),
+        )
+        .await;
+    stage.must('a', "verify proof unnamed --trust trust.toml").await;
+    assert!(stage.must('a', "verify receipt paid --trust trust.toml").await.contains("settled"));
     assert_eq!(
         stage.must_json('a', "trust update --trust stale.toml --archive backups/venue --key-file backup.key").await["update"]
             ["continuity"],
