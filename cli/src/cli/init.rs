@@ -156,7 +156,10 @@ fn write_over(
         Platform::Package => package::write(&directory, &storage)?,
     }
     let mut warnings = directory.deployment.warnings();
-    if earlier.is_some_and(|earlier| earlier.is_formed && earlier.has_other_ledger_settings(&directory.deployment)) {
+    if earlier
+        .as_ref()
+        .is_some_and(|earlier| earlier.is_formed && earlier.has_other_ledger_settings(&directory.deployment))
+    {
         warnings.push(
             "the running ledger has not changed. Until it has governors, --finish applies its settings. Afterwards, the \
              governors must sign each change (docs/runbooks/governors.md)",
@@ -164,7 +167,7 @@ fn write_over(
     }
     let mut warnings: Vec<String> = warnings.into_iter().map(str::to_owned).collect();
     warnings.extend(storage.warnings(&directory.deployment));
-    warnings.extend(offline::update(&directory)?);
+    warnings.extend(offline::update(&directory, earlier.is_none())?);
     Ok(Written { directory, is_new, issued, warnings })
 }
 

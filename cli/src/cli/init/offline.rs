@@ -85,12 +85,16 @@ fn check_owner(directory: &DeploymentDirectory) -> anyhow::Result<()> {
 }
 
 /// Brings `offline/` up to date if it is present. Returns a warning if the operator has to act.
-pub(super) fn update(directory: &DeploymentDirectory) -> anyhow::Result<Option<String>> {
+pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::Result<Option<String>> {
+    // The private keys of an earlier release's deployment stay where they are, until it opts in with --keep-log.
+    let has_copies = is_new
+        || directory.deployment.keep_log.is_some()
+        || [COPIES, DIGEST].iter().any(|file| directory.path(file).exists());
     let (files, place) = (copied_files(directory, "")?, directory.path("offline"));
     let digest = digest(directory, &files)?;
     let is_current = directory.read(DIGEST).is_ok_and(|copied| copied == digest);
     let Some(offline_key) = public_key(directory, OFFLINE_BACKUP_KEY)? else {
-        return Ok((!is_current).then(|| {
+        return Ok((has_copies && !is_current).then(|| {
             format!(
                 "the offline files lack the current keys or storage settings, which a disaster needs: put {} back with \
                  its backup.key, and repeat `seriatim init`",
@@ -105,6 +109,9 @@ pub(super) fn update(directory: &DeploymentDirectory) -> anyhow::Result<Option<S
             "{OFFLINE_BACKUP_KEY} was not the current backup key, and has been replaced. Replace all of your copies of \
              offline/. The old key is now offline/replaced/{offline_key}.key"
         ));
+    }
+    if !has_copies {
+        return Ok(warning);
     }
     let mut files = files.iter().map(String::as_str).chain([DEPLOYMENT_FILE]);
     match files.try_for_each(|file| copy_out(directory, file, &format!("{COPIES}/{file}"))) {

@@ -47,8 +47,8 @@ struct Certificate {
     hosts: Vec<String>,
 }
 
-/// Release 0.4.0 issued the package's desk certificate without host names. They are added once `can_issue` holds.
-fn needed(deployment: &Deployment, can_issue: bool) -> Vec<Certificate> {
+/// Release 0.4.0 issued the package's desk certificate without host names. Such a certificate stays valid until its renewal.
+fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<Certificate> {
     if !deployment.tls {
         return Vec::new();
     }
@@ -64,7 +64,7 @@ fn needed(deployment: &Deployment, can_issue: bool) -> Vec<Certificate> {
         needed.push(Certificate { name: format!("node-{slot}"), role: Role::Node(*id), hosts });
     }
     let mut desk = if is_helm { with_qualified(&["seriatim-desk"]) } else { vec!["desk".to_owned()] };
-    if deployment.platform == Platform::Package && can_issue {
+    if deployment.platform == Platform::Package && with_desk_hosts {
         desk.extend(deployment.hosts.iter().chain(&deployment.extra_names).cloned());
     }
     let peers = deployment.provers().into_iter().filter(|_| deployment.second_prover).map(|(_, host)| host.to_owned());
@@ -113,7 +113,7 @@ pub(super) fn ensure_certificates(
     now: SystemTime,
 ) -> anyhow::Result<Vec<String>> {
     let path = directory.path(AUTHORITY);
-    let mut due = needed(&directory.deployment, is_new || path.join("ca.key").exists());
+    let mut due = needed(&directory.deployment, true);
     if due.is_empty() {
         return Ok(Vec::new());
     }
@@ -123,7 +123,13 @@ pub(super) fn ensure_certificates(
     // while the CA is being replaced, the operator lists both CAs in this file
     let trusted = directory.read(CA_CERTIFICATE)?;
     due.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted))?;
-    due.retain(|certificate| certificate.expiry(directory).is_none_or(|expiry| expiry < now + RENEWAL_PERIOD));
+    // only release 0.5.0 and later write these copies
+    let mut outdated = needed(
+        &directory.deployment,
+        directory.path(super::offline::COPIES).exists() && path.join("ca.key").exists(),
+    );
+    outdated.retain(|certificate| certificate.expiry(directory).is_none_or(|expiry| expiry < now + RENEWAL_PERIOD));
+    due.retain(|certificate| outdated.iter().any(|it| it.name == certificate.name));
     let names: Vec<String> = due.iter().map(|certificate| certificate.name.clone()).collect();
     if due.is_empty() {
         return Ok(names);

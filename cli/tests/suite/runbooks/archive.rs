@@ -116,7 +116,8 @@ async fn restore_and_audit(stage: &mut Stage, kept: u64, last: u64) {
     let run = "seriatim backups run /backups/venue-2 --key-file backup.key --keep 30days --keep-log forever --continue-from /backups/venue --endpoint d:7400";
     let _backups = stage.start('v', run).await;
     let list = || stage.must_json('d', "backups list backups/venue-2 --key-file backup.key");
-    eventually(|| async { (list().await["log"]["missing"] == json!([])).then_some(()) }).await;
+    let is_continued = |log: &serde_json::Value| log["missing"] == json!([]) && log["restores"] != json!([]);
+    eventually(|| async { is_continued(&list().await["log"]).then_some(()) }).await;
     fs::remove_dir_all(stage.path("backups/venue")).unwrap();
     let archive =
         format!(" --archive {} --archive-key-file {}", stage.file("backups/venue-2"), stage.file("backup.key"));
