@@ -28,6 +28,7 @@ mod readers;
 mod recovery;
 mod renewal;
 mod repository;
+mod reserve;
 mod resolver;
 mod retention;
 mod schedule;

@@ -78,6 +78,8 @@ pub struct BackupJob<N> {
     contents: watch::Sender<wire::RepositoryReport>,
     previous: Option<PreviousRepository>,
     has_read_previous: AtomicBool,
+    /// Once the storage has been full, a new reserve would only fill it again.
+    has_released_reserve: AtomicBool,
 }
 
 /// Where the log continues, and from which node it last came.
@@ -107,6 +109,7 @@ impl<N: BackupNode> BackupJob<N> {
             contents: watch::Sender::default(),
             previous: None,
             has_read_previous: AtomicBool::new(false),
+            has_released_reserve: AtomicBool::new(false),
         }
     }
 
@@ -116,12 +119,18 @@ impl<N: BackupNode> BackupJob<N> {
         Self { previous, ..self }
     }
 
+    /// Writes under a claim that was taken after the job was created.
+    #[must_use]
+    pub fn under(self, claim: &crate::WriterClaim) -> Self {
+        Self { repository: claim.repository(), ..self }
+    }
+
     /// What the repository holds. The key check is empty until the repository has been inspected.
     pub fn contents(&self) -> watch::Receiver<wire::RepositoryReport> {
         self.contents.subscribe()
     }
 
-    /// Deletes what has expired without storing anything, for storage that is full. The repository need not have a claim.
+    /// Deletes what has expired and the reserve, for storage that is full. It stores nothing, so it needs no claim.
     ///
     /// # Errors
     /// If the storage fails, or no node of the ledger can confirm the time.
@@ -129,6 +138,8 @@ impl<N: BackupNode> BackupJob<N> {
         let (_, ledger_ms) = self.with_node(0, async |node: &N| Ok(self.admit(node).await?.1.time_ms)).await?;
         let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms };
         let expired_snapshots = self.repository.expire(&self.plan, clocks, Space::Full).await?;
+        self.has_released_reserve.store(true, Ordering::Relaxed);
+        self.repository.release_reserve().await?;
         tracing::warn!(
             expired_snapshots,
             "the repository's storage is full. If this persists, add space or shorten --keep"
@@ -331,6 +342,11 @@ impl<N: BackupNode> BackupJob<N> {
         let expired_snapshots = expired.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
         let (batch, bytes) = (manifest.head().batch, manifest.snapshot().total_bytes());
         tracing::info!(node = manifest.origin().node, batch, bytes, new_bytes, expired_snapshots, "snapshot stored");
+        if !self.has_released_reserve.load(Ordering::Relaxed)
+            && let Err(fault) = self.repository.reserve_space(bytes).await
+        {
+            tracing::warn!(%fault, "no space could be reserved in the repository. The next snapshot tries again");
+        }
         Ok(SnapshotSummary { batch, bytes, new_bytes, expired_snapshots })
     }
 

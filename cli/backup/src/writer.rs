@@ -22,6 +22,7 @@ use crate::log::LOG;
 use crate::readers::READERS;
 use crate::renewal::Renewal;
 use crate::repository::{ClaimName, DESCRIPTION, numbers};
+use crate::reserve::RESERVE;
 use crate::retention::EXPIRED;
 use crate::snapshots::{CHUNKS, SNAPSHOTS};
 use crate::store::{WRITER_RETRY_TIMEOUT, with_retries};
@@ -114,7 +115,8 @@ fn remove_unfinished_uploads(folder: &Path) {
     // made by the writer, so that it can list the pins of any user
     drop(fs::create_dir(folder.join(READERS)));
     let of_archive = ["heads", "restores", "retention", "searched", "index/1/runs", "index/1/keys", "index/1/trees"];
-    for part in ["", SNAPSHOTS, EXPIRED, CHUNKS, LOG, CLUSTERS, READERS, WRITERS].into_iter().chain(of_archive) {
+    for part in ["", SNAPSHOTS, EXPIRED, CHUNKS, LOG, CLUSTERS, READERS, WRITERS, RESERVE].into_iter().chain(of_archive)
+    {
         for entry in fs::read_dir(folder.join(part)).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let Some((object, number)) = name.to_str().and_then(|name| name.split_once('#')) else { continue };

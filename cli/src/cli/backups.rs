@@ -277,15 +277,15 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         "a repository cannot continue itself: back up into a new one, and name the old one with --continue-from"
     );
     let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep, keep_log };
-    let job = |repository| BackupJob::new(repository, nodes.clone(), Arc::new(SystemClock), plan);
+    let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
     let mut taken = WriterClaim::take(repository.clone()).await;
     // Full storage may refuse even the claim. No other writer is running, because that is checked first.
     if taken.as_ref().is_err_and(RepositoryFault::is_full) {
-        job(repository.clone()).free_space().await.map_err(explained)?;
+        job.free_space().await.map_err(explained)?;
         taken = WriterClaim::take(repository.clone()).await;
     }
     let taken = taken.map_err(explained)?;
-    let job = job(claim.get_or_init(|| taken).repository()).continuing(previous);
+    let job = job.under(claim.get_or_init(|| taken)).continuing(previous);
     if !once {
         let (health, routes) = monitor(&repository, job.metrics(), access.tls.clone())?;
         let server = HttpServer::serve(http_listen, routes, None).await?;

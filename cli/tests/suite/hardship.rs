@@ -10,7 +10,7 @@ mod rotated_desks;
 mod site;
 
 mod backups;
-mod disks;
+pub(crate) mod disks;
 mod health;
 mod hostile;
 mod lost_provers;

@@ -1,12 +1,14 @@
 //! Tests the runbook of the archive: the record survives pruning, a backup outage, the loss of every disk and a restore.
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::clients::{eventually, key};
 use super::single::{has_pruned, warns};
 use super::stage::{Stage, errors};
+use crate::hardship::disks::SmallDisk;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/archive.md");
 const RUN: &str =
@@ -164,4 +166,25 @@ async fn batches_that_survive_only_in_a_snapshot_are_archived_and_outlast_it() {
     eventually(has_expired).await;
     let audited = stage.must_json('a', audit).await;
     assert_eq!(audited["attested_batches"], audited["last_batch"], "{audited}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_shorter_retention_frees_storage_that_has_no_byte_left() {
+    let (stage, disk) = (stage().await, SmallDisk::mount());
+    let _node = stage.start_alone('a', "--id 1 --initialize").await;
+    let repository = disk.path().join("venue").display().to_string();
+    let run = format!("backups run {repository} --once");
+    let oldest = stage.must_json('a', &run).await["batch"].as_u64().unwrap();
+    stage.commit_briefly('a').await;
+    stage.must('a', &run).await;
+    disk.fill(0);
+    // a snapshot expires once its successor is older than the retention period
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let newest = stage.commit_briefly('a').await;
+
+    assert!(stage.must_json('a', &format!("{run} --keep 1s")).await["batch"].as_u64() >= Some(newest));
+    let mut snapshots = fs::read_dir(format!("{repository}/snapshots")).unwrap();
+    assert!(!snapshots.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(&format!("{oldest:020}"))));
+    stage.must('a', &format!("verify backup {repository}")).await;
 }

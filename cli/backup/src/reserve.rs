@@ -1,0 +1,29 @@
+//! An object that only occupies space, and is deleted when the storage is full.
+//!
+//! The newest snapshot is deleted only after its successor is complete. Expired snapshots share most of their files with it, so
+//! deleting them can free too little for that successor, or even for the writer's claim.
+
+use crate::{Repository, RepositoryFault};
+
+pub(crate) const RESERVE: &str = "reserve";
+/// The size of the largest other object, so that the same request timeouts suffice.
+const RESERVE_BYTES_MAX: u64 = 8 << 20;
+
+impl Repository {
+    /// Reserves about as much space as a snapshot of this size takes, up to the limit.
+    pub(crate) async fn reserve_space(&self, snapshot_bytes: u64) -> Result<(), RepositoryFault> {
+        let bytes = snapshot_bytes.min(RESERVE_BYTES_MAX);
+        if self.list(RESERVE).await?.iter().any(|object| object.size >= bytes / 2) {
+            return Ok(());
+        }
+        self.put(&path(), vec![0; usize::try_from(bytes).unwrap_or_default()]).await
+    }
+
+    pub(crate) async fn release_reserve(&self) -> Result<(), RepositoryFault> {
+        self.delete(vec![path()]).await
+    }
+}
+
+fn path() -> String {
+    format!("{RESERVE}/space")
+}
