@@ -25,7 +25,7 @@ missing() {
     rclone) require "rclone 1.65 or newer" rclone serve s3 --auth-key a,b --help ;;
     root) require "root with iproute2" may_isolate ;;
     script) require "script of util-linux" script --quiet --return --command true /dev/null ;;
-    second-solver) require "cvc5, cvc4 or yices-smt2" eval 'has_program cvc5 || has_program cvc4 || has_program yices-smt2' ;;
+    second-solver) require cvc5 has_program cvc5 ;;
     softhsm2) require SoftHSM2 eval 'has_program softhsm2-util && [ -e /usr/lib/softhsm/libsofthsm2.so ]' ;;
     *) stop "a test needs $1, which scripts/needs.sh does not know: add it there" ;;
     esac

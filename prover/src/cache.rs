@@ -96,16 +96,16 @@ mod tests {
     #[test]
     fn the_cache_stays_within_its_byte_limit_and_keeps_patterns_in_use() {
         let pattern = |terms: usize| {
-            let term = Term { flow: Flow::Input, negative: false, unspent: true };
-            Pattern::Balance(BalancePattern { conserved: true, applied: true, terms: vec![term; terms] })
+            let term = Term { flow: Flow::Input, negative: false };
+            Pattern::Balance(BalancePattern { conserved: true, terms: vec![term; terms] })
         };
         let mut cache = PatternCache::new(10_000);
-        for terms in 0..1_000 {
+        for terms in 0..1_500 {
             cache.insert(&pattern(terms), pattern(terms).digest());
             assert_eq!(cache.find(&pattern(0)), Some(pattern(0).digest()));
             assert!(cache.bytes() <= 10_000);
         }
         assert_eq!(cache.len(), 3, "only one large pattern fits in each generation");
-        assert!(!cache.admits(&pattern(2_000)));
+        assert!(!cache.admits(&pattern(3_000)));
     }
 }

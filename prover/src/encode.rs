@@ -1,296 +1,254 @@
-//! Encodes a pattern as a formula: its hypotheses, and the ways in which its claims can differ from the ledger's rules. If
-//! no violation is satisfiable together with the hypotheses, the claims are right for every instance of the pattern.
+//! Encodes an obligation as a formula: the facts of the evidence, and the ways in which its claims can differ from the
+//! [rules](crate::rules). If no violation is satisfiable, the claims are right.
 //!
-//! Amounts, counts and times are unbounded integers, and everything else is propositional. All formulas reuse the same
-//! symbol names, so the solver's memory does not grow with the ledger.
+//! Formulas that the prover solves reuse the same symbol names, so the solver's memory does not grow with the ledger.
 
+mod history;
 mod policies;
 
-use checker::Invariant;
+use checker::Invariant::{
+    self, Admission, Completeness as Complete, Conservation, Constraint, Group, Order, Outcome, RealTime,
+};
 use z3::ast::{Bool, Int};
 
+use crate::abstraction::Instance;
+use crate::formula::{Formula, Label, all, any, implies, number, sum, truth};
 use crate::pattern::{
-    BalancePattern, Claim, Completeness, Expiry, Flow, GroupPattern, MemberOutcome, OutputPattern, Pattern, Rank, Role,
-    State, TransactionPattern, Writer,
+    BalancePattern, Claim, Comparison, Completeness, Expiry, Flow, GroupPattern, MemberOutcome, OrderPattern, Pattern,
+    Role, TransactionPattern,
 };
+use crate::rules::{self, ExecutionResult, GroupRun, ObjectUse, RuleCheck};
 
-// The codes of `ledger::Rejection`, which never change.
-const EXPIRED: u16 = 200;
-const HEAD_UNKNOWN: u16 = 202;
-const NOT_YET_EXPIRED: u16 = 203;
-const ALLOCATION_EXPIRED: u16 = 204;
-const INPUT_UNKNOWN: u16 = 205;
-const INPUT_SPENT: u16 = 206;
-const REFERENCE_UNKNOWN: u16 = 207;
-const REFERENCE_SPENT: u16 = 208;
-/// Insufficient funds, fragmented funds, settled terms and a repeated note. Whether they apply depends on state outside
-/// the chunk, which only the replay knows. The formula checks that no other rejection takes precedence.
-const ASSUMED_REJECTIONS: [u16; 4] = [210, 211, 213, 214];
-
-/// Identifies a wrong claim.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Label {
-    /// The violated property.
-    pub invariant: Invariant,
-    /// The index of the transaction's output, the group's member or the window's access, if the claim is about one.
-    pub part: Option<usize>,
-    /// The description of a broken policy rule.
-    pub cause: Option<&'static str>,
-}
-
-/// Hypotheses, and the violations that would refute the claims.
-#[derive(Debug, Default)]
-pub struct Formula {
-    /// The hypotheses.
-    pub assertions: Vec<Bool>,
-    /// All ways in which a claim can be wrong.
-    pub violations: Vec<(Label, Bool)>,
-}
-
-/// Encodes a pattern. A balance or transition is encoded with the given amounts, or for all amounts if there are none.
+/// Encodes a pattern for all ids, amounts and positions that fit it.
 #[must_use]
-pub fn encode(pattern: &Pattern, amounts: &[i128]) -> Formula {
-    let mut formula = Formula::default();
-    match pattern {
-        Pattern::Transaction(pattern) => formula.transaction(pattern),
-        Pattern::Balance(pattern) => formula.balance(pattern, amounts),
-        Pattern::Group(pattern) => formula.group(pattern),
-        Pattern::PolicyOrder(pattern) => formula.policy_order(pattern),
-        Pattern::Quorum(pattern) => formula.quorum(pattern),
-        Pattern::Transition(pattern) => formula.transition(pattern, amounts),
+pub fn encode(pattern: &Pattern) -> Formula {
+    Encoder { formula: Formula::default(), numbers: None, names: &SymbolNames::default() }.encode(pattern)
+}
+
+/// Encodes an obligation in full, with its actual numbers.
+#[must_use]
+pub fn encode_instance(instance: &Instance) -> Formula {
+    encode_named(instance, &SymbolNames::default())
+}
+
+pub(crate) fn encode_named(instance: &Instance, names: &SymbolNames) -> Formula {
+    Encoder { formula: Formula::default(), numbers: Some(instance.numbers.iter()), names }.encode(&instance.pattern)
+}
+
+/// Names that let several obligations share one SMT-LIB file.
+#[derive(Default)]
+pub(crate) struct SymbolNames {
+    /// Starts every symbol that belongs to this obligation alone.
+    pub(crate) prefix: String,
+    /// The name of the transaction of each [part](Label::part).
+    pub(crate) transactions: Vec<String>,
+}
+
+struct Encoder<'a> {
+    formula: Formula,
+    /// The remaining actual numbers, or `None` if numbers are symbolic.
+    numbers: Option<std::slice::Iter<'a, i128>>,
+    names: &'a SymbolNames,
+}
+
+impl Encoder<'_> {
+    fn encode(mut self, pattern: &Pattern) -> Formula {
+        match pattern {
+            Pattern::History(pattern) => self.history(pattern),
+            Pattern::Transaction(pattern) => self.transaction(pattern),
+            Pattern::Order(pattern) => self.order(pattern),
+            Pattern::Balance(pattern) => self.balance(pattern),
+            Pattern::Group(pattern) => self.group(pattern),
+            Pattern::PolicyOrder(pattern) => self.policy_order(pattern),
+            Pattern::Quorum(pattern) => self.quorum(pattern),
+            Pattern::Transition(pattern) => self.transition(pattern),
+        }
+        self.formula
     }
-    formula
-}
 
-/// One stateful check of a transaction.
-struct RuleCheck {
-    /// The rejection code if the check fails.
-    code: u16,
-    /// The index of the output that it checks.
-    output: Option<usize>,
-    passes: Bool,
-}
+    fn local(&self, name: &str) -> String {
+        format!("{}{name}", self.names.prefix)
+    }
 
-impl Formula {
-    /// The formula "some claim is wrong".
-    #[must_use]
-    pub fn goal(&self) -> Bool {
-        any(&self.violations.iter().map(|(_, violation)| violation.clone()).collect::<Vec<_>>())
+    fn transaction_name(&self, part: usize) -> String {
+        self.names.transactions.get(part).cloned().unwrap_or_else(|| format!("tx{part}"))
     }
 
     /// Declares a named fact, and assumes its value.
     fn assume(&mut self, name: &str, value: bool) -> Bool {
-        self.assume_relation(Bool::new_const(name), value)
+        self.formula.define_bool(&self.local(name), value)
     }
 
-    fn assume_relation(&mut self, fact: Bool, value: bool) -> Bool {
-        self.assertions.push(if value { fact.clone() } else { fact.not() });
-        fact
+    fn define(&mut self, name: &str, value: &Int) -> Int {
+        self.formula.define_int(&self.local(name), value)
     }
 
-    fn require(&mut self, invariant: Invariant, part: Option<usize>, condition: &Bool) {
-        self.violations.push((Label { invariant, part, cause: None }, condition.not()));
+    /// The instance's next number, or a symbol for any number.
+    fn next_number(&mut self, name: &str) -> Int {
+        match self.numbers.as_mut().and_then(Iterator::next) {
+            Some(value) => Int::from_i128(*value),
+            None => self.formula.declare_int(&self.local(name)),
+        }
+    }
+
+    /// Assumes a comparison of symbolic numbers. For actual numbers the solver checks it instead, so an instance's proof cannot be
+    /// vacuous.
+    fn assume_relation(&mut self, relation: Bool, value: bool) -> Bool {
+        let fact = if value { relation.clone() } else { relation.not() };
+        match self.numbers {
+            Some(_) => self.rule(Complete, &fact, "the numbers do not fit their pattern"),
+            None => self.formula.assertions.push(fact),
+        }
+        relation
+    }
+
+    /// Requires a condition. `cause` describes its violation.
+    fn rule(&mut self, invariant: Invariant, condition: &Bool, cause: &'static str) {
+        self.formula.require(Label { invariant, part: None, cause }, condition);
+    }
+
+    fn rule_for(&mut self, part: usize, invariant: Invariant, condition: &Bool, cause: &'static str) {
+        self.formula.require(Label { invariant, part: Some(part), cause }, condition);
+    }
+
+    /// A transaction's claimed result. Indexes are [relative](relative_index) to the cited one.
+    fn claimed(&mut self, part: usize, claim: Claim, state: Int) -> ExecutionResult {
+        let name = self.transaction_name(part);
+        let code = self.formula.define_int(&format!("{name}_result"), &code_of(claim));
+        let stage = self.formula.define_int(&format!("{name}_stage"), &rules::stage_of(&code_of(claim)));
+        ExecutionResult { code, stage, index: number(0), state }
     }
 
     fn transaction(&mut self, pattern: &TransactionPattern) {
         let admissible = self.assume("admissible", pattern.admissible);
-        self.require(Invariant::Admission, None, &admissible);
-        let outputs = || pattern.outputs.iter().enumerate();
-        let before: Vec<OutputFacts> = outputs().map(|(index, output)| self.prior_state(index, output)).collect();
-        let checks = self.checks(pattern, &before);
-        let applied = self.outcome(pattern, &checks, &before);
-        for ((index, output), before) in outputs().zip(&before) {
-            if let Some(observed) = output.observed {
-                self.require(Invariant::Observation, Some(index), &before.is(observed));
-            }
-            self.require(Invariant::PostState, Some(index), &before.after(output.role, &applied).is(output.after));
-        }
+        self.rule(Admission, &admissible, "it fails stateless validation");
+        let details_match = self.assume("details_match", pattern.details_match);
+        self.rule(Outcome, &details_match, "the details of its outcome do not match it");
+        let claimed = self.claimed(0, pattern.claim, number(0));
+        let facts = [
+            (rules::EXPIRED, self.assume("expired", pattern.expired)),
+            (rules::HEAD_UNKNOWN, self.assume("head_unknown", pattern.head_unknown)),
+        ];
+        // A lack of funds depends on outputs that the evidence does not list, so only its precedence is checked.
+        let funds = [rules::INSUFFICIENT_FUNDS, rules::TOO_FRAGMENTED].into_iter();
+        let funds = funds.filter(|code| pattern.claim == Claim::Fails(*code)).map(|code| (code, truth(true)));
+        let mut checks: Vec<_> =
+            facts.into_iter().chain(funds).map(|(code, fails)| RuleCheck::stateless(code, number(0), &fails)).collect();
+        checks.extend(pattern.untimely_inputs.iter().map(|(rank, expiry)| {
+            let code = if *expiry == Expiry::TooEarly { rules::NOT_YET_EXPIRED } else { rules::ALLOCATION_EXPIRED };
+            RuleCheck::stateless(code, relative_index(*rank), &truth(true))
+        }));
+        let agrees = all(checks.iter().map(|check| claimed.agrees_with(check)));
+        self.rule(Outcome, &agrees, "its outcome contradicts a deadline or its signed head");
+        // the cited object's history shows that this check fails
+        checks.extend(pattern.cited.map(|role| ObjectUse::in_role(role).check(number(0), &number(0))));
+        let is_justified = claimed.is_justified(any(checks.iter().map(|check| claimed.cites(check))));
+        self.rule(Outcome, &is_justified, "it is rejected by a check that it does not fail");
     }
 
-    fn prior_state(&mut self, index: usize, output: &OutputPattern) -> OutputFacts {
-        let created = self.assume(&format!("created_{index}"), output.before != State::Absent);
-        let unspent = self.assume(&format!("unspent_{index}"), matches!(output.before, State::Unspent(_)));
-        if output.role == Role::Created {
-            self.require(Invariant::Order, Some(index), &created.not());
+    fn order(&mut self, pattern: &OrderPattern) {
+        let [position, next, stamp, responded, head_size] =
+            ["position", "next", "stamp", "responded", "head_size"].map(|name| self.next_number(name));
+        let other = self.formula.declare_int(&self.local("other_position"));
+        let mut compare = |value: &Int, is_above| self.assume_relation(value.gt(&position), is_above);
+        compare(&next, pattern.next_is_above);
+        compare(&stamp, pattern.stamp_is_above);
+        let has_response = pattern.response_is_above.map(|is_above| compare(&responded, is_above)).is_some();
+        if let Some((is_above, claim)) = pattern.head_is_above {
+            compare(&head_size, is_above);
+            let is_accepted = self.claimed(0, claim, number(0)).accepts_head();
+            let follows = implies(&is_accepted, rules::follows_seen(&position, &head_size, &other));
+            self.rule(RealTime, &follows, "it does not follow every transaction that its signed head contains");
         }
-        OutputFacts { created, unspent, changed: truth(false) }
+        let follows = rules::follows_seen(&position, &stamp, &other);
+        self.rule(RealTime, &follows, "it does not follow every transaction that was applied when it arrived");
+        if has_response {
+            self.rule(RealTime, &rules::responds_after(&position, &responded), "its response precedes its execution");
+        }
+        self.rule(Order, &position.ge(next), "its log position is already taken");
     }
 
-    /// The stateful checks, in order of precedence.
-    fn checks(&mut self, pattern: &TransactionPattern, before: &[OutputFacts]) -> Vec<RuleCheck> {
-        let mut checks = Vec::new();
-        let mut check = |code, output, passes| checks.push(RuleCheck { code, output, passes });
-        let with_role = |role| pattern.outputs.iter().enumerate().filter(move |(_, output)| output.role == role);
-        check(EXPIRED, None, self.assume("expired", pattern.expired).not());
-        check(HEAD_UNKNOWN, None, self.assume("head_unknown", pattern.head_unknown).not());
-        for (code, expiry) in [(NOT_YET_EXPIRED, Expiry::TooEarly), (ALLOCATION_EXPIRED, Expiry::TooLate)] {
-            with_role(Role::Input).for_each(|(index, input)| check(code, Some(index), truth(input.expiry != expiry)));
-        }
-        for (role, unknown, spent) in
-            [(Role::Input, INPUT_UNKNOWN, INPUT_SPENT), (Role::Reference, REFERENCE_UNKNOWN, REFERENCE_SPENT)]
-        {
-            for (index, _) in with_role(role) {
-                check(unknown, Some(index), before[index].created.clone());
-                check(spent, Some(index), before[index].unspent.clone());
-            }
-        }
-        for code in ASSUMED_REJECTIONS {
-            check(code, None, truth(pattern.claim != Claim::Fails(code)));
-        }
-        checks
-    }
-
-    /// Requires the claim to be the result of the checks. Returns whether the transaction is applied.
-    fn outcome(&mut self, pattern: &TransactionPattern, checks: &[RuleCheck], before: &[OutputFacts]) -> Bool {
-        let passes: Vec<Bool> = checks.iter().map(|check| check.passes.clone()).collect();
-        let cited = pattern.outputs.iter().position(|output| matches!(output.rank, Rank::Cited(_)));
-        match pattern.claim {
-            Claim::Skipped => return truth(false),
-            Claim::Contradictory => self.require(Invariant::Outcome, cited, &truth(false)),
-            Claim::Passes => {
-                checks.iter().for_each(|check| self.require(Invariant::Outcome, check.output, &check.passes));
-                self.require(Invariant::Outcome, None, &truth(!pattern.wrong_selection));
-            }
-            Claim::Fails(code) => {
-                let claimed = checks.iter().position(|check| (check.code, check.output) == (code, cited));
-                let is_first = claimed.map_or_else(|| truth(false), |claimed| fails_first(&passes, claimed));
-                self.require(Invariant::Outcome, cited, &is_first);
-                if let Some(index) = cited
-                    && let Rank::Cited(Some(state)) = pattern.outputs[index].rank
-                {
-                    self.require(Invariant::Outcome, cited, &before[index].is(state));
-                }
-            }
-        }
-        all(&passes)
-    }
-
-    fn balance(&mut self, pattern: &BalancePattern, amounts: &[i128]) {
-        let (applied, zero) = (self.assume("applied", pattern.applied), Int::from_i64(0));
-        let [mut inflow, mut outflow, mut expected_total, mut total] = [const { Vec::new() }; 4];
+    fn balance(&mut self, pattern: &BalancePattern) {
+        let [mut inputs, mut changes, mut outputs, mut before, mut after] = [const { Vec::new() }; 5];
+        // the histories show that a transaction passes only in these states
+        let [spending, creating] = [(Role::Input, 1), (Role::Created, 0)].map(|(role, state)| {
+            (number(state), ObjectUse::in_role(role).apply(&number(state), &truth(true), &number(2)))
+        });
         for (index, term) in pattern.terms.iter().enumerate() {
-            let amount = match amounts.get(index) {
-                Some(amount) => Int::from_i128(*amount),
-                None => Int::new_const(format!("amount_{index}")),
+            let amount = self.next_number(&format!("amount_{index}"));
+            self.assume_relation(amount.lt(0), term.negative);
+            let (side, states) = match term.flow {
+                Flow::Input => (&mut inputs, Some(&spending)),
+                Flow::Supply { issuer_signs } => {
+                    let is_allowed = rules::may_change_supply(&amount, truth(issuer_signs));
+                    self.rule(Admission, &is_allowed, "it changes a supply without the issuer");
+                    (&mut changes, None)
+                }
+                Flow::Output { granted } => {
+                    let is_allowed = rules::may_create(&amount, truth(granted));
+                    self.rule(Constraint, &is_allowed, "it creates a negative position without a grant");
+                    (&mut outputs, Some(&creating))
+                }
             };
-            self.assertions.push(if term.negative { amount.lt(0) } else { amount.ge(0) });
-            if term.flow == Flow::Output {
-                self.require(Invariant::Constraint, None, &amount.ge(0));
-            }
-            let unspent = truth(term.unspent);
-            let (side, is_expected, remains) = match term.flow {
-                Flow::Input => (&mut inflow, unspent.clone(), all(&[unspent, applied.not()])),
-                Flow::Supply => (&mut inflow, applied.clone(), truth(false)),
-                Flow::Output | Flow::GrantedOutput => (&mut outflow, unspent.clone(), any(&[unspent, applied.clone()])),
-            };
-            expected_total.push(is_expected.ite(&amount, &zero));
-            total.push(remains.ite(&amount, &zero));
+            before.extend(states.map(|(state, _)| rules::unspent_amount(state, &amount)));
+            after.extend(states.map(|(_, state)| rules::unspent_amount(state, &amount)));
             side.push(amount);
         }
-        let conserved = sum(&inflow).eq(sum(&outflow));
-        self.assertions.push(conserved.eq(truth(pattern.conserved)));
-        self.require(Invariant::Conservation, None, &conserved);
-        self.require(Invariant::Conservation, None, &sum(&total).eq(sum(&expected_total)));
+        let change = sum(&changes);
+        let is_conserved =
+            self.assume_relation(rules::is_conserved(&sum(&inputs), &change, &sum(&outputs)), pattern.conserved);
+        let keeps_total = sum(&after).eq(sum(&before) + change);
+        self.rule(
+            Conservation,
+            &all([is_conserved, keeps_total]),
+            "its inputs and supply change differ from its outputs",
+        );
     }
 
     fn group(&mut self, pattern: &GroupPattern) {
         let complete = self.assume("complete", pattern.completeness == Completeness::Complete);
-        let members = || pattern.members.iter().enumerate();
-        let passes: Vec<Bool> = members()
-            .map(|(index, member)| match member.result {
-                // unconstrained, because the outcomes must be right whatever a skipped member would have done
-                Claim::Skipped | Claim::Contradictory => Bool::new_const(format!("passes_{index}")),
-                Claim::Passes => self.assume(&format!("passes_{index}"), true),
-                Claim::Fails(_) => self.assume(&format!("passes_{index}"), false),
-            })
-            .collect();
-        let fails_group = |index| all(&[complete.clone(), fails_first(&passes, index)]);
-        for (index, member) in members() {
+        let (mut run, mut failures) = (GroupRun { is_running: complete.clone() }, Vec::new());
+        for (index, member) in pattern.members.iter().enumerate() {
+            let code = self.define(&format!("{}_result", self.transaction_name(index)), &code_of(member.result));
+            self.rule_for(
+                index,
+                Group,
+                &run.permits(&code),
+                "it is executed although its group has failed, or the reverse",
+            );
+            failures.push(run.fails_at(&code));
+            run = run.after(&code);
+        }
+        for (index, member) in pattern.members.iter().enumerate() {
             let is_right = match member.outcome {
-                MemberOutcome::Committed => all(&[complete.clone(), all(&passes)]),
-                MemberOutcome::Rejected => fails_group(index),
+                MemberOutcome::Committed => run.is_running.clone(),
+                MemberOutcome::Rejected => failures[index].clone(),
                 MemberOutcome::OtherRejected(code) => {
-                    let blamed = members().find(|(_, other)| other.blamed && other.result == Claim::Fails(code));
-                    blamed.map_or_else(|| truth(false), |(blamed, _)| fails_group(blamed))
+                    let blamed = pattern.members.iter().position(|it| it.blamed && it.result == Claim::Fails(code));
+                    any(blamed.map(|blamed| failures[blamed].clone()))
                 }
                 MemberOutcome::OtherSequenced(other) => {
-                    all(&[complete.not(), truth(pattern.completeness == Completeness::Barred(other))])
+                    all([complete.not(), truth(pattern.completeness == Completeness::Barred(other))])
                 }
             };
-            self.require(Invariant::Group, Some(index), &is_right);
+            self.rule_for(index, Group, &is_right, "its outcome does not follow from the results of its group");
         }
     }
 }
 
-/// The state of an output before or after a transaction.
-#[derive(Clone)]
-struct OutputFacts {
-    created: Bool,
-    unspent: Bool,
-    /// The transaction has created or consumed it.
-    changed: Bool,
+fn code_of(claim: Claim) -> Int {
+    number(match claim {
+        Claim::Passes => rules::PASSES,
+        Claim::Skipped => rules::SKIPPED,
+        Claim::Fails(code) => code,
+    })
 }
 
-impl OutputFacts {
-    fn after(&self, role: Role, applied: &Bool) -> Self {
-        match role {
-            Role::Reference => self.clone(),
-            Role::Input => Self {
-                created: self.created.clone(),
-                unspent: all(&[self.unspent.clone(), applied.not()]),
-                changed: applied.clone(),
-            },
-            Role::Created => Self {
-                created: any(&[self.created.clone(), applied.clone()]),
-                unspent: any(&[self.unspent.clone(), applied.clone()]),
-                changed: all(&[self.unspent.not(), applied.clone()]),
-            },
-        }
-    }
-
-    fn is(&self, state: State) -> Bool {
-        let written_by = |writer| match writer {
-            Writer::Earlier => self.changed.not(),
-            Writer::This => self.changed.clone(),
-            Writer::Other => truth(false),
-        };
-        match state {
-            State::Absent => self.created.not(),
-            State::Unspent(writer) => all(&[self.unspent.clone(), written_by(writer)]),
-            State::Spent(writer) => all(&[self.created.clone(), self.unspent.not(), written_by(writer)]),
-        }
-    }
-}
-
-/// True if the condition at `index` is the first that does not hold.
-fn fails_first(conditions: &[Bool], index: usize) -> Bool {
-    all(&[all(&conditions[..index]), conditions[index].not()])
-}
-
-fn truth(value: bool) -> Bool {
-    Bool::from_bool(value)
-}
-
-fn all(conditions: &[Bool]) -> Bool {
-    match conditions {
-        [] => truth(true),
-        [only] => only.clone(),
-        several => Bool::and(several),
-    }
-}
-
-fn any(conditions: &[Bool]) -> Bool {
-    match conditions {
-        [] => truth(false),
-        [only] => only.clone(),
-        several => Bool::or(several),
-    }
-}
-
-fn sum(amounts: &[Int]) -> Int {
-    match amounts {
-        [] => Int::from_i64(0),
-        [only] => only.clone(),
-        several => Int::add(several),
-    }
+/// The rules only compare an index with the cited one, which is renamed to 0.
+fn relative_index(rank: Comparison) -> Int {
+    number(match rank {
+        Comparison::Less => -1,
+        Comparison::Equal => 0,
+        Comparison::Greater => 1,
+    })
 }

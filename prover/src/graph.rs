@@ -5,10 +5,11 @@ use checker::{Chunk, Entry};
 use ledger::dependency::{Conflict, ConflictKind, Dependencies};
 use ledger::effects::Effects;
 use ledger::identifier::tagged_hash;
-use ledger::rejection::Rejection;
+
 use ledger::{Intent, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 
-use crate::index::ChunkIndex;
+use crate::abstraction::winner;
+use crate::index::BatchIndex;
 
 /// A transaction in the graph.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub struct GraphNode {
     pub sequence: Sequence,
     /// The claimed reason, if it was rejected.
     pub rejected: Option<&'static str>,
-    /// The transaction that claimed the output first, if this one was rejected for that.
+    /// The transaction that used the output, terms or note first, if this one was rejected for that.
     pub lost_to: Option<TransactionId>,
     /// Length of the longest chain of transactions that must come before it.
     pub level: usize,
@@ -50,8 +51,8 @@ impl Graph {
     /// # Errors
     /// The evidence does not list every output that its transactions name.
     pub fn of(chunk: &Chunk) -> Result<Self, checker::Finding> {
-        let index = ChunkIndex::of(chunk)?;
-        let components = index.components(chunk);
+        let index = BatchIndex::of(&[chunk])?;
+        let components = index.components();
         let effects: Vec<Effects> =
             chunk.entries.iter().map(|entry| with_policies(effects(chunk, entry), entry)).collect();
         let named: Vec<(TransactionId, &Effects)> = chunk.entries.iter().map(Entry::id).zip(&effects).collect();
@@ -65,12 +66,8 @@ impl Graph {
                 }
             }
         }
-        for (component, units) in components.iter().enumerate() {
-            for place in units.iter().flat_map(|unit| index.units[*unit].clone()) {
-                if let Some(node) = nodes.get_mut(place) {
-                    node.component = component;
-                }
-            }
+        for (node, transaction) in nodes.iter_mut().zip(&index.transactions) {
+            node.component = components[transaction.unit];
         }
         Ok(Self {
             nodes,
@@ -78,7 +75,7 @@ impl Graph {
             critical_path: dependencies.critical_path(),
             width: dependencies.width(),
             levels: levels.len(),
-            components: components.len(),
+            components: components.iter().max().map_or(0, |last| last + 1),
         })
     }
 
@@ -90,16 +87,8 @@ impl Graph {
 }
 
 fn node(entry: &Entry) -> GraphNode {
-    let (rejected, lost_to) = match &entry.outcome {
-        RecordedOutcome::Committed { .. } => (None, None),
-        RecordedOutcome::Rejected(reason) => {
-            let mut winner = None;
-            if let Rejection::InputSpent { winner: by, .. } | Rejection::ReferenceSpent { winner: by, .. } = reason {
-                winner = Some(*by);
-            }
-            (Some(reason.name()), winner)
-        }
-    };
+    let rejected = if let RecordedOutcome::Rejected(reason) = &entry.outcome { Some(reason.name()) } else { None };
+    let lost_to = winner(entry);
     GraphNode { transaction: entry.id(), sequence: entry.sequence, rejected, lost_to, level: 0, component: 0 }
 }
 

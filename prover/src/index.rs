@@ -1,136 +1,248 @@
-//! An index of a chunk: the outputs that each transaction names, and the connected components that they form.
+//! An index of a batch: the objects that each transaction names, the mentions of each object, and the connected components that
+//! they form. It spans all chunks of the batch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use checker::evidence::TouchedIndex;
-use checker::{Chunk, Counterexample, Entry, Finding, Invariant, commands};
-use ledger::{Contract, Intent, Movements, Origin, OutputId, Position, RecordedOutcome};
+use checker::{Chunk, Counterexample, Entry, Fate, Finding, Invariant, Touched, commands, notes, rules};
+use foldhash::fast::RandomState;
+use ledger::{Contract, Intent, Movements, Origin, OutputId, Position, RecordedOutcome, Rejection, TermsId};
+
+use crate::pattern::Role;
+
+#[derive(Debug, Default)]
+pub(crate) struct BatchIndex<'a> {
+    pub(crate) transactions: Vec<IndexedTransaction<'a>>,
+    /// The transactions of each unit, which is a single transaction or an atomic group.
+    pub(crate) units: Vec<Range<usize>>,
+    /// In order of first mention.
+    pub(crate) objects: Vec<IndexedObject<'a>>,
+    /// In log order.
+    mentions: Vec<Mention<'a>>,
+    /// Empty if nothing has to be found by id: the batch has one chunk and no command.
+    outputs: HashMap<&'a OutputId, usize, RandomState>,
+    keys: HashMap<TermsId, usize, RandomState>,
+}
 
 #[derive(Debug)]
-pub(crate) struct ChunkIndex {
-    /// The entries of each unit, which is a single transaction or an atomic group.
-    pub(crate) units: Vec<Range<usize>>,
-    /// The outputs that each entry names.
-    pub(crate) names: Vec<NamedOutputs>,
-    output_count: usize,
+pub(crate) struct IndexedTransaction<'a> {
+    pub(crate) chunk: &'a Chunk,
+    pub(crate) entry: &'a Entry,
+    pub(crate) unit: usize,
+    mentions: Range<usize>,
 }
 
-/// The outputs that a transaction names, as indexes into the chunk's touched outputs.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct NamedOutputs {
-    pub(crate) inputs: Vec<usize>,
-    pub(crate) references: Vec<usize>,
-    pub(crate) outputs: Vec<usize>,
+#[derive(Debug)]
+pub(crate) struct IndexedObject<'a> {
+    pub(crate) name: ObjectName<'a>,
+    /// Its first and last mention.
+    mentions: Option<(usize, usize)>,
 }
 
-impl NamedOutputs {
-    pub(crate) fn all(&self) -> impl Iterator<Item = usize> {
-        self.inputs.iter().chain(&self.references).chain(&self.outputs).copied()
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ObjectName<'a> {
+    /// An output, as the first chunk that names it lists it.
+    Output(&'a Touched),
+    /// Terms or a note, by the key under which the ledger records its use.
+    Key(TermsId),
+}
+
+#[derive(Debug)]
+struct Mention<'a> {
+    object: usize,
+    kind: MentionKind<'a>,
+    /// The object's next mention, or 0 if this is the last.
+    next: usize,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum MentionKind<'a> {
+    /// A transaction names the object, at this index among its [accesses](BatchIndex::accesses).
+    Access { transaction: usize, index: usize, role: Role },
+    /// A chunk lists this state at its start or end.
+    Listed(&'a Fate),
+}
+
+impl<'a> BatchIndex<'a> {
+    /// Fails unless each chunk lists every output that its transactions name exactly once.
+    pub(crate) fn of(chunks: &[&'a Chunk]) -> Result<Self, Finding> {
+        let entries = || chunks.iter().flat_map(|chunk| &chunk.entries);
+        let (count, listed) = (entries().count(), chunks.iter().map(|chunk| chunk.touched.len()).sum());
+        let needs_ids = chunks.len() > 1 || entries().any(is_command);
+        // Early protocols let terms settle repeatedly. Evidence has no protocol number, but either of these implies a later one.
+        let terms_settle_once = chunks.iter().any(|chunk| chunk.policies.is_some())
+            || entries()
+                .any(|entry| matches!(entry.outcome, RecordedOutcome::Rejected(Rejection::TermsSettled { .. })));
+        let mut index = Self::default();
+        index.transactions.reserve(count);
+        index.objects.reserve(listed + count);
+        index.mentions.reserve(3 * listed);
+        index.outputs.reserve(if needs_ids { listed } else { 0 });
+        for chunk in chunks {
+            let touched = TouchedIndex::of(&chunk.touched).map_err(|twice| listed_twice(&chunk.touched[twice]))?;
+            let objects =
+                chunk.touched.iter().map(|output| index.list(output, needs_ids)).collect::<Result<Vec<_>, _>>()?;
+            let find = |origin: &Origin, contract: &Contract| Some(objects[touched.find(origin, contract)?]);
+            for unit in chunk.units() {
+                let first = index.transactions.len();
+                for entry in &chunk.entries[unit] {
+                    let (unit, mentions) = (index.units.len(), index.mentions.len()..index.mentions.len());
+                    index.transactions.push(IndexedTransaction { chunk, entry, unit, mentions });
+                    index.add_outputs(entry, &find).ok_or_else(|| {
+                        Counterexample::new(Invariant::Completeness, "an output is named and not listed")
+                            .naming(entry.id(), Some(entry.sequence))
+                    })?;
+                    index.add_keys(entry, terms_settle_once);
+                }
+                index.units.push(first..index.transactions.len());
+            }
+            for (object, output) in objects.iter().zip(&chunk.touched) {
+                index.mention(*object, MentionKind::Listed(&output.after));
+            }
+        }
+        Ok(index)
     }
-}
 
-impl ChunkIndex {
-    /// Fails unless the evidence lists every output that its transactions name exactly once.
-    pub(crate) fn of(chunk: &Chunk) -> Result<Self, Finding> {
-        let index = TouchedIndex::of(&chunk.touched).map_err(|position| {
-            let output = chunk.touched.get(position).map(|output| output.id);
-            let counterexample = Counterexample::new(Invariant::Completeness, "an output is listed twice");
-            Finding::from(Counterexample { output, ..counterexample })
-        })?;
-        let ids: BTreeMap<OutputId, usize> = if chunk.entries.iter().any(is_command) {
-            chunk.touched.iter().enumerate().map(|(position, output)| (output.id, position)).collect()
+    /// Returns the object for an output. If an earlier chunk has listed it, its prior state is only a claim.
+    fn list(&mut self, output: &'a Touched, needs_ids: bool) -> Result<usize, Finding> {
+        let new = self.objects.len();
+        let object = if needs_ids { *self.outputs.entry(&output.id).or_insert(new) } else { new };
+        if object == new {
+            self.objects.push(IndexedObject { name: ObjectName::Output(output), mentions: None });
+        } else if self.output(object).is_some_and(|it| (it.origin, it.contract) == (output.origin, output.contract)) {
+            self.mention(object, MentionKind::Listed(&output.before));
         } else {
-            BTreeMap::new()
-        };
-        let names: Vec<NamedOutputs> =
-            chunk.entries.iter().map(|entry| names(chunk, entry, &index, &ids)).collect::<Result<_, _>>()?;
-        Ok(Self { units: chunk.units(), names, output_count: chunk.touched.len() })
+            return Err(listed_twice(output));
+        }
+        Ok(object)
     }
 
-    /// Groups the units into components. Two units are linked if both name an output that one of them creates or
-    /// consumes. Reading an output alone creates no link. The same holds for a policy that one of them changes.
-    pub(crate) fn components(&self, chunk: &Chunk) -> Vec<Vec<usize>> {
-        let mut sets = DisjointSets::new(self.units.len());
-        let mut changer: Vec<Option<usize>> = vec![None; self.output_count];
-        for (unit, range) in self.units.iter().enumerate() {
-            for names in self.names.get(range.clone()).unwrap_or_default() {
-                for output in names.inputs.iter().chain(&names.outputs) {
-                    if let Some(changer) = changer.get_mut(*output) {
-                        sets.join(*changer.get_or_insert(unit), unit);
+    fn add_outputs(&mut self, entry: &Entry, find: &impl Fn(&Origin, &Contract) -> Option<usize>) -> Option<()> {
+        let of_command;
+        let created = match (&entry.received.transaction().body.intent, &entry.outcome) {
+            (Intent::Movements(Movements { inputs, references, outputs, .. }), _) => {
+                for input in inputs {
+                    self.access(find(&input.origin, &input.contract)?, Role::Input);
+                }
+                for reference in references {
+                    self.access(find(&reference.origin, &reference.contract)?, Role::Reference);
+                }
+                outputs
+            }
+            (Intent::Command(command), RecordedOutcome::Committed { chosen }) => {
+                let mut positions: Vec<Position> = Vec::with_capacity(chosen.len());
+                for id in chosen {
+                    let output = self.output(*self.outputs.get(id)?)?;
+                    self.access(find(&output.origin, &output.contract)?, Role::Input);
+                    if let Contract::Position(position) = output.contract {
+                        positions.push(position);
                     }
                 }
+                of_command = commands::creates(command, &positions).unwrap_or_default();
+                &of_command
             }
+            (Intent::Command(_), RecordedOutcome::Rejected(_)) => return Some(()),
+        };
+        for (origin, contract) in commands::originated(entry.id(), created) {
+            self.access(find(&origin, contract)?, Role::Created);
         }
-        for (unit, range) in self.units.iter().enumerate() {
-            for names in self.names.get(range.clone()).unwrap_or_default() {
-                for changer in names.references.iter().filter_map(|output| *changer.get(*output)?) {
-                    sets.join(changer, unit);
-                }
-            }
-        }
-        self.link_policies(chunk, &mut sets);
-        sets.into_components()
+        Some(())
     }
 
-    fn link_policies(&self, chunk: &Chunk, sets: &mut DisjointSets) {
-        let units = self.units.iter().enumerate();
-        let entries =
-            units.flat_map(|(unit, range)| chunk.entries[range.clone()].iter().map(move |entry| (unit, entry)));
-        let mut changers = BTreeMap::new();
-        for (unit, entry) in entries.clone() {
-            if let Some(signed) = entry.received.policy_change() {
-                sets.join(*changers.entry(signed.change.party).or_insert(unit), unit);
-            }
-        }
-        for (unit, entry) in entries {
-            let signers = &entry.received.transaction().body.signers;
-            signers.iter().filter_map(|party| changers.get(party)).for_each(|changer| sets.join(*changer, unit));
+    fn add_keys(&mut self, entry: &Entry, terms_settle_once: bool) {
+        let body = &entry.received.transaction().body;
+        let terms = rules::open_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
+        let terms = terms.map(|(key, settles)| (key, if settles { Role::Settled } else { Role::Proposed }));
+        for (key, role) in terms.chain(notes::by_id(body).into_keys().map(|id| (id.index_key(), Role::Note))) {
+            let object = *self.keys.entry(key).or_insert_with(|| {
+                self.objects.push(IndexedObject { name: ObjectName::Key(key), mentions: None });
+                self.objects.len() - 1
+            });
+            self.access(object, role);
         }
     }
-}
 
-fn names(
-    chunk: &Chunk,
-    entry: &Entry,
-    index: &TouchedIndex<'_>,
-    ids: &BTreeMap<OutputId, usize>,
-) -> Result<NamedOutputs, Finding> {
-    let wrong = |message: &str| {
-        let counterexample = Counterexample::new(Invariant::Completeness, message);
-        Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
-    };
-    let find = |origin: &Origin, contract: &Contract| {
-        index.find(origin, contract).ok_or_else(|| wrong("an output is named and not listed"))
-    };
-    match &entry.received.transaction().body.intent {
-        Intent::Movements(Movements { inputs, references, outputs, .. }) => Ok(NamedOutputs {
-            inputs: inputs.iter().map(|input| find(&input.origin, &input.contract)).collect::<Result<_, _>>()?,
-            references: references.iter().map(|it| find(&it.origin, &it.contract)).collect::<Result<_, _>>()?,
-            outputs: commands::originated(entry.id(), outputs)
-                .map(|(origin, contract)| find(&origin, contract))
-                .collect::<Result<_, _>>()?,
-        }),
-        Intent::Command(command) => {
-            let RecordedOutcome::Committed { chosen } = &entry.outcome else { return Ok(NamedOutputs::default()) };
-            let listed = |id: &OutputId| ids.get(id).copied().ok_or_else(|| wrong("a chosen output is not listed"));
-            let inputs: Vec<usize> = chosen.iter().map(listed).collect::<Result<_, _>>()?;
-            let created = commands::creates(command, &positions(chunk, &inputs)).unwrap_or_default();
-            let outputs = commands::originated(entry.id(), &created);
-            let outputs = outputs.map(|(origin, contract)| find(&origin, contract)).collect::<Result<_, _>>()?;
-            Ok(NamedOutputs { inputs, references: Vec::new(), outputs })
+    /// Adds an access to the last transaction.
+    fn access(&mut self, object: usize, role: Role) {
+        let transaction = self.transactions.len() - 1;
+        let index = self.transactions[transaction].mentions.len();
+        self.transactions[transaction].mentions.end += 1;
+        self.mention(object, MentionKind::Access { transaction, index, role });
+    }
+
+    fn mention(&mut self, object: usize, kind: MentionKind<'a>) {
+        let new = self.mentions.len();
+        self.mentions.push(Mention { object, kind, next: 0 });
+        match &mut self.objects[object].mentions {
+            Some((_, last)) => self.mentions[std::mem::replace(last, new)].next = new,
+            none => *none = Some((new, new)),
         }
     }
-}
 
-fn positions(chunk: &Chunk, outputs: &[usize]) -> Vec<Position> {
-    let contracts = outputs.iter().filter_map(|output| chunk.touched.get(*output)).map(|touched| touched.contract);
-    contracts
-        .filter_map(|contract| match contract {
-            Contract::Position(position) => Some(position),
-            Contract::Grant(_) | Contract::Allocation(_) => None,
+    pub(crate) fn output(&self, object: usize) -> Option<&'a Touched> {
+        match self.objects[object].name {
+            ObjectName::Output(output) => Some(output),
+            ObjectName::Key(_) => None,
+        }
+    }
+
+    /// The objects that a transaction names: its inputs, references and outputs, then its terms and notes in the order of their ids.
+    pub(crate) fn accesses(&self, transaction: usize) -> impl Iterator<Item = (usize, Role)> {
+        self.mentions[self.transactions[transaction].mentions.clone()].iter().filter_map(|mention| match mention.kind {
+            MentionKind::Access { role, .. } => Some((mention.object, role)),
+            MentionKind::Listed(_) => None,
         })
-        .collect()
+    }
+
+    /// The outputs that a transaction names in one role.
+    pub(crate) fn outputs(&self, transaction: usize, role: Role) -> impl Iterator<Item = &'a Touched> {
+        self.accesses(transaction)
+            .filter(move |(_, other)| *other == role)
+            .filter_map(|(object, _)| self.output(object))
+    }
+
+    /// The mentions of an object, in log order.
+    pub(crate) fn history(&self, object: usize) -> impl Iterator<Item = MentionKind<'a>> {
+        let first = self.objects[object].mentions.map(|(first, _)| &self.mentions[first]);
+        std::iter::successors(first, |mention| (mention.next > 0).then(|| &self.mentions[mention.next]))
+            .map(|it| it.kind)
+    }
+
+    /// The transactions that name an object, in log order.
+    pub(crate) fn users(&self, object: usize) -> impl Iterator<Item = (usize, Role)> {
+        self.history(object).filter_map(|mention| match mention {
+            MentionKind::Access { transaction, role, .. } => Some((transaction, role)),
+            MentionKind::Listed(_) => None,
+        })
+    }
+
+    /// The number of each unit's component, in order of first appearance. Two units are linked if both name an object or a policy
+    /// that a transaction of the batch would write.
+    pub(crate) fn components(&self) -> Vec<usize> {
+        let mut sets = DisjointSets::new(self.units.len());
+        let unit = |(transaction, _): (usize, Role)| self.transactions[transaction].unit;
+        for object in 0..self.objects.len() {
+            if let Some(writer) = self.users(object).find(|(_, role)| role.writes()).map(unit) {
+                self.users(object).map(unit).filter(|user| *user != writer).for_each(|user| sets.join(writer, user));
+            }
+        }
+        let mut changers = BTreeMap::new();
+        for IndexedTransaction { entry, unit, .. } in &self.transactions {
+            if let Some(signed) = entry.received.policy_change() {
+                sets.join(*changers.entry(signed.change.party).or_insert(*unit), *unit);
+            }
+        }
+        for IndexedTransaction { entry, unit, .. } in self.transactions.iter().filter(|_| !changers.is_empty()) {
+            let signers = &entry.received.transaction().body.signers;
+            signers.iter().filter_map(|party| changers.get(party)).for_each(|changer| sets.join(*changer, *unit));
+        }
+        sets.into_numbers()
+    }
+}
+
+fn listed_twice(output: &Touched) -> Finding {
+    Counterexample::new(Invariant::Completeness, "an output is listed twice").about(output.id).into()
 }
 
 pub(crate) fn is_command(entry: &Entry) -> bool {
@@ -147,41 +259,26 @@ impl DisjointSets {
         Self { parents: (0..count).collect() }
     }
 
-    fn root(&mut self, mut of: usize) -> usize {
-        loop {
-            let parent = self.parents.get(of).copied().unwrap_or(of);
-            if parent == of {
-                return of;
-            }
-            let above = self.parents.get(parent).copied().unwrap_or(parent);
-            if let Some(slot) = self.parents.get_mut(of) {
-                *slot = above;
-            }
-            of = above;
+    fn root(&mut self, mut member: usize) -> usize {
+        while self.parents[member] != member {
+            self.parents[member] = self.parents[self.parents[member]];
+            member = self.parents[member];
         }
+        member
     }
 
     fn join(&mut self, a: usize, b: usize) {
         let (a, b) = (self.root(a), self.root(b));
-        if let Some(slot) = self.parents.get_mut(a.max(b)) {
-            *slot = a.min(b);
-        }
+        self.parents[a.max(b)] = a.min(b);
     }
 
-    fn into_components(mut self) -> Vec<Vec<usize>> {
-        let mut components: Vec<Vec<usize>> = Vec::new();
-        let mut of_root: Vec<Option<usize>> = vec![None; self.parents.len()];
-        for member in 0..self.parents.len() {
-            let root = self.root(member);
-            let Some(slot) = of_root.get_mut(root) else { continue };
-            let component = *slot.get_or_insert_with(|| {
-                components.push(Vec::new());
-                components.len().saturating_sub(1)
-            });
-            if let Some(members) = components.get_mut(component) {
-                members.push(member);
-            }
+    /// The number of each member's set.
+    fn into_numbers(self) -> Vec<usize> {
+        let (mut numbers, mut sets) = (Vec::with_capacity(self.parents.len()), 0);
+        for (member, parent) in self.parents.into_iter().enumerate() {
+            numbers.push(if parent == member { sets } else { numbers[parent] });
+            sets += usize::from(parent == member);
         }
-        components
+        numbers
     }
 }

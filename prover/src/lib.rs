@@ -1,19 +1,20 @@
-//! The prover: decomposes each chunk of the log into small proof obligations, and has Z3 search each one for a
-//! counterexample. Obligations with the same pattern share one proof.
+//! The prover: has Z3 prove that each batch is linearizable. Lemmas, proved once, reduce that to small obligations, and
+//! obligations with the same pattern share one proof.
 //!
 //! ```text
-//! Chunk ─► instances (transaction, asset, group, policy) ─► canonical patterns ─► cached? ─► reused
-//!    │                                                                              └─► formula ─► Z3 ─► lemma
-//!    └──► Replay (the checker)                both agree ─► PROVED ─► Attestation
+//! rules ─► lemmas ─► Z3, at startup
+//!    └───────────────────────────────────────────────────────────────────────┐
+//! batch ─► obligations (object, transaction, group, policy) ─► patterns ─► formulas ─► Z3, unless cached
+//!    └───► replay (the checker)                           both agree ─► PROVED ─► attestation
 //! ```
 //! Input: evidence (`checker::Chunk`). Output: reports with verdicts and explained counterexamples, signed
-//! attestations, obligations as SMT-LIB, and dependency graphs.
+//! attestations, SMT-LIB files, and dependency graphs.
 //!
 //! Invariants:
-//! 1. A lemma's formula is built from its pattern alone, and the cache compares whole patterns. The hypotheses are
-//!    computed from the evidence at every use.
+//! 1. A cached formula is built from its pattern alone, and the cache compares whole patterns. A pattern contains only facts of
+//!    the evidence, never a state that the prover computed.
 //! 2. The size of a canonical pattern does not grow with the size of a valid transaction, group or batch.
-//! 3. A chunk is proved only if the replay and the solver both accept it, and refuted only if the replay refutes it.
+//! 3. A batch is proved only if the replay and the solver both accept it, and refuted only if the replay refutes it.
 //! 4. No verdict depends on wall-clock time.
 //!
 //! `docs/concepts/proofs.md` lists what the solver proves and what it assumes. Only [`attester`], the prover role, does
@@ -21,17 +22,22 @@
 
 mod version;
 
-mod index;
 pub mod pattern;
+mod index;
 pub mod abstraction;
 pub mod decomposition;
+pub mod formula;
+pub mod rules;
 pub mod encode;
 pub mod solver;
+pub mod lemmas;
 pub mod cache;
 pub mod prove;
+pub mod export;
+pub mod scope;
 pub mod graph;
 pub mod attester;
 
 pub use pattern::{ENCODER_VERSION, Pattern};
-pub use prove::{Obligation, ProofReport, Prover, ProverSettings, TimedAnswer};
+pub use prove::{ProofReport, Prover, ProverSettings, TimedAnswer, batches};
 pub use version::solver_version;

@@ -1,26 +1,32 @@
 //! Patterns: proof obligations without ids, amounts and log positions.
 //!
-//! A transaction yields one [`TransactionPattern`], and one [`BalancePattern`] for each asset that it moves. An atomic
-//! group adds a [`GroupPattern`]. [`Pattern::canonical`] then removes the number and order of equivalent parts, so that
-//! a payment to 2 receivers and a payment to 2,000 share their proofs. Signers and policy changes add the patterns in [`policies`].
+//! Each object of a batch yields a [`HistoryPattern`]. Each transaction yields a [`TransactionPattern`], an [`OrderPattern`], and a
+//! [`BalancePattern`] for each asset that it moves. An atomic group adds a [`GroupPattern`]. Signers and policy changes add the
+//! patterns in [`policies`].
 
+pub mod history;
 pub mod policies;
 
 use borsh::BorshSerialize;
 use ledger::Hash;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 
+use self::history::HistoryPattern;
 use self::policies::{PolicyOrderPattern, QuorumPattern, TransitionPattern};
 use crate::version::solver_version;
 
-/// Version of the patterns and of their encoding as formulas.
-pub const ENCODER_VERSION: u16 = 5;
+/// Identifies the rules, the lemmas, the patterns and their encoding. A test pins each version to a digest of its lemmas.
+pub const ENCODER_VERSION: u16 = 6;
 
 /// The structure of one proof obligation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum Pattern {
-    /// A transaction has the claimed result and the claimed effect on its outputs.
+    /// Each claim about an object agrees with the state that the earlier transactions left.
+    History(HistoryPattern),
+    /// A transaction's claimed result agrees with its stateless checks.
     Transaction(TransactionPattern),
+    /// A transaction follows all that its stamp and signed head show to have completed.
+    Order(OrderPattern),
     /// A transaction changes the unspent total of one asset only by its supply change.
     Balance(BalancePattern),
     /// The outcomes of an atomic group follow from the results of its members.
@@ -34,26 +40,39 @@ pub enum Pattern {
 }
 
 impl Pattern {
-    /// The smallest equivalent pattern: it can be proved exactly if this pattern can.
+    /// Visits patterns of bounded size that together prove this one.
     ///
-    /// * A transaction's rules require something of all outputs, or of all outputs before the cited one. Neither
-    ///   repetition nor order matters in such a conjunction.
+    /// * A long history is divided into windows.
     /// * Equal terms of a balance occur only as their sum, which has the same sign as each of them.
     /// * Adjacent equal members of a group lie on the same side of its only failing member.
-    /// * Policy patterns are canonical when they are made.
-    #[must_use]
-    pub fn canonical(&self) -> Self {
+    /// * The other patterns are canonical when they are made.
+    pub fn for_each_canonical(&self, mut visit: impl FnMut(&Self)) {
         match self {
-            Self::Transaction(full) => {
-                Self::Transaction(TransactionPattern { outputs: sorted_set(&full.outputs), ..*full })
+            Self::History(full) => match full.windows() {
+                Some(windows) => windows.for_each(|window| visit(&Self::History(window))),
+                None => visit(self),
+            },
+            Self::Balance(full) => {
+                visit(&Self::Balance(BalancePattern { terms: sorted_set(full.terms.iter().copied()), ..*full }))
             }
-            Self::Balance(full) => Self::Balance(BalancePattern { terms: sorted_set(&full.terms), ..*full }),
             Self::Group(full) => {
                 let mut members = full.members.clone();
                 members.dedup();
-                Self::Group(GroupPattern { members, ..*full })
+                visit(&Self::Group(GroupPattern { members, ..*full }));
             }
-            Self::PolicyOrder(_) | Self::Quorum(_) | Self::Transition(_) => self.clone(),
+            Self::Transaction(_) | Self::Order(_) | Self::PolicyOrder(_) | Self::Quorum(_) | Self::Transition(_) => {
+                visit(self)
+            }
+        }
+    }
+
+    /// The number of transactions that the pattern relates.
+    pub(crate) fn transactions(&self) -> usize {
+        match self {
+            Self::History(pattern) => pattern.events.iter().filter_map(|event| event.access()).count(),
+            Self::Group(pattern) => pattern.members.len(),
+            Self::PolicyOrder(pattern) => pattern.accesses.len(),
+            Self::Transaction(_) | Self::Order(_) | Self::Balance(_) | Self::Quorum(_) | Self::Transition(_) => 1,
         }
     }
 
@@ -67,42 +86,45 @@ impl Pattern {
     /// The heap memory of a clone, in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
-            Self::Transaction(pattern) => size_of_val(pattern.outputs.as_slice()),
+            Self::History(pattern) => size_of_val(pattern.events.as_slice()),
+            Self::Transaction(pattern) => size_of_val(pattern.untimely_inputs.as_slice()),
             Self::Balance(pattern) => size_of_val(pattern.terms.as_slice()),
             Self::Group(pattern) => size_of_val(pattern.members.as_slice()),
             Self::PolicyOrder(pattern) => size_of_val(pattern.accesses.as_slice()),
             Self::Quorum(pattern) => size_of_val(pattern.keys.as_slice()),
-            Self::Transition(_) => 0,
+            Self::Order(_) | Self::Transition(_) => 0,
         }
     }
 }
 
 /// Takes linear time, because the item types have few values.
-fn sorted_set<T: Copy + Ord>(items: &[T]) -> Vec<T> {
+pub(crate) fn sorted_set<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut set = Vec::new();
     for item in items {
-        if let Err(position) = set.binary_search(item) {
-            set.insert(position, *item);
+        if let Err(position) = set.binary_search(&item) {
+            set.insert(position, item);
         }
     }
     set
 }
 
-/// One transaction, with the states of the outputs that it names.
+/// The stateless checks of one transaction, and its claimed result.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct TransactionPattern {
     /// It passes stateless validation, apart from the rules that a [`BalancePattern`] covers.
     pub admissible: bool,
+    /// The ids and times in its outcome are its own. For a command, the consumed outputs are a valid selection.
+    pub details_match: bool,
     /// The log time has reached its `valid_until`.
     pub expired: bool,
     /// It is signed with a head that the ledger does not have.
     pub head_unknown: bool,
-    /// It is a command, and the outputs that it is claimed to consume are not a valid selection.
-    pub wrong_selection: bool,
+    /// The kinds of inputs that cannot be unlocked at the log time, each with its index compared with the cited one.
+    pub untimely_inputs: Vec<(Comparison, Expiry)>,
     /// Its claimed result.
     pub claim: Claim,
-    /// Its inputs, then its references, then the outputs that it creates.
-    pub outputs: Vec<OutputPattern>,
+    /// The role of the object that its rejection cites.
+    pub cited: Option<Role>,
 }
 
 /// The claimed result of executing one transaction, regardless of later members of its group.
@@ -114,39 +136,20 @@ pub enum Claim {
     Fails(u16),
     /// It is not executed, because of its group.
     Skipped,
-    /// The details of the outcome contradict the transaction.
-    Contradictory,
 }
 
-/// An output that a transaction names. The field order makes sorting preserve the order of the checks.
+/// The index of an object in a transaction, compared with the one that its rejection cites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub struct OutputPattern {
-    /// Its position relative to the output that the rejection cites.
-    pub rank: Rank,
-    /// How the transaction uses it.
-    pub role: Role,
-    /// Whether it may be unlocked at the log time.
-    pub expiry: Expiry,
-    /// Its state before the transaction.
-    pub before: State,
-    /// The state that the transaction is claimed to have observed, if any.
-    pub observed: Option<State>,
-    /// Its claimed state after the transaction.
-    pub after: State,
-}
-
-/// The position of an output relative to the one that a rejection cites.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub enum Rank {
-    /// It comes earlier, or no output is cited.
-    Before,
-    /// It is the cited output, and the rejection claims this state for it.
-    Cited(Option<State>),
+pub enum Comparison {
+    /// It comes earlier, or no object is cited.
+    Less,
+    /// It is the cited object.
+    Equal,
     /// It comes later.
-    After,
+    Greater,
 }
 
-/// How a transaction uses an output.
+/// How a transaction uses an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Role {
     /// It consumes the output.
@@ -155,48 +158,51 @@ pub enum Role {
     Reference,
     /// It creates the output.
     Created,
+    /// It requires that the terms have not settled.
+    Proposed,
+    /// It settles the terms.
+    Settled,
+    /// It commits the note.
+    Note,
 }
 
-/// Whether an input may be unlocked at the log time.
+impl Role {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Input, Self::Reference, Self::Created, Self::Proposed, Self::Settled, Self::Note];
+
+    /// Whether a transaction that passes changes the object.
+    pub(crate) const fn writes(self) -> bool {
+        !matches!(self, Self::Reference | Self::Proposed)
+    }
+}
+
+/// Why an allocation cannot be unlocked at the log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Expiry {
-    /// It may, or it does not expire.
-    Fits,
     /// It is returned as expired, but has not expired yet.
     TooEarly,
     /// It is settled, but has expired.
     TooLate,
 }
 
-/// The state of an output.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub enum State {
-    /// It was never created.
-    Absent,
-    /// It was created by this writer, and is unspent.
-    Unspent(Writer),
-    /// It was consumed by this writer.
-    Spent(Writer),
-}
-
-/// The transaction that last changed an output.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub enum Writer {
-    /// The transaction recorded in the output's prior state.
-    Earlier,
-    /// The transaction of this pattern.
-    This,
-    /// Any other transaction.
-    Other,
+/// Which of a transaction's stamps are greater than its log position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
+pub struct OrderPattern {
+    /// The position after that of the previous transaction.
+    pub next_is_above: bool,
+    /// The number of transactions that its gateway had applied when it arrived.
+    pub stamp_is_above: bool,
+    /// The same when the gateway responded, if that is known.
+    pub response_is_above: Option<bool>,
+    /// The size of its signed head, if it has one. Its claimed result says whether the ledger accepted that head.
+    pub head_is_above: Option<(bool, Claim)>,
 }
 
 /// The amounts of one asset in one transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct BalancePattern {
-    /// Inputs and the supply change add up to the outputs. This is a hypothesis, computed outside the solver.
+    /// Inputs and the supply change add up to the outputs. This is a stateless check, computed outside the solver.
     pub conserved: bool,
-    /// The transaction passes, as its [`TransactionPattern`] proves.
-    pub applied: bool,
     /// The amounts.
     pub terms: Vec<Term>,
 }
@@ -208,8 +214,6 @@ pub struct Term {
     pub flow: Flow,
     /// The amount is below zero.
     pub negative: bool,
-    /// It belongs to an output that is unspent before the transaction.
-    pub unspent: bool,
 }
 
 /// The source or destination of an amount.
@@ -217,12 +221,16 @@ pub struct Term {
 pub enum Flow {
     /// A consumed output.
     Input,
-    /// The issuer's supply change.
-    Supply,
-    /// A created output that must not be negative.
-    Output,
-    /// A created negative position for which the transaction references a grant.
-    GrantedOutput,
+    /// A supply change.
+    Supply {
+        /// The asset's issuer is a signer.
+        issuer_signs: bool,
+    },
+    /// A created output.
+    Output {
+        /// It is a negative position, and the transaction references a grant for it.
+        granted: bool,
+    },
 }
 
 /// The members of an atomic group.

@@ -1,4 +1,4 @@
-//! The proof of a chunk. The replay and the solver check the same evidence independently.
+//! The proof of a batch. The replay and the solver check the same evidence independently.
 //!
 //! | Replay | Solver | Verdict |
 //! |---|---|---|
@@ -20,7 +20,9 @@ use self::explain::explain;
 use crate::abstraction::Instance;
 use crate::cache::PatternCache;
 use crate::decomposition::{Decomposition, UsedPattern};
-use crate::encode::encode;
+use crate::encode::{encode, encode_instance};
+use crate::index::BatchIndex;
+use crate::lemmas;
 use crate::pattern::{ENCODER_VERSION, Pattern};
 use crate::solver::{ObligationSolver, SolverAnswer, SolverSettings, SolverStatistics};
 use crate::version::solver_version;
@@ -43,10 +45,10 @@ impl Default for ProverSettings {
     }
 }
 
-/// The solver's findings about a chunk.
+/// The solver's findings about a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SolverReport {
-    /// The verdict, assuming that the claimed state before the chunk is right.
+    /// The verdict, assuming that the claimed state before the batch is right.
     pub verdict: Verdict,
     /// Digests of the patterns that were used.
     pub patterns: BTreeSet<Hash>,
@@ -54,7 +56,7 @@ pub struct SolverReport {
     pub statistics: ProofStatistics,
     /// The answers of the solver, in order.
     pub answers: Vec<TimedAnswer>,
-    /// The chunk's entries for which the solver was called, because of a cache miss or an audit.
+    /// The batch's transactions for which the solver was called, because of a cache miss or an audit.
     pub solved_entries: BTreeSet<usize>,
 }
 
@@ -71,15 +73,6 @@ pub struct TimedAnswer {
     pub proved: bool,
     /// Time for building the formula and for the answer, including retries.
     pub took: Duration,
-}
-
-/// A proof obligation that any solver can check.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Obligation {
-    /// The digest of the pattern.
-    pub pattern: Hash,
-    /// The negated claim as SMT-LIB 2. It is proved if a solver answers `unsat`.
-    pub smt_lib: String,
 }
 
 /// The findings of both the linear checker and the solver.
@@ -105,6 +98,8 @@ pub struct Prover {
     audit_every: u64,
     solver: ObligationSolver,
     cache: PatternCache,
+    /// Without the lemmas, the obligations prove nothing.
+    lemmas: Result<usize, String>,
 }
 
 /// The verdict on evidence for which the replay and the solver have each given theirs.
@@ -119,13 +114,14 @@ pub(crate) fn combine(by_replay: &Verdict, by_solver: &Verdict) -> Verdict {
 }
 
 impl Prover {
-    /// Creates a prover with an empty cache.
+    /// Creates a prover with an empty cache. The first prover of a process proves the lemmas.
     #[must_use]
     pub fn new(settings: ProverSettings) -> Self {
         Self {
             audit_every: settings.audit_every,
             solver: ObligationSolver::new(settings.solver),
             cache: PatternCache::new(settings.cache_bytes_max),
+            lemmas: lemmas::prove_once(),
         }
     }
 
@@ -141,27 +137,35 @@ impl Prover {
         self.solver.statistics()
     }
 
-    /// Judges a chunk by the replay and by the solver. If the replay accepts the chunk, it advances past it.
+    /// Like [`Self::judge_batch`], for a batch of one chunk.
     pub fn judge(&mut self, chunk: &Chunk, replay: &mut Replay) -> ProofReport {
+        self.judge_batch(&[chunk], replay)
+    }
+
+    /// Judges the chunks of a batch by the replay and by the solver. The replay advances past the chunks that it accepts.
+    pub fn judge_batch(&mut self, chunks: &[&Chunk], replay: &mut Replay) -> ProofReport {
         let started = Instant::now();
-        let by_replay = match replay.accept(chunk) {
-            Ok(_) => Verdict::Proved,
-            Err(finding) => finding.into(),
-        };
-        let solver = self.judge_by_solver(chunk, by_replay.is_proved());
+        let by_replay =
+            chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map_or(Verdict::Proved, Verdict::from);
+        let solver = self.solve_batch(chunks, by_replay.is_proved());
         let verdict = combine(&by_replay, &solver.verdict);
         let statistics = ProofStatistics { total_us: micros(started.elapsed()), ..solver.statistics };
         let SolverReport { verdict: by_solver, patterns, answers, .. } = solver;
         ProofReport { verdict, by_replay, by_solver, patterns, statistics, answers }
     }
 
-    /// Judges a chunk without the replay. If the replay has accepted it, stateless validation is not repeated.
+    /// Like [`Self::solve_batch`], for a batch of one chunk.
     pub fn judge_by_solver(&mut self, chunk: &Chunk, replay_accepts: bool) -> SolverReport {
-        self.judge_decomposed(chunk, &Decomposition::of(chunk, replay_accepts, self.audit_every))
+        self.solve_batch(&[chunk], replay_accepts)
     }
 
-    /// Like [`Self::judge_by_solver`], for a chunk that is already decomposed.
-    pub(crate) fn judge_decomposed(&mut self, chunk: &Chunk, decomposition: &Decomposition) -> SolverReport {
+    /// Judges the chunks of a batch without the replay. If the replay has accepted them, stateless validation is not repeated.
+    pub fn solve_batch(&mut self, chunks: &[&Chunk], replay_accepts: bool) -> SolverReport {
+        self.solve_decomposed(chunks, &Decomposition::of(chunks, replay_accepts, self.audit_every))
+    }
+
+    /// Like [`Self::solve_batch`], for a batch that is already decomposed.
+    pub(crate) fn solve_decomposed(&mut self, chunks: &[&Chunk], decomposition: &Decomposition) -> SolverReport {
         let (started, before) = (Instant::now(), self.solver.statistics());
         let mut report = SolverReport {
             verdict: Verdict::Proved,
@@ -170,13 +174,13 @@ impl Prover {
             answers: Vec::new(),
             solved_entries: BTreeSet::new(),
         };
-        if let Err(finding) = self.prove(chunk, decomposition, &mut report) {
+        if let Err(finding) = self.prove(chunks, decomposition, &mut report) {
             report.verdict = finding.into();
         }
         let after = self.solver.statistics();
         report.statistics = ProofStatistics {
-            transactions: count(chunk.entries.len()),
-            chunks: 1,
+            transactions: chunks.iter().map(|chunk| count(chunk.entries.len())).sum(),
+            chunks: count(chunks.len()),
             components: count(decomposition.components),
             windows: decomposition.patterns.iter().map(|used| count(used.uses.len())).sum(),
             solver_checks: after.checks - before.checks,
@@ -191,22 +195,28 @@ impl Prover {
 
     fn prove(
         &mut self,
-        chunk: &Chunk,
+        chunks: &[&Chunk],
         decomposition: &Decomposition,
         report: &mut SolverReport,
     ) -> Result<(), Finding> {
+        self.lemmas.clone().map_err(Finding::Inconclusive)?;
         for used in &decomposition.patterns {
-            self.prove_pattern(chunk, used, report)?;
+            self.prove_pattern(chunks, used, report)?;
         }
         for instance in &decomposition.audits {
-            // a failed audit contradicts a cached lemma, so no other lemma is trusted either
-            self.audit(chunk, instance, report).inspect_err(|_| self.cache.clear())?;
+            // a failed audit contradicts a cached proof, so no other one is trusted either
+            self.audit(chunks, instance, report).inspect_err(|_| self.cache.clear())?;
         }
         decomposition.defect.clone().map_or(Ok(()), Err)
     }
 
     /// Proves a canonical pattern for each use until it is cached.
-    fn prove_pattern(&mut self, chunk: &Chunk, used: &UsedPattern, report: &mut SolverReport) -> Result<(), Finding> {
+    fn prove_pattern(
+        &mut self,
+        chunks: &[&Chunk],
+        used: &UsedPattern,
+        report: &mut SolverReport,
+    ) -> Result<(), Finding> {
         let UsedPattern { pattern, first, uses } = used;
         for (done, entry) in uses.iter().enumerate() {
             if let Some(digest) = self.cache.find(pattern) {
@@ -217,71 +227,52 @@ impl Prover {
             report.statistics.pattern_misses += 1;
             report.solved_entries.insert(*entry);
             let (started, digest) = (Instant::now(), pattern.digest());
-            let answer = self.solver.decide(&encode(pattern, &[]));
-            report.answers.push(TimedAnswer::of(digest, first, &answer, started));
-            self.require_proved(chunk, first, answer)?;
-            report.patterns.insert(digest);
+            let answer = self.solver.decide(&encode(pattern));
+            report.answers.push(TimedAnswer::of(digest, pattern, answer == SolverAnswer::Proved, started));
+            match answer {
+                SolverAnswer::Proved => report.patterns.insert(digest),
+                SolverAnswer::Unknown(reason) => return Err(undecided(chunks, first, &reason)),
+                SolverAnswer::Refuted(_) => {
+                    // only the full instance shows which transaction is concerned
+                    self.prove_instance(chunks, first)?;
+                    return Err(undecided(chunks, first, "a counterexample to its pattern was not confirmed"));
+                }
+            };
             if self.cache.admits(pattern) {
-                self.check_hypotheses(chunk, first)?;
+                // Comparisons of numbers could contradict each other, which would make the proof vacuous. Other facts cannot.
+                if !first.numbers.is_empty() {
+                    self.prove_instance(chunks, first)?;
+                }
                 self.cache.insert(pattern, digest);
             }
         }
         Ok(())
     }
 
-    fn audit(&mut self, chunk: &Chunk, instance: &Instance, report: &mut SolverReport) -> Result<(), Finding> {
+    fn audit(&mut self, chunks: &[&Chunk], instance: &Instance, report: &mut SolverReport) -> Result<(), Finding> {
         report.statistics.audits += 1;
-        report.solved_entries.insert(instance.entries.start);
-        let (started, digest) = (Instant::now(), instance.pattern.canonical().digest());
-        let answer = self.solver.decide(&encode(&instance.pattern, &instance.amounts));
-        report.answers.push(TimedAnswer { audit: true, ..TimedAnswer::of(digest, instance, &answer, started) });
-        self.require_proved(chunk, instance, answer)?;
-        self.check_hypotheses(chunk, instance)
+        report.solved_entries.insert(instance.transaction);
+        let (started, mut digest) = (Instant::now(), None);
+        instance.pattern.for_each_canonical(|pattern| digest = digest.or_else(|| Some(pattern.digest())));
+        let proved = self.prove_instance(chunks, instance);
+        let answer = digest.map(|digest| TimedAnswer::of(digest, &instance.pattern, proved.is_ok(), started));
+        report.answers.extend(answer.map(|answer| TimedAnswer { audit: true, ..answer }));
+        proved
     }
 
-    /// Has the solver confirm that the actual amounts satisfy the hypotheses of a balance or transition, so that its proof is
-    /// not vacuous. The hypotheses of other patterns are independent facts, which cannot contradict each other.
-    fn check_hypotheses(&mut self, chunk: &Chunk, instance: &Instance) -> Result<(), Finding> {
-        let has_amounts = matches!(instance.pattern, Pattern::Balance(_) | Pattern::Transition(_));
-        if has_amounts && self.solver.can_hold(&encode(&instance.pattern, &instance.amounts)) != Some(true) {
-            return Err(undecided(chunk, instance, "its amounts were not shown to satisfy their pattern"));
-        }
-        Ok(())
-    }
-
-    fn require_proved(&mut self, chunk: &Chunk, instance: &Instance, answer: SolverAnswer) -> Result<(), Finding> {
-        match answer {
+    /// Proves an obligation in full and with its actual numbers.
+    fn prove_instance(&mut self, chunks: &[&Chunk], instance: &Instance) -> Result<(), Finding> {
+        match self.solver.decide(&encode_instance(instance)) {
             SolverAnswer::Proved => Ok(()),
-            SolverAnswer::Unknown(reason) => Err(undecided(chunk, instance, &reason)),
-            // only the full pattern shows which output or member is concerned
-            SolverAnswer::Refuted(_) => {
-                if let SolverAnswer::Refuted(labels) = self.solver.decide(&encode(&instance.pattern, &instance.amounts))
-                    && let Some(label) = labels.first()
-                {
-                    return Err(explain(chunk, instance, *label).into());
-                }
-                Err(undecided(chunk, instance, "a counterexample to its pattern was not confirmed"))
-            }
+            SolverAnswer::Unknown(reason) => Err(undecided(chunks, instance, &reason)),
+            SolverAnswer::Refuted(labels) => match labels.first() {
+                Some(label) => Err(explain(&BatchIndex::of(chunks)?, instance, *label).into()),
+                None => Err(undecided(chunks, instance, "its counterexample violates no rule")),
+            },
         }
     }
 
-    /// The distinct obligations of a chunk.
-    ///
-    /// # Errors
-    /// The evidence is too malformed to have obligations.
-    pub fn export(&self, chunk: &Chunk) -> Result<Vec<Obligation>, Finding> {
-        let Decomposition { patterns, defect, .. } = Decomposition::of(chunk, false, 0);
-        if let Some(defect) = defect.filter(|_| patterns.is_empty()) {
-            return Err(defect);
-        }
-        let obligation = |used: &UsedPattern| Obligation {
-            pattern: used.pattern.digest(),
-            smt_lib: self.solver.export(&encode(&used.pattern, &[])),
-        };
-        Ok(patterns.iter().map(obligation).collect())
-    }
-
-    /// Judges a sequence of whole batches and signs the findings. Stops at the first chunk that is not proved.
+    /// Judges a sequence of whole batches and signs the findings. Stops at the first batch that is not proved.
     ///
     /// # Errors
     /// The chunks are not a sequence of whole batches.
@@ -295,8 +286,8 @@ impl Prover {
         let statement = Statement::of(chunks)?;
         let mut statistics = ProofStatistics::default();
         let (mut verdict, mut patterns, mut reports) = (Verdict::Proved, BTreeSet::new(), Vec::new());
-        for chunk in chunks {
-            let report = self.judge(chunk, replay);
+        for batch in batches(chunks) {
+            let report = self.judge_batch(&batch, replay);
             statistics.add(&report.statistics);
             patterns.extend(&report.patterns);
             verdict = report.verdict.clone();
@@ -313,20 +304,22 @@ impl Prover {
     }
 }
 
+/// Groups consecutive chunks by their batch.
+pub fn batches(chunks: &[Chunk]) -> impl Iterator<Item = Vec<&Chunk>> {
+    chunks.chunk_by(|one, next| one.batch == next.batch).map(|batch| batch.iter().collect())
+}
+
 impl TimedAnswer {
-    fn of(pattern: Hash, instance: &Instance, answer: &SolverAnswer, started: Instant) -> Self {
-        let (transactions, proved) = (instance.entries.len(), *answer == SolverAnswer::Proved);
-        Self { pattern, transactions, audit: false, proved, took: started.elapsed() }
+    fn of(digest: Hash, pattern: &Pattern, proved: bool, started: Instant) -> Self {
+        Self { pattern: digest, transactions: pattern.transactions(), audit: false, proved, took: started.elapsed() }
     }
 }
 
-fn undecided(chunk: &Chunk, instance: &Instance, reason: &str) -> Finding {
-    let entry = &chunk.entries[instance.entries.start];
-    Finding::Inconclusive(format!(
-        "the solver could not decide transaction {} = {}: {reason}",
-        entry.sequence,
-        entry.id()
-    ))
+fn undecided(chunks: &[&Chunk], instance: &Instance, reason: &str) -> Finding {
+    let entry = chunks.iter().flat_map(|chunk| &chunk.entries).nth(instance.transaction);
+    let subject =
+        entry.map_or_else(|| "the batch".to_owned(), |it| format!("transaction {} = {}", it.sequence, it.id()));
+    Finding::Inconclusive(format!("the solver could not decide {subject}: {reason}"))
 }
 
 fn micros(time: Duration) -> u64 {
@@ -350,7 +343,7 @@ mod tests {
         let chunks = lie.map(|lie| (lie.tell)(&scene)).unwrap_or_default();
         let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
         for chunk in &chunks {
-            for used in Decomposition::of(chunk, false, 0).patterns {
+            for used in Decomposition::of(&[chunk], false, 0).patterns {
                 prover.cache.insert(&used.pattern, used.pattern.digest());
             }
         }
@@ -372,6 +365,13 @@ mod tests {
             matches!(&objection, Verdict::Inconclusive(words) if words.contains("fault in the prover")),
             "{objection}"
         );
+    }
+
+    #[test]
+    fn nothing_is_proved_without_the_lemmas() {
+        let mut prover = Prover { lemmas: Err("unproved".to_owned()), ..Prover::new(ProverSettings::default()) };
+        let report = prover.judge(&Scene::new().honest()[0], &mut fixture::genesis());
+        assert_eq!(report.verdict, Verdict::Inconclusive("unproved".to_owned()));
     }
 
     #[test]

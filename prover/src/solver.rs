@@ -9,10 +9,8 @@ use std::time::{Duration, Instant};
 use z3::ast::Bool;
 use z3::{Params, SatResult, Solver};
 
-use crate::encode::{Formula, Label};
+use crate::formula::{Formula, Label};
 
-/// The SMT-LIB logic of the obligations: quantifier-free linear integer arithmetic.
-const LOGIC: &str = "QF_LIA";
 /// The factor by which the resource limit grows with each retry.
 const LIMIT_GROWTH: u32 = 8;
 
@@ -173,15 +171,5 @@ impl ObligationSolver {
             (value == Some(true)).then_some(*label)
         };
         SolverAnswer::Refuted(formula.violations.iter().filter_map(differs).collect())
-    }
-
-    /// The obligation as SMT-LIB 2, for any solver. `unsat` means that it is proved.
-    #[must_use]
-    pub fn export(&self, formula: &Formula) -> String {
-        let solver = Solver::new();
-        formula.assertions.iter().for_each(|assertion| solver.assert(assertion));
-        solver.assert(formula.goal());
-        // Z3 omits the logic, but other solvers require it first
-        format!("(set-logic {LOGIC})\n{}", solver.to_smt2())
     }
 }

@@ -1,6 +1,6 @@
 //! `seriatim proof show`: shows how a batch is proved.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -11,14 +11,15 @@ use checker::{Chunk, Replay, Verdict};
 use clap::{Args, Subcommand};
 use client::{Client, Numbered};
 use json::verdict_name;
+use ledger::ClusterId;
 use ledger::batch::BatchRecord;
 use ledger::change::DecodedChange;
 use ledger::dependency::ConflictKind;
 use ledger::entry::ConfigurationChange;
 use ledger::setting::Setting;
-use ledger::{ClusterId, Hash};
 use prover::graph::Graph;
-use prover::{Prover, ProverSettings, TimedAnswer};
+use prover::scope::ProofScope;
+use prover::{ENCODER_VERSION, ProofReport, Prover, ProverSettings, TimedAnswer, export};
 use serde_json::{Value, json};
 
 use super::endpoints::Endpoints;
@@ -44,7 +45,7 @@ Examples:
   seriatim proof show 17 --endpoint a:7400
   # draws the dependency graph, including conflicts between transactions
   seriatim proof show 17 --svg 17.svg
-  # writes the proof obligations as SMT-LIB 2; `z3` or `cvc5` must answer `unsat` for each
+  # writes the proof as SMT-LIB 2; `z3` or `cvc5` must answer `unsat` for each file
   seriatim proof show 17 --smt-lib 17
 
 Kinds of conflicts: read after write (spends or references an output that another transaction
@@ -67,7 +68,7 @@ pub(crate) struct ShowArguments {
     /// prover's (`curl -o FILE http://PROVER:7680/v1/replay-copy`)
     #[arg(long, value_name = "FILE")]
     replay_copy: Option<PathBuf>,
-    /// Write the distinct proof obligations to this directory in SMT-LIB 2 format
+    /// Write the batch, its patterns and the lemmas to this directory in SMT-LIB 2 format
     #[arg(long, value_name = "DIRECTORY")]
     smt_lib: Option<PathBuf>,
     /// Print JSON instead of text
@@ -89,8 +90,9 @@ struct ProvedBatch {
     statistics: ProofStatistics,
     patterns: usize,
     answers: Vec<TimedAnswer>,
-    /// The distinct proof obligations, by pattern; empty unless they are to be written.
-    obligations: BTreeMap<Hash, String>,
+    scope: ProofScope,
+    lemmas: usize,
+    chunks: Vec<Chunk>,
     attestations: Vec<Numbered>,
 }
 
@@ -102,13 +104,13 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
     let start = start_replay(arguments.replay_copy.as_deref(), cluster)?;
     let (record, replay) = replayed_before(&client, start, arguments.batch).await?;
     let attestations = client.attestations_of(arguments.batch).await?;
-    let shown = prove(record, replay, attestations, arguments.smt_lib.is_some())?;
+    let shown = prove(record, replay, attestations)?;
     if let Some(file) = &arguments.svg {
         output::write(file, &drawing::svg(&format!("Batch {}", arguments.batch), &shown.graph))?;
         eprintln!("Wrote {}", file.display());
     }
     if let Some(directory) = &arguments.smt_lib {
-        write_obligations(directory, &shown.obligations)?;
+        write_smt_files(directory, &Vec::from_iter(&shown.chunks))?;
     }
     if arguments.json {
         println!("{:#}", view(&shown));
@@ -132,47 +134,62 @@ async fn replayed_before(client: &Client, mut replay: Replay, batch: u64) -> any
     Ok((record, replay))
 }
 
-fn write_obligations(directory: &Path, obligations: &BTreeMap<Hash, String>) -> anyhow::Result<()> {
-    std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
-    for (pattern, text) in obligations {
-        output::write(&directory.join(format!("{pattern}.smt2")), text)?;
+fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
+    std::fs::create_dir_all(directory)
+        .with_context(|| format!("cannot create the directory {}", directory.display()))?;
+    let bar = progress::bar("Exporting the batch", "obligations");
+    let progress = |_, total: usize| {
+        bar.set_length(total.try_into().unwrap_or(u64::MAX));
+        bar.inc(1);
+    };
+    let batch = export::batch_file(chunks, &progress).context("the batch cannot be exported")?;
+    bar.finish_and_clear();
+    let (patterns, lemmas) = (export::pattern_files(chunks)?, export::lemma_files());
+    for file in patterns.iter().chain(&lemmas).chain([&batch]) {
+        output::write(&directory.join(format!("{}.smt2", file.name)), &file.text)?;
     }
-    eprintln!("Wrote {} obligations to {}", obligations.len(), directory.display());
+    eprintln!("Wrote {} obligations to {}", patterns.len() + lemmas.len() + 1, directory.display());
+    eprintln!("{}.smt2 is the whole batch. The other files are its patterns and the lemmas", batch.name);
     Ok(())
 }
 
-fn prove(
-    record: BatchRecord,
-    mut replay: Replay,
-    attestations: Vec<Numbered>,
-    exporting: bool,
-) -> anyhow::Result<ProvedBatch> {
+fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -> anyhow::Result<ProvedBatch> {
     let testimony = Testimony::of_record(&record)?;
     let whole = collect::chunks_of(&testimony, &replay, usize::MAX);
     let [whole] = whole.as_slice() else { bail!("the batch's transactions are not contiguous") };
     let graph = Graph::of(whole).map_err(|finding| anyhow::anyhow!("the evidence does not form a graph: {finding}"))?;
     let chunks: Vec<Chunk> = collect::chunks(&testimony, &replay);
-    let mut prover = Prover::new(ProverSettings::default());
-    let (mut verdict, mut statistics, mut patterns) = (Verdict::Proved, ProofStatistics::default(), BTreeSet::new());
-    let (mut answers, mut obligations) = (Vec::new(), BTreeMap::new());
-    for chunk in &chunks {
-        if exporting {
-            let exported = prover
-                .export(chunk)
-                .map_err(|finding| anyhow::anyhow!("the proof obligations cannot be exported: {finding}"))?;
-            obligations.extend(exported.into_iter().map(|it| (it.pattern, it.smt_lib)));
-        }
-        let report = prover.judge(chunk, &mut replay);
-        statistics.add(&report.statistics);
-        patterns.extend(report.patterns);
-        answers.extend(report.answers);
-        if !report.verdict.is_proved() {
-            verdict = report.verdict;
-            break;
-        }
-    }
+    let (scope, lemmas) = (ProofScope::of(&[whole])?, prover::lemmas::prove_once().map_err(anyhow::Error::msg)?);
+    let ProofReport { verdict, statistics, patterns, answers, .. } =
+        Prover::new(ProverSettings::default()).judge_batch(&Vec::from_iter(&chunks), &mut replay);
     let patterns = patterns.len();
-    Ok(ProvedBatch { record, graph, verdict, statistics, patterns, answers, obligations, attestations })
+    Ok(ProvedBatch { record, graph, verdict, statistics, patterns, answers, scope, lemmas, chunks, attestations })
+}
+
+/// What Z3 has proved about the batch, in words.
+fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) -> Vec<String> {
+    let ProofScope { outputs, shared_outputs, terms_and_notes, groups, signed_heads } = *scope;
+    let transactions = graph.nodes.len();
+    let statements = [
+        (
+            transactions,
+            "running the transactions one at a time, in log order, gives their outcomes and the final state".to_owned(),
+        ),
+        (
+            outputs,
+            format!("no output is spent twice or before its creation (outputs: {outputs}, shared: {shared_outputs})"),
+        ),
+        (
+            terms_and_notes,
+            format!("no terms or reference commits twice in this batch (checked: {terms_and_notes})"),
+        ),
+        (groups, format!("each atomic group commits or fails as a whole (groups: {groups})")),
+        (
+            transactions,
+            format!("the order respects real time (stamps: {transactions}, signed heads: {signed_heads})"),
+        ),
+    ];
+    statements.into_iter().filter(|(count, _)| verdict.is_proved() && *count > 0).map(|(_, words)| words).collect()
 }
 
 /// The sizes of the connected components, with the number of components of each size.
@@ -215,6 +232,9 @@ fn view(shown: &ProvedBatch) -> Value {
         "solver_us": statistics.solver_us,
         "total_us": statistics.total_us,
         "answers": answers.iter().map(answer).collect::<Vec<_>>(),
+        "encoder": ENCODER_VERSION,
+        "lemmas": shown.lemmas,
+        "proved": proved_statements(shown),
         "verdict": verdict_name(verdict),
         "why": (!verdict.is_proved()).then(|| verdict.to_string()),
         "attestations": attestations.iter().map(|it| json::attestation(it.number, &it.attestation)).collect::<Vec<_>>(),
@@ -299,7 +319,16 @@ fn print(shown: &ProvedBatch) {
             format!("{} {} ({}{winner})", node.sequence, node.transaction, node.rejected.unwrap_or("")),
         );
     }
-    if !verdict.is_proved() {
+    for (number, statement) in proved_statements(shown).into_iter().enumerate() {
+        line(if number == 0 { "Z3 proved" } else { "" }, statement);
+    }
+    if verdict.is_proved() {
+        line("lemmas", format!("{} proved, for encoder version {ENCODER_VERSION}", shown.lemmas));
+        line(
+            "replay checked",
+            "every rule, including signatures, the state before the batch and the Merkle root".to_owned(),
+        );
+    } else {
         line("why", verdict.to_string());
     }
     for Numbered { number, attestation } in attestations {

@@ -90,6 +90,8 @@ impl ProverArgs {
         options.workers = config.workers;
         let peers: Vec<_> = config.peers.into_iter().map(|address| PeerProver { address, tls: tls.clone() }).collect();
         let dependencies = dependencies(&nodes, &peers, config.archive.as_ref())?;
+        let lemmas = tokio::task::spawn_blocking(prover::lemmas::prove_once).await?.map_err(anyhow::Error::msg)?;
+        tracing::info!(lemmas, encoder = prover::ENCODER_VERSION, "proved the lemmas");
         let prover = Arc::new(Attester::start(options, dependencies.clone())?);
         let metrics = {
             let prover = Arc::clone(&prover);

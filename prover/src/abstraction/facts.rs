@@ -4,63 +4,90 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use checker::commands::{self, Held};
-use checker::{Chunk, Entry, Fate, rules};
+use checker::{Chunk, Entry, Touched, rules};
 use ledger::{
     AssetType, AtomicGroupId, Command, Contract, Input, Intent, Limits, LogTime, Movements, OutputId, RecordedOutcome,
     Rejection, TransactionId, Unlock,
 };
 
-use crate::index::{NamedOutputs, is_command};
-use crate::pattern::{Completeness, Expiry};
+use crate::index::{BatchIndex, IndexedTransaction, ObjectName, is_command};
+use crate::pattern::{Completeness, Expiry, Role};
 
-/// The input or reference that a rejection cites.
-#[derive(Clone, Copy)]
-pub(super) struct Citation {
-    /// Its index. References are numbered after the inputs.
-    pub(super) position: usize,
-    /// The state that the rejection claims for it.
-    pub(super) state: Option<Fate>,
+pub(crate) fn outcome_name(entry: &Entry) -> &'static str {
+    match &entry.outcome {
+        RecordedOutcome::Committed { .. } => "committed",
+        RecordedOutcome::Rejected(reason) => reason.name(),
+    }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections cite no output")]
-pub(super) fn citation(entry: &Entry, names: &NamedOutputs) -> Option<Citation> {
+/// The transaction to which this one is claimed to have lost a race.
+pub(crate) const fn winner(entry: &Entry) -> Option<TransactionId> {
+    match entry.outcome {
+        RecordedOutcome::Rejected(
+            Rejection::InputSpent { winner, .. }
+            | Rejection::ReferenceSpent { winner, .. }
+            | Rejection::TermsSettled { winner, .. }
+            | Rejection::NoteRepeated { winner, .. },
+        ) => Some(winner),
+        RecordedOutcome::Rejected(_) | RecordedOutcome::Committed { .. } => None,
+    }
+}
+
+/// The index of the access that a transaction's rejection cites.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections cite no object")]
+pub(super) fn cited_access(index: &BatchIndex<'_>, number: usize) -> Option<usize> {
+    let entry = index.transactions[number].entry;
     let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
-    let inputs = names.inputs.len();
-    let (offset, index, state) = match *reason {
-        Rejection::NotYetExpired { input, .. } | Rejection::AllocationExpired { input, .. } => (0, input, None),
-        Rejection::InputUnknown { input, .. } => (0, input, Some(Fate::Absent)),
-        Rejection::InputSpent { input, winner, .. } => (0, input, Some(Fate::Spent { by: winner })),
-        Rejection::ReferenceUnknown { reference, .. } => (inputs, reference, Some(Fate::Absent)),
-        Rejection::ReferenceSpent { reference, winner, .. } => (inputs, reference, Some(Fate::Spent { by: winner })),
-        _ => return None,
+    let with_key = |key| {
+        let is_key =
+            |(object, _): (usize, Role)| matches!(index.objects[object].name, ObjectName::Key(it) if it == key);
+        index.accesses(number).position(is_key)
     };
-    Some(Citation { position: offset + usize::from(index), state })
+    match *reason {
+        Rejection::NotYetExpired { input, .. }
+        | Rejection::AllocationExpired { input, .. }
+        | Rejection::InputUnknown { input, .. }
+        | Rejection::InputSpent { input, .. } => Some(input.into()),
+        Rejection::ReferenceUnknown { reference, .. } | Rejection::ReferenceSpent { reference, .. } => {
+            Some(movements(entry)?.inputs.len() + usize::from(reference))
+        }
+        Rejection::TermsSettled { terms, .. } => with_key(terms),
+        Rejection::NoteRepeated { note, .. } => {
+            with_key(entry.received.transaction().body.notes.get(usize::from(note))?.id().index_key())
+        }
+        _ => None,
+    }
 }
 
 /// Whether the ids, times and indexes in an outcome are those of its transaction.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections are stateless and never appear in the log")]
-pub(super) fn details_match(chunk: &Chunk, entry: &Entry, names: &NamedOutputs) -> bool {
-    if entry.observations.len() != names.inputs.len() + names.references.len() {
+pub(super) fn details_match(index: &BatchIndex<'_>, number: usize) -> bool {
+    let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
+    let body = &entry.received.transaction().body;
+    let observable = index.accesses(number).take_while(|(_, role)| matches!(role, Role::Input | Role::Reference));
+    if entry.observations.len() != observable.count() {
         return false;
     }
-    let reason = match &entry.outcome {
-        RecordedOutcome::Committed { chosen } => return chosen.is_empty() || is_command(entry),
-        RecordedOutcome::Rejected(reason) => reason,
+    let reason = match (&entry.outcome, &body.intent) {
+        (RecordedOutcome::Committed { chosen }, Intent::Movements(_)) => return chosen.is_empty(),
+        (RecordedOutcome::Committed { chosen }, Intent::Command(command)) => {
+            return selects(command, index.outputs(number, Role::Input), chosen);
+        }
+        (RecordedOutcome::Rejected(reason), _) => reason,
     };
-    let body = &entry.received.transaction().body;
-    let named = |list: &[usize], index: u16| list.get(usize::from(index)).map(|output| &chunk.touched[*output]);
+    let named = |role, position: u16| index.outputs(number, role).nth(position.into());
     match *reason {
         Rejection::Expired { log_time } => log_time == chunk.log_time,
         Rejection::HeadUnknown { size } => body.seen_head.is_some_and(|seen| seen.size == size),
         Rejection::NotYetExpired { input, expires_at } | Rejection::AllocationExpired { input, expires_at } => {
-            let contract = named(&names.inputs, input).map(|output| output.contract);
+            let contract = named(Role::Input, input).map(|output| output.contract);
             matches!(contract, Some(Contract::Allocation(locked)) if locked.expires_at == expires_at)
         }
         Rejection::InputUnknown { input, output } | Rejection::InputSpent { input, output, .. } => {
-            named(&names.inputs, input).is_some_and(|named| named.id == output)
+            named(Role::Input, input).is_some_and(|named| named.id == output)
         }
         Rejection::ReferenceUnknown { reference, output } | Rejection::ReferenceSpent { reference, output, .. } => {
-            named(&names.references, reference).is_some_and(|named| named.id == output)
+            named(Role::Reference, reference).is_some_and(|named| named.id == output)
         }
         Rejection::GroupMemberRejected { .. } | Rejection::GroupMemberSequenced { .. } => body.atomic.is_some(),
         Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. } => is_command(entry),
@@ -76,8 +103,8 @@ pub(super) fn is_admissible(chunk: &Chunk, entry: &Entry) -> bool {
     rules::judge_admission(&entry.received, &context).is_ok()
 }
 
-pub(super) fn completeness(chunk: &Chunk, group: AtomicGroupId, members: &[Entry]) -> Completeness {
-    let present: Vec<TransactionId> = members.iter().map(Entry::id).collect();
+pub(super) fn completeness(chunk: &Chunk, group: AtomicGroupId, members: &[&Entry]) -> Completeness {
+    let present: Vec<TransactionId> = members.iter().map(|member| member.id()).collect();
     if AtomicGroupId::of(&present) == group {
         return Completeness::Complete;
     }
@@ -89,25 +116,15 @@ pub(super) fn completeness(chunk: &Chunk, group: AtomicGroupId, members: &[Entry
     first_missing.and_then(|index| u16::try_from(index).ok()).map_or(Completeness::Broken, Completeness::Barred)
 }
 
-/// Whether a committed command would select other outputs even if its payers had only the claimed ones.
-pub(super) fn has_wrong_selection(chunk: &Chunk, entry: &Entry, names: &NamedOutputs) -> bool {
-    match (&entry.received.transaction().body.intent, &entry.outcome) {
-        (Intent::Command(command), RecordedOutcome::Committed { chosen }) => !covers(chunk, command, names, chosen),
-        _ => false,
-    }
-}
-
-fn covers(chunk: &Chunk, command: &Command, names: &NamedOutputs, chosen: &[OutputId]) -> bool {
-    let held = |output: &usize| {
-        let touched = chunk.touched.get(*output)?;
-        match touched.contract {
-            Contract::Position(position) if position.quantity.is_positive() => {
-                Some((touched.id, Held { id: touched.id, origin: touched.origin, position }))
-            }
-            Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
+/// Whether a command would select the chosen outputs if its payers had no others.
+fn selects<'a>(command: &Command, inputs: impl Iterator<Item = &'a Touched>, chosen: &[OutputId]) -> bool {
+    let held = |touched: &Touched| match touched.contract {
+        Contract::Position(position) if position.quantity.is_positive() => {
+            Some((touched.id, Held { id: touched.id, origin: touched.origin, position }))
         }
+        Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
     };
-    let held: BTreeMap<OutputId, Held> = names.inputs.iter().filter_map(held).collect();
+    let held: BTreeMap<OutputId, Held> = inputs.filter_map(held).collect();
     let next = |owner: &(ledger::Party, AssetType), after: Option<OutputId>| {
         let mut later = held.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(_, held)| held);
         later.find(|held| (held.position.owner, held.position.asset) == *owner).copied()
@@ -117,17 +134,17 @@ fn covers(chunk: &Chunk, command: &Command, names: &NamedOutputs, chosen: &[Outp
 }
 
 /// Whether the output is a negative position, and the transaction references a grant for it.
-pub(super) fn is_granted(chunk: &Chunk, output: usize, names: &NamedOutputs) -> bool {
-    let Contract::Position(held) = &chunk.touched[output].contract else { return false };
-    let grants = |reference: &usize| rules::grants(&chunk.touched[*reference].contract, &held.owner, &held.asset);
-    held.quantity.is_negative() && names.references.iter().any(grants)
+pub(super) fn is_granted(entry: &Entry, output: &Contract) -> bool {
+    let Contract::Position(held) = output else { return false };
+    let grants = |reference: &ledger::Reference| rules::grants(&reference.contract, &held.owner, &held.asset);
+    held.quantity.is_negative() && movements(entry).is_some_and(|movements| movements.references.iter().any(grants))
 }
 
-pub(super) fn expiry(input: &Input, log_time: LogTime) -> Expiry {
+pub(super) fn expiry(input: &Input, log_time: LogTime) -> Option<Expiry> {
     match (&input.contract, input.unlock) {
-        (Contract::Allocation(locked), Unlock::Expire) if log_time < locked.expires_at => Expiry::TooEarly,
-        (Contract::Allocation(locked), Unlock::Settle) if log_time >= locked.expires_at => Expiry::TooLate,
-        _ => Expiry::Fits,
+        (Contract::Allocation(locked), Unlock::Expire) if log_time < locked.expires_at => Some(Expiry::TooEarly),
+        (Contract::Allocation(locked), Unlock::Settle) if log_time >= locked.expires_at => Some(Expiry::TooLate),
+        _ => None,
     }
 }
 

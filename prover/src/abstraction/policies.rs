@@ -1,76 +1,65 @@
-//! Turns a chunk's policy evidence into instances. No rule is executed here.
+//! Turns a batch's policy evidence into instances. No rule is executed here.
 //!
 //! A party's windows show that each transaction names the policy that the latest earlier change wrote. Its quorum and
 //! transition instances start from the state that the same change wrote. Policies never depend on UTXO outcomes, so these
 //! instances compose with the others into one serial execution.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use checker::{Chunk, Counterexample, Entry, Finding, Invariant};
+use foldhash::fast::RandomState;
 use ledger::Party;
 use ledger::policy::{
     Authorization, KeySignatures, Policy, PolicyAction, PolicyChange, PolicyId, PolicyState, PublicKey, Quorum,
     RecoveryClock, SignedPolicyChange,
 };
 
-use super::Instance;
+use super::{Instance, Subject, Visit};
 use crate::pattern::Pattern;
 use crate::pattern::policies::{
     KeyClass, PolicyAccess, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern, WINDOW_ACCESSES_MAX,
 };
 
-/// The party that a policy instance concerns, and the transactions involved.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PolicySubject {
-    /// The owner of the policy.
-    pub party: Party,
-    /// The chunk's entry for each access of a window, or the only entry of another instance.
-    pub entries: Vec<usize>,
-}
-
-/// Calls `visit` with each policy instance. Fails if the evidence omits a party, or lists a state that no change wrote.
-pub(super) fn for_each_instance(chunk: &Chunk, visit: &mut dyn FnMut(Instance)) -> Result<(), Finding> {
+/// Visits each policy instance. Fails if the evidence omits a party, or lists a state that no change wrote.
+pub(super) fn for_each_instance(chunks: &[&Chunk], visit: Visit<'_>) -> Result<(), Finding> {
     let incomplete = |entry: &Entry| {
         let counterexample = Counterexample::new(Invariant::Completeness, "the evidence omits a signing policy");
         Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
     };
-    let Some(evidence) = &chunk.policies else {
-        return chunk.entries.iter().find(|entry| entry.received.uses_policies()).map(incomplete).map_or(Ok(()), Err);
-    };
-    let mut timelines = Vec::with_capacity(evidence.parties.len());
-    for (&party, touched) in &evidence.parties {
-        let (state, later) = (touched.before.as_deref(), touched.written.iter());
-        timelines.push(PolicyTimeline {
-            party,
-            state,
-            later,
-            initial: state.map(|state| state.id),
-            window: Vec::new(),
-        });
-    }
-    for (position, entry) in chunk.entries.iter().enumerate() {
-        let find = |timelines: &[PolicyTimeline<'_>], party: &Party| {
-            timelines.binary_search_by(|timeline| timeline.party.cmp(party)).map_err(|_gap| incomplete(entry))
-        };
-        for (party, authorization) in
-            entry.received.transaction().body.signers.iter().zip(entry.received.authorizations())
-        {
-            let index = find(&timelines, party)?;
-            timelines[index].authorize(position, &authorization, visit);
+    let (mut timelines, mut positions) = (Vec::new(), 0..);
+    let mut numbers: HashMap<&Party, usize, RandomState> = HashMap::default();
+    for chunk in chunks {
+        for (party, touched) in chunk.policies.iter().flat_map(|evidence| &evidence.parties) {
+            // only the first chunk that lists a party supplies its prior state
+            let number = *numbers.entry(party).or_insert_with(|| {
+                let (state, later) = (touched.before.as_deref(), [].iter());
+                let initial = state.map(|state| state.id);
+                timelines.push(PolicyTimeline { party: *party, state, later, initial, window: Vec::new() });
+                timelines.len() - 1
+            });
+            timelines[number].later = touched.written.iter();
         }
-        if let Some(signed) = entry.received.policy_change() {
-            let index = find(&timelines, &signed.change.party)?;
-            timelines[index].change(chunk, position, signed, visit)?;
+        for (entry, position) in chunk.entries.iter().zip(&mut positions) {
+            if chunk.policies.is_none() && !entry.received.uses_policies() {
+                continue;
+            }
+            let find = |party: &Party| numbers.get(party).copied().ok_or_else(|| incomplete(entry));
+            for (party, authorization) in
+                entry.received.transaction().body.signers.iter().zip(entry.received.authorizations())
+            {
+                timelines[find(party)?].authorize(position, &authorization, visit);
+            }
+            if let Some(signed) = entry.received.policy_change() {
+                timelines[find(&signed.change.party)?].change(chunk, (position, entry), signed, visit)?;
+            }
+        }
+        if let Some(PolicyTimeline { party, .. }) = timelines.iter().find(|timeline| timeline.later.len() > 0) {
+            let message = format!("the evidence lists a policy of {party} that no change wrote");
+            return Err(Counterexample::new(Invariant::PostState, message).into());
         }
     }
     timelines.iter_mut().for_each(|timeline| timeline.close_window(visit));
-    match timelines.iter().find(|timeline| timeline.later.len() > 0) {
-        Some(PolicyTimeline { party, .. }) => {
-            let message = format!("the evidence lists a policy of {party} that no change wrote");
-            Err(Counterexample::new(Invariant::PostState, message).into())
-        }
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 /// The claimed states of one party's policy.
@@ -85,11 +74,11 @@ struct PolicyTimeline<'a> {
 }
 
 impl PolicyTimeline<'_> {
-    fn authorize(&mut self, position: usize, authorization: &Authorization, visit: &mut dyn FnMut(Instance)) {
+    fn authorize(&mut self, position: usize, authorization: &Authorization, visit: Visit<'_>) {
         let observed = match authorization {
             Authorization::FoundingKey(_) => None,
             Authorization::Policy { id, signatures } => {
-                visit(self.instance(self.quorum(SigningPurpose::Spend, None, signatures), vec![position]));
+                visit(&self.instance(self.quorum(SigningPurpose::Spend, None, signatures), vec![position]));
                 Some(*id)
             }
         };
@@ -99,9 +88,9 @@ impl PolicyTimeline<'_> {
     fn change(
         &mut self,
         chunk: &Chunk,
-        position: usize,
+        (position, entry): (usize, &Entry),
         SignedPolicyChange { change, signatures, .. }: &SignedPolicyChange,
-        visit: &mut dyn FnMut(Instance),
+        visit: Visit<'_>,
     ) -> Result<(), Finding> {
         let (purpose, attempt) = match change.action {
             PolicyAction::Set(_) => (SigningPurpose::Set, 0),
@@ -114,10 +103,10 @@ impl PolicyTimeline<'_> {
                 ));
             }
         };
-        visit(self.instance(self.quorum(purpose, change.action.policy(), signatures), vec![position]));
+        visit(&self.instance(self.quorum(purpose, change.action.policy(), signatures), vec![position]));
         let after = self.later.next();
-        let (pattern, amounts) = transition(chunk, position, change, (purpose, attempt), [self.state, after]);
-        visit(Instance { amounts, ..self.instance(Pattern::Transition(pattern), vec![position]) });
+        let (pattern, numbers) = transition(chunk, entry, change, (purpose, attempt), [self.state, after]);
+        visit(&Instance { numbers, ..self.instance(Pattern::Transition(pattern), vec![position]) });
         self.state = after;
         self.access(
             position,
@@ -127,7 +116,7 @@ impl PolicyTimeline<'_> {
         Ok(())
     }
 
-    fn access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: &mut dyn FnMut(Instance)) {
+    fn access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: Visit<'_>) {
         if access.written.is_some() || self.window.last().is_none_or(|(_, last)| *last != access) {
             self.window.push((position, access));
         }
@@ -136,7 +125,7 @@ impl PolicyTimeline<'_> {
         }
     }
 
-    fn close_window(&mut self, visit: &mut dyn FnMut(Instance)) {
+    fn close_window(&mut self, visit: Visit<'_>) {
         if self.window.is_empty() {
             return;
         }
@@ -150,7 +139,7 @@ impl PolicyTimeline<'_> {
             (position, PolicyAccess { observed: number(observed), written: written.map(&mut number) })
         });
         let (entries, accesses) = numbered.unzip();
-        visit(self.instance(Pattern::PolicyOrder(PolicyOrderPattern { initial, accesses }), entries));
+        visit(&self.instance(Pattern::PolicyOrder(PolicyOrderPattern { initial, accesses }), entries));
     }
 
     fn quorum(&self, purpose: SigningPurpose, proposed: Option<&Policy>, signatures: &KeySignatures) -> Pattern {
@@ -171,9 +160,9 @@ impl PolicyTimeline<'_> {
         Pattern::Quorum(QuorumPattern { purpose, current, proposed, keys: keys.into_iter().collect() })
     }
 
-    fn instance(&self, pattern: Pattern, entries: Vec<usize>) -> Instance {
-        let (first, subject) = (entries[0], Some(PolicySubject { party: self.party, entries }));
-        Instance { subject, ..Instance::new(pattern, first..first + 1) }
+    fn instance(&self, pattern: Pattern, transactions: Vec<usize>) -> Instance {
+        let first = Instance::new(pattern, transactions[0]);
+        Instance { subject: Subject::Policy { party: self.party, transactions }, ..first }
     }
 }
 
@@ -190,12 +179,12 @@ fn roles(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
 /// The pattern of a change, and its counters and times in the order in which the encoder declares them.
 fn transition(
     chunk: &Chunk,
-    position: usize,
+    entry: &Entry,
     change: &PolicyChange,
     (purpose, attempt): (SigningPurpose, u64),
     states @ [before, _]: [Option<&PolicyState>; 2],
 ) -> (TransitionPattern, Vec<i128>) {
-    let (entry, proposed, attempt) = (&chunk.entries[position], change.action.policy(), i128::from(attempt));
+    let (proposed, attempt) = (change.action.policy(), i128::from(attempt));
     let recoveries @ [pending, pending_after] = states.map(|state| state?.pending.as_ref());
     let [in_force, in_force_after] = states.map(|state| state.map(|state| (state.id, &state.policy, state.since)));
     let activates = |policy: &Policy| {

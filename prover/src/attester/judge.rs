@@ -123,8 +123,7 @@ type ScreenedBatches = Vec<(BatchRecord, Result<Screened, TestimonyFault>)>;
 struct DecomposedBatch {
     evidence: Hash,
     chunks: Vec<Collected>,
-    /// One for each chunk that the replay has checked.
-    decompositions: Vec<Decomposition>,
+    decomposition: Decomposition,
 }
 
 struct Judge {
@@ -443,15 +442,14 @@ impl Judge {
             }
         };
         judged.after = chunks.last().map_or(before, |last| last.chunk().after);
-        let (began, mut accepted) = (Instant::now(), 0);
-        let replayed = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(|_| accepted += 1));
+        let began = Instant::now();
+        let replayed = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(drop));
         judged.statistics.total_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let audit_every = self.settings.audit_every;
+        let (audit_every, is_accepted) = (self.settings.audit_every, replayed.is_ok());
         let solving = self.workers.solve(move || {
-            let all = || chunks.iter().map(Collected::chunk);
-            let decompose = |(number, chunk)| Decomposition::of(chunk, number < accepted, audit_every);
-            let decompositions = all().take(accepted + 1).enumerate().map(decompose).collect();
-            DecomposedBatch { evidence: Chunk::digest(all()), decompositions, chunks }
+            let all: Vec<&Chunk> = chunks.iter().map(Collected::chunk).collect();
+            let decomposition = Decomposition::of(&all, is_accepted, audit_every);
+            DecomposedBatch { evidence: Chunk::digest(all), decomposition, chunks }
         });
         match replayed {
             Ok(()) => {
@@ -463,14 +461,13 @@ impl Judge {
         (judged, Some(solving))
     }
 
-    /// Adds the solver's findings to those of the replay, whose verdict on any chunk of the batch takes precedence.
+    /// Adds the solver's findings to those of the replay, whose verdict takes precedence.
     fn conclude(&mut self, judged: &mut Judged, batch: DecomposedBatch) {
-        for (chunk, decomposition) in batch.chunks.iter().zip(&batch.decompositions) {
-            let report = self.prover.judge_decomposed(chunk.chunk(), decomposition);
-            judged.statistics.add(&report.statistics);
-            judged.patterns.extend(&report.patterns);
-            judged.verdict = combine(&judged.verdict, &report.verdict);
-        }
+        let chunks: Vec<&Chunk> = batch.chunks.iter().map(Collected::chunk).collect();
+        let report = self.prover.solve_decomposed(&chunks, &batch.decomposition);
+        judged.statistics.add(&report.statistics);
+        judged.patterns = report.patterns;
+        judged.verdict = combine(&judged.verdict, &report.verdict);
         if !self.timed {
             (judged.statistics.solver_us, judged.statistics.total_us) = (0, 0);
         }

@@ -1,10 +1,11 @@
 //! The rules for signing policies as formulas.
 
-use checker::Invariant::{self, Admission, Outcome, PostState};
+use checker::Invariant::{Admission, Outcome, PostState};
 use ledger::policy::RecoveryClock;
 use z3::ast::{Bool, Int};
 
-use super::{Formula, Label, all, sum, truth};
+use super::Encoder;
+use crate::formula::{all, number, sum, truth};
 use crate::pattern::policies::{KeyClass, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern};
 
 // Indexes into the roles and thresholds of a pattern.
@@ -12,7 +13,7 @@ const SPEND: usize = 0;
 const ADMIN: usize = 1;
 const RECOVERY: usize = 2;
 
-impl Formula {
+impl Encoder<'_> {
     pub(super) fn policy_order(&mut self, pattern: &PolicyOrderPattern) {
         let mut in_force = self.assume_number("initial_policy", pattern.initial.into());
         for (index, access) in pattern.accesses.iter().enumerate() {
@@ -21,8 +22,7 @@ impl Formula {
                 0 => "the transaction assumes that there is no policy, but there is one",
                 _ => "the named policy is not in force",
             };
-            let label = Label { invariant: Admission, part: Some(index), cause: Some(cause) };
-            self.violations.push((label, observed.eq(&in_force).not()));
+            self.rule_for(index, Admission, &observed.eq(&in_force), cause);
             if let Some(written) = access.written {
                 in_force = self.assume_number(&format!("written_{index}"), written.into());
             }
@@ -58,8 +58,7 @@ impl Formula {
             return;
         }
         for (role, threshold) in pattern.proposed.into_iter().enumerate().filter(|(_, threshold)| threshold.is_some()) {
-            let is_reachable =
-                all(&[truth(threshold != Some(0)), reaches(count(&|key| key.proposed[role]), threshold)]);
+            let is_reachable = all([truth(threshold != Some(0)), reaches(count(&|key| key.proposed[role]), threshold)]);
             self.rule(Admission, &is_reachable, "a new threshold is zero or unreachable");
         }
         self.rule(
@@ -71,14 +70,12 @@ impl Formula {
         self.rule(Admission, &reaches(new_admins, pattern.proposed[ADMIN]), "too few new admin keys have signed");
     }
 
-    /// Encodes a change with the given counters and times, or for all that fit the pattern if there are none.
-    pub(super) fn transition(&mut self, pattern: &TransitionPattern, numbers: &[i128]) {
-        let mut numbers = numbers.iter();
-        let mut declare = |name: &str| numbers.next().map_or_else(|| Int::new_const(name), |it| Int::from_i128(*it));
+    pub(super) fn transition(&mut self, pattern: &TransitionPattern) {
+        let mut declare = |name: &str| self.next_number(name);
         let [revision, revision_after] = ["revision", "revision_after"].map(&mut declare);
         let [attempt, attempts, attempts_after] = ["attempt", "attempts", "attempts_after"].map(&mut declare);
-        let (is_due, waits_delay) =
-            self.recovery_times(pattern, ["clock", "gap", "delay", "due", "due_after"].map(declare));
+        let times = ["clock", "gap", "delay", "due", "due_after"].map(declare);
+        let (is_due, waits_delay) = self.recovery_times(pattern, times);
         let next = |number: &Int| sum(&[number.clone(), Int::from_i64(1)]);
         let counts_revision = self.assume_relation(revision_after.eq(next(&revision)), pattern.counts_revision);
         let names_last = self.assume_relation(attempt.eq(&attempts), pattern.names_last_attempt);
@@ -86,31 +83,31 @@ impl Formula {
         let resets_attempts = self.assume_relation(attempts_after.eq(Int::from_i64(0)), pattern.resets_attempts);
         self.assume_relation(attempts_after.eq(&attempt), pattern.records_attempt);
         let committed = self.assume("committed", pattern.committed);
-        let names_pending = all(&[self.assume("was_pending", pattern.was_pending), names_last]);
+        let names_pending = all([self.assume("was_pending", pattern.was_pending), names_last]);
         let none_pending = self.assume("is_pending", pattern.is_pending).not();
         let keeps_policy = self.assume("keeps_policy", pattern.keeps_policy);
         self.rule(Outcome, &committed, "a change must commit or have no log position");
         let effect = match pattern.purpose {
             SigningPurpose::Spend => truth(false),
             SigningPurpose::Set => {
-                all(&[self.assume("activates_proposed", pattern.activates_proposed), resets_attempts, none_pending])
+                all([self.assume("activates_proposed", pattern.activates_proposed), resets_attempts, none_pending])
             }
             SigningPurpose::StartRecovery => {
                 self.rule(Admission, &names_next, "the recovery does not have the next number");
                 let awaits_proposed = self.assume("awaits_proposed", pattern.awaits_proposed);
-                all(&[keeps_policy, attempts_after.eq(next(&attempts)), awaits_proposed, waits_delay])
+                all([keeps_policy, attempts_after.eq(next(&attempts)), awaits_proposed, waits_delay])
             }
             SigningPurpose::Veto => {
                 self.rule(Admission, &names_pending, "the named recovery is not pending");
-                all(&[keeps_policy, attempts_after.eq(&attempts), none_pending])
+                all([keeps_policy, attempts_after.eq(&attempts), none_pending])
             }
             SigningPurpose::CompleteRecovery => {
                 self.rule(Admission, &names_pending, "the named recovery is not pending");
                 self.rule(Admission, &is_due, "the recovery delay has not elapsed");
-                all(&[self.assume("activates_pending", pattern.activates_pending), resets_attempts, none_pending])
+                all([self.assume("activates_pending", pattern.activates_pending), resets_attempts, none_pending])
             }
         };
-        self.rule(PostState, &all(&[counts_revision, effect]), "the claimed state does not follow from the change");
+        self.rule(PostState, &all([counts_revision, effect]), "the claimed state does not follow from the change");
     }
 
     /// Advances the recovery clock. Returns whether the pending recovery is due, and whether a new one waits for the delay.
@@ -132,13 +129,6 @@ impl Formula {
     }
 
     fn assume_number(&mut self, name: &str, value: u32) -> Int {
-        let number = Int::new_const(name);
-        self.assertions.push(number.eq(Int::from_i64(value.into())));
-        number
-    }
-
-    /// Requires a condition. `cause` describes its violation.
-    fn rule(&mut self, invariant: Invariant, condition: &Bool, cause: &'static str) {
-        self.violations.push((Label { invariant, part: None, cause: Some(cause) }, condition.not()));
+        self.define(name, &number(value))
     }
 }

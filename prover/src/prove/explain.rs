@@ -1,48 +1,75 @@
 //! Turns a violation that the solver found into a counterexample that identifies transactions and outputs.
 
-use checker::{Chunk, Counterexample, Fate};
-use ledger::RecordedOutcome;
+use checker::{Counterexample, Fate, Invariant};
+use ledger::Sequence;
 
-use crate::abstraction::{Instance, PolicySubject};
-use crate::encode::Label;
-use crate::index::ChunkIndex;
-use crate::pattern::Pattern;
+use crate::abstraction::{Instance, Subject, outcome_name, winner};
+use crate::formula::Label;
+use crate::index::BatchIndex;
+use crate::pattern::Role;
 
-/// Lists the transaction with the wrong claim, followed by the others that use the output concerned.
-pub(super) fn explain(chunk: &Chunk, instance: &Instance, label: Label) -> Counterexample {
-    let (position, part) = match (&instance.subject, &instance.pattern) {
-        (Some(subject), _) => return explain_policy(chunk, subject, label),
-        (None, Pattern::Group(_)) => (instance.entries.start + label.part.unwrap_or(0), None),
-        (None, _) => (instance.entries.start, label.part),
-    };
-    let entry = &chunk.entries[position];
-    let outcome = match &entry.outcome {
-        RecordedOutcome::Committed { .. } => "committed",
-        RecordedOutcome::Rejected(reason) => reason.name(),
-    };
-    let message = format!("no serial execution matches the claims about transaction {} ({outcome})", entry.sequence);
-    let mut counterexample = Counterexample::new(label.invariant, message).naming(entry.id(), Some(entry.sequence));
-    let (Some(part), Ok(index)) = (part, ChunkIndex::of(chunk)) else { return counterexample };
-    let Some(output) = index.names[position].all().nth(part) else { return counterexample };
-    counterexample.input = u16::try_from(part).ok().filter(|_| part < index.names[position].inputs.len());
-    for (other, names) in chunk.entries.iter().zip(&index.names) {
-        if names.all().any(|named| named == output) {
-            counterexample = counterexample.naming(other.id(), Some(other.sequence));
+/// The most transactions that a counterexample names besides the one with the wrong claim.
+const OTHERS_MAX: usize = 8;
+
+/// Lists the transaction with the wrong claim, followed by those that it conflicts with.
+pub(super) fn explain(index: &BatchIndex<'_>, instance: &Instance, label: Label) -> Counterexample {
+    let Label { invariant, part, cause } = label;
+    let object = if let Subject::Object(object) = instance.subject { Some(object) } else { None };
+    let output = object.and_then(|object| index.output(object));
+    let mut found = Counterexample { output: output.map(|it| it.id), ..Counterexample::new(invariant, cause) };
+    // a listed state is attributed to the last transaction before it
+    let parts = instance.parts(index);
+    let Some(&offender) = parts[..=part.unwrap_or(0)].iter().flatten().next_back() else { return found };
+    let entry = index.transactions[offender].entry;
+    let (sequence, outcome) = (entry.sequence, outcome_name(entry));
+    found.words = match &instance.subject {
+        Subject::Policy { party, .. } => {
+            format!("transaction {sequence} does not satisfy the signing policy of {party}: {cause}")
         }
-    }
-    if let Fate::Spent { by } = chunk.touched[output].before {
-        counterexample = counterexample.naming(by, None);
-    }
-    counterexample.about(chunk.touched[output].id)
+        Subject::Transaction | Subject::Group | Subject::Object(_) => {
+            format!("no serial execution matches the claims about transaction {sequence} ({outcome}): {cause}")
+        }
+    };
+    let input = index.accesses(offender).position(|(named, role)| Some(named) == object && role == Role::Input);
+    found.input = input.and_then(|input| u16::try_from(input).ok());
+
+    let others = conflicting(index, instance, invariant, offender).into_iter().take(OTHERS_MAX);
+    let in_batch = [offender].into_iter().chain(others).map(|it| index.transactions[it].entry);
+    found = in_batch.fold(found, |found, it| found.naming(it.id(), Some(it.sequence)));
+    let before_batch = output.map(|it| if let Fate::Spent { by } = it.before { by } else { it.origin.transaction });
+    winner(entry).into_iter().chain(before_batch).fold(found, |found, id| {
+        let named = index.transactions.iter().find(|it| it.entry.id() == id);
+        found.naming(id, named.map(|it| it.entry.sequence))
+    })
 }
 
-/// Lists the transaction that breaks a policy rule, followed by the party's latest earlier change in the chunk.
-fn explain_policy(chunk: &Chunk, PolicySubject { party, entries }: &PolicySubject, label: Label) -> Counterexample {
-    let position = entries[label.part.unwrap_or(0)];
-    let (entry, cause) = (&chunk.entries[position], label.cause.unwrap_or_default());
-    let message = format!("transaction {} does not satisfy the signing policy of {party}: {cause}", entry.sequence);
-    let mut earlier = chunk.entries[..position].iter();
-    let change = earlier.rfind(|other| other.received.policy_change().is_some_and(|it| it.change.party == *party));
-    let involved = [entry].into_iter().chain(change);
-    involved.fold(Counterexample::new(label.invariant, message), |found, it| found.naming(it.id(), Some(it.sequence)))
+/// The transactions of the batch that the offender's claim contradicts.
+fn conflicting(index: &BatchIndex<'_>, instance: &Instance, invariant: Invariant, offender: usize) -> Vec<usize> {
+    let (entry, unit) = (|it: &usize| index.transactions[*it].entry, index.transactions[offender].unit);
+    let claimed = entry(&offender);
+    match &instance.subject {
+        Subject::Object(object) => {
+            let is_visible = |it: &usize| entry(it).outcome.is_committed() || index.transactions[*it].unit == unit;
+            index.users(*object).filter(|(_, role)| role.writes()).map(|(it, _)| it).filter(is_visible).collect()
+        }
+        Subject::Group => {
+            let mut members: Vec<usize> = index.units[unit].clone().collect();
+            // the first member of each run of equal outcomes
+            members.dedup_by_key(|it| &entry(it).outcome);
+            members
+        }
+        Subject::Policy { party, .. } => {
+            let changes = |it: &usize| entry(it).received.policy_change().is_some_and(|it| it.change.party == *party);
+            (0..offender).rfind(changes).into_iter().collect()
+        }
+        Subject::Transaction if invariant == Invariant::RealTime => {
+            let last_within =
+                |seen: Sequence| (offender..index.transactions.len()).rfind(|it| entry(it).sequence < seen);
+            let head = claimed.received.transaction().body.seen_head.and_then(|head| last_within(head.size));
+            let overtaking =
+                claimed.responded.and_then(|responded| (0..offender).rfind(|it| entry(it).invoked >= responded));
+            [head, last_within(claimed.invoked), overtaking].into_iter().flatten().collect()
+        }
+        Subject::Transaction => Vec::new(),
+    }
 }

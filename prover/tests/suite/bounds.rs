@@ -6,7 +6,8 @@ use checker::attestation::AttestationFault;
 use checker::{Attestation, Chunk, Frontier, Invariant, Verdict};
 use proptest::prelude::*;
 use prover::decomposition::Decomposition;
-use prover::encode::{Formula, Label, encode};
+use prover::encode::{encode, encode_instance};
+use prover::formula::{Formula, Label};
 use prover::solver::{ObligationSolver, SolverAnswer, SolverSettings};
 use prover::{Pattern, Prover, ProverSettings};
 use z3::ast::Bool;
@@ -25,7 +26,7 @@ fn starved_prover(retries: u32) -> Prover {
 }
 
 fn patterns(chunks: &[Chunk]) -> Vec<Pattern> {
-    chunks.iter().flat_map(|chunk| Decomposition::of(chunk, false, 0).patterns).map(|used| used.pattern).collect()
+    chunks.iter().flat_map(|chunk| Decomposition::of(&[chunk], false, 0).patterns).map(|used| used.pattern).collect()
 }
 
 #[test]
@@ -68,7 +69,7 @@ fn the_watchdog_only_delays_an_answer() {
             formula.assertions.extend((0..7).map(|hole| sits(pigeon, hole).implies(sits(other, hole).not())));
         }
     }
-    formula.violations.push((Label { invariant: Invariant::Outcome, part: None, cause: None }, Bool::from_bool(true)));
+    formula.violations.push((Label { invariant: Invariant::Outcome, part: None, cause: "" }, Bool::from_bool(true)));
     let (watchdog, resource_limit) = (Duration::from_millis(3), u32::MAX);
     let mut solver =
         ObligationSolver::new(SolverSettings { watchdog, resource_limit, retries: 0, ..SolverSettings::default() });
@@ -90,7 +91,7 @@ fn attestations_of_a_history_are_verified_without_a_solver() {
     for batch in 1..=3 {
         let chunks: Vec<Chunk> = chunks.iter().filter(|chunk| chunk.batch == batch).cloned().collect();
         let (attestation, reports) = prover.attest(&chunks, &mut proving, predecessor, &key("one")).unwrap();
-        assert_eq!(reports.len(), chunks.len());
+        assert_eq!(reports.len(), 1);
         assert!(!attestation.findings.patterns.is_empty());
         attestation.verify_evidence(&chunks, &mut verifying).unwrap();
         predecessor = attestation.hash();
@@ -111,14 +112,14 @@ fn a_new_prover_proves_each_pattern_on_its_first_use_only() {
 }
 
 #[test]
-fn no_lemma_is_vacuous() {
+fn no_obligation_is_vacuous() {
     let (scene, mut solver) = (Scene::new(), ObligationSolver::new(SolverSettings::default()));
     for pattern in patterns(&scene.honest()) {
-        let formula = encode(&pattern, &[]);
+        let formula = encode(&pattern);
         assert_eq!(solver.can_hold(&formula), Some(true), "{pattern:?}");
         assert_eq!(solver.decide(&formula), SolverAnswer::Proved);
         // without its hypotheses and definitions, nothing can be proved
-        let bare = Formula { assertions: Vec::new(), violations: encode(&pattern, &[]).violations };
+        let bare = Formula { assertions: Vec::new(), ..formula };
         assert!(matches!(solver.decide(&bare), SolverAnswer::Refuted(_)), "{pattern:?}");
     }
 }
@@ -128,11 +129,14 @@ fn every_constraint_is_needed_to_catch_some_lie() {
     let (scene, mut solver) = (Scene::new(), ObligationSolver::new(SolverSettings::default()));
     let claims: Vec<Vec<Pattern>> =
         lies().iter().filter(|lie| lie.seen_by_solver).map(|lie| patterns(&(lie.tell)(&scene))).collect();
+    let mut answers = std::collections::HashMap::new();
     let mut proves = |patterns: &[Pattern], without: Option<Invariant>| {
         patterns.iter().all(|pattern| {
-            let mut formula = encode(pattern, &[]);
-            formula.violations.retain(|(label, _)| Some(label.invariant) != without);
-            solver.decide(&formula) == SolverAnswer::Proved
+            *answers.entry((pattern.clone(), without)).or_insert_with(|| {
+                let mut formula = encode(pattern);
+                formula.violations.retain(|(label, _)| Some(label.invariant) != without);
+                solver.decide(&formula) == SolverAnswer::Proved
+            })
         })
     };
     let constraints = [
@@ -163,10 +167,11 @@ proptest! {
         let FalsifiedHistory { replay, claims, .. } = FalsifiedHistory::new(&history, &changes, victim);
         let mut solver = ObligationSolver::new(SolverSettings::default());
         let mut is_proved = |formula: Formula| solver.decide(&formula) == SolverAnswer::Proved;
-        for chunk in liar::chunks(&claims, &replay, 30) {
-            for full in Decomposition::of(&chunk, false, 1).audits.into_iter().map(|instance| instance.pattern) {
-                prop_assert_eq!(is_proved(encode(&full.canonical(), &[])), is_proved(encode(&full, &[])), "{:?}", full);
-            }
+        let chunks = liar::chunks(&claims, &replay, 10);
+        for full in Decomposition::of(&Vec::from_iter(&chunks), false, 1).audits {
+            let mut are_proved = true;
+            full.pattern.for_each_canonical(|pattern| are_proved &= is_proved(encode(pattern)));
+            prop_assert_eq!(are_proved, is_proved(encode_instance(&full)), "{:?}", full);
         }
     }
 }

@@ -25,9 +25,9 @@ fn assert_proved(history: &[Batch], audit_every: u64) -> (Vec<Chunk>, ProofStati
     let (chunks, _) = fixture::chunks(&fixture::testimonies(history), CHUNK_TRANSACTIONS_MAX);
     let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
     let mut statistics = ProofStatistics::default();
-    for chunk in &chunks {
-        let report = prover.judge_by_solver(chunk, false);
-        assert!(report.verdict.is_proved(), "batch {}: {}", chunk.batch, report.verdict);
+    for batch in prover::batches(&chunks) {
+        let report = prover.solve_batch(&batch, false);
+        assert!(report.verdict.is_proved(), "batch {}: {}", batch[0].batch, report.verdict);
         statistics.add(&report.statistics);
     }
     assert_eq!(statistics.solver_unknown, 0, "no query needs a retry");
@@ -136,7 +136,7 @@ fn the_longest_chain_that_fits_in_a_bundle_is_proved() {
     let mut writer = EdgeWriter::default();
     let all = writer.position(0, 1, i128::MAX);
     (0..LIMITS.bundle_transactions_max).fold(Vec::new(), |inputs, _| writer.spend(inputs, vec![all]));
-    assert_eq!(assert_committed_and_proved(&[writer.batch(1)], 0).1.pattern_misses, 5);
+    assert_eq!(assert_committed_and_proved(&[writer.batch(1)], 0).1.pattern_misses, 9);
 }
 
 #[test]

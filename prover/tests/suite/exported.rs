@@ -5,27 +5,21 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use checker::Chunk;
-use prover::{Obligation, Prover, ProverSettings};
+use prover::export::{SmtFile, batch_file, pattern_files};
 
 use crate::scene::{Scene, lies};
 
 /// Programs that read SMT-LIB 2 from standard input, with the arguments for it.
-const SOLVERS: [(&str, &[&str]); 4] = [
-    ("z3", &["-in"]),
-    ("cvc5", &["--lang=smt2", "--incremental", "-"]),
-    ("cvc4", &["--lang=smt2", "--incremental", "-"]),
-    ("yices-smt2", &["--incremental"]),
-];
+const SOLVERS: [(&str, &[&str]); 2] = [("z3", &["-in"]), ("cvc5", &["--lang=smt2", "-"])];
 
-pub(crate) fn obligations(chunks: &[Chunk]) -> Vec<Obligation> {
-    let prover = Prover::new(ProverSettings::default());
-    chunks.iter().filter_map(|chunk| prover.export(chunk).ok()).flatten().collect()
+pub(crate) fn obligations(chunks: &[Chunk]) -> Vec<SmtFile> {
+    prover::batches(chunks).filter_map(|batch| pattern_files(&batch).ok()).flatten().collect()
 }
 
 /// All obligations in one text, with a reset after each.
-fn text(obligations: &[Obligation]) -> String {
+fn text(obligations: &[SmtFile]) -> String {
     obligations.iter().fold(String::new(), |mut text, obligation| {
-        writeln!(text, "{}\n(reset)", obligation.smt_lib).unwrap();
+        writeln!(text, "{}\n(reset)", obligation.text).unwrap();
         text
     })
 }
@@ -44,9 +38,9 @@ fn run_solver(program: &str, arguments: &[&str], text: &str) -> Option<Vec<Strin
     Some(answers.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect())
 }
 
-pub(crate) fn library(obligation: &Obligation) -> &'static str {
+pub(crate) fn library(obligation: &SmtFile) -> &'static str {
     let solver = z3::Solver::new();
-    solver.from_string(obligation.smt_lib.as_str());
+    solver.from_string(obligation.text.as_str());
     match solver.check() {
         z3::SatResult::Unsat => "unsat",
         z3::SatResult::Sat => "sat",
@@ -66,14 +60,26 @@ fn other_solvers_answer_exported_obligations_as_the_library_does() {
     }
     let mut seen = std::collections::BTreeSet::new();
     let falsified = sample.split_off(honest);
-    sample.extend(falsified.into_iter().filter(|obligation| seen.insert(obligation.pattern)));
+    sample.extend(falsified.into_iter().filter(|obligation| seen.insert(obligation.name.clone())));
     let expected: Vec<&str> = sample.iter().map(library).collect();
     assert!(expected[..honest].iter().all(|answer| *answer == "unsat"));
     assert!(expected.iter().filter(|answer| **answer == "sat").count() >= 10);
     assert_other_solvers_agree(&sample, &expected);
 }
 
-pub(crate) fn assert_other_solvers_agree(sample: &[Obligation], expected: &[&str]) {
+#[test]
+fn the_file_of_a_batch_has_the_verdict_of_its_patterns() {
+    let (scene, mut seen) = (Scene::new(), std::collections::BTreeSet::new());
+    for lie in lies() {
+        for batch in prover::batches(&(lie.tell)(&scene)).filter(|batch| seen.insert(Chunk::digest(batch.clone()))) {
+            let is_proved = crate::honest::with_prover(|prover| prover.solve_batch(&batch, false)).verdict.is_proved();
+            let answer = batch_file(&batch, &|_, _| ()).map_or("sat", |file| library(&file));
+            assert_eq!(answer, if is_proved { "unsat" } else { "sat" }, "{}", lie.name);
+        }
+    }
+}
+
+pub(crate) fn assert_other_solvers_agree(sample: &[SmtFile], expected: &[&str]) {
     let text = text(sample);
     let mut found = Vec::new();
     for (program, arguments) in SOLVERS {
@@ -82,5 +88,5 @@ pub(crate) fn assert_other_solvers_agree(sample: &[Obligation], expected: &[&str
         found.push(program);
     }
     println!("{} obligations were given to: {}", sample.len(), found.join(", "));
-    assert!(found.iter().any(|program| *program != "z3"), "this test needs cvc5, cvc4 or yices-smt2");
+    assert!(found.iter().any(|program| *program != "z3"), "this test needs cvc5");
 }

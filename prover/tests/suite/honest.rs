@@ -29,8 +29,8 @@ fn is_proved(history: &[Batch], transactions_max: usize) -> Result<(), TestCaseE
     let testimonies = fixture::testimonies(history);
     let (chunks, _) = fixture::chunks(&testimonies, transactions_max);
     let mut replay: Replay = fixture::genesis();
-    for chunk in &chunks {
-        let report = with_prover(|prover| prover.judge(chunk, &mut replay));
+    for batch in prover::batches(&chunks) {
+        let report = with_prover(|prover| prover.judge_batch(&batch, &mut replay));
         prop_assert!(report.by_solver.is_proved(), "{}", report.by_solver);
         prop_assert!(report.verdict.is_proved(), "{}", report.verdict);
         prop_assert_eq!(report.statistics.undecided, 0);

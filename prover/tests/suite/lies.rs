@@ -18,16 +18,15 @@ use crate::liar::{self, Falsification, FalsifiedHistory};
 /// it.
 fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Result<Option<bool>, TestCaseError> {
     let FalsifiedHistory { replay, model, known, claims } = lied;
-    // only the replay knows whether a transaction is sequenced twice, terms settle twice, or a group was barred by a
+    // only the replay knows whether a transaction is sequenced twice, terms settled earlier, or a group was barred by a
     // sequenced member
     if liar::repeats(claims, known) || settles_again(claims, known) {
         return Ok(None);
     }
     let is_true = liar::is_true(model, claims, known);
     let chunks = liar::chunks(claims, replay, transactions_max);
-    let by_solver: Vec<_> =
-        with_prover(|prover| chunks.iter().map(|chunk| prover.judge_by_solver(chunk, false).verdict).collect());
-    let proved = by_solver.iter().all(checker::Verdict::is_proved);
+    let by_solver = with_prover(|prover| prover.solve_batch(&Vec::from_iter(&chunks), false).verdict);
+    let proved = by_solver.is_proved();
     let names_the_barred = claims.lines.iter().any(|line| {
         matches!(
             line.record.outcome,
@@ -40,30 +39,27 @@ fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Re
     } else {
         prop_assert_eq!(proved, is_true, "{:?}", by_solver);
     }
-    let refuted = by_solver.iter().find_map(|verdict| match verdict {
-        checker::Verdict::Refuted(counterexample) => Some(counterexample),
-        _ => None,
-    });
-    prop_assert!(proved || refuted.is_some_and(|found| !found.transactions.is_empty()), "{by_solver:?}");
+    let names_somebody = matches!(&by_solver, checker::Verdict::Refuted(found) if !found.transactions.is_empty());
+    prop_assert!(proved || names_somebody, "{by_solver:?}");
     Ok(Some(is_true))
 }
 
-/// Whether the batch contains terms or a note that another transaction had already committed, or is said to have.
+/// Whether the batch contains terms or a note that an earlier batch may have committed, or is said to have.
 fn settles_again(testimony: &Testimony, known: &[Transaction]) -> bool {
-    let mut outcomes = testimony.lines.iter().map(|line| &line.record.outcome);
-    if outcomes.any(|outcome| {
-        matches!(outcome, RecordedOutcome::Rejected(Rejection::TermsSettled { .. } | Rejection::NoteRepeated { .. }))
-    }) {
-        return true;
-    }
-    let claims = testimony.lines.iter().map(|line| line.received.transaction());
-    let mut settled = BTreeSet::new();
-    known.iter().chain(claims).any(|transaction| {
+    let keys = |transaction: &Transaction| {
         let mut open = rules::open_terms(&transaction.body.intent);
         open.extend(transaction.body.notes.iter().map(|note| (note.id().index_key(), true)));
-        let again = open.keys().any(|terms| settled.contains(terms));
-        settled.extend(open.into_iter().filter(|(_, settles)| *settles).map(|(terms, _)| terms));
-        again
+        open
+    };
+    let settled: BTreeSet<_> =
+        known.iter().flat_map(keys).filter(|(_, settles)| *settles).map(|(key, _)| key).collect();
+    testimony.lines.iter().any(|line| match line.record.outcome {
+        RecordedOutcome::Rejected(Rejection::TermsSettled { winner, .. } | Rejection::NoteRepeated { winner, .. })
+            if testimony.lines.iter().all(|other| other.record.transaction != winner) =>
+        {
+            true
+        }
+        _ => keys(line.received.transaction()).keys().any(|key| settled.contains(key)),
     })
 }
 

@@ -4,9 +4,11 @@
 use testing::{fixture, history, liar, scene, support};
 
 mod bounds;
+mod conflicts;
 mod edges;
 mod exported;
 mod honest;
+mod lemmas;
 mod lies;
 mod graph;
 mod table;

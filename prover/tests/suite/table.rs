@@ -16,7 +16,7 @@ fn warm_prover(scene: &Scene) -> Prover {
 
 /// The solver's first verdict that is not a proof.
 fn by_solver(prover: &mut Prover, chunks: &[checker::Chunk]) -> Verdict {
-    let verdicts = chunks.iter().map(|chunk| prover.judge_by_solver(chunk, false).verdict);
+    let verdicts = prover::batches(chunks).map(|batch| prover.solve_batch(&batch, false).verdict);
     verdicts.into_iter().find(|verdict| !verdict.is_proved()).unwrap_or(Verdict::Proved)
 }
 
@@ -38,6 +38,8 @@ fn every_lie_is_refuted_by_the_solver_where_a_chunk_shows_it() {
                 Verdict::Refuted(found) if lie.seen_by_solver && names_the_culprits(&scene, &lie, &found) => {}
                 // the solver assumes frontiers and the states before; the replay and the composer check them
                 Verdict::Proved if !lie.seen_by_solver => {}
+                // reordered or repeated chunks of one batch also contradict each other
+                Verdict::Refuted(_) if lie.invariant == Invariant::Composition => {}
                 other => wrong.push(format!("{} with {cache} cache: {other}", lie.name)),
             }
         }

@@ -4,7 +4,6 @@ mod block;
 mod recorded;
 mod generator;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::prove::{BlockResults, OLDER, ProveReport, ProveRow, ProveWorkload, ProvingMode, fit, memory_fit};
@@ -29,8 +28,8 @@ const TIME_MIN: Duration = Duration::from_millis(60);
 const REPETITIONS_MAX: u32 = 5_000;
 /// Number of chunks for a fresh solver each, and for one solver without a cache: more would take minutes and give the same
 /// result.
-const FRESH_CHUNKS: usize = 10;
-const ONE_SOLVER_CHUNKS: usize = 25;
+const FRESH_CHUNKS: usize = 5;
+const ONE_SOLVER_CHUNKS: usize = 5;
 
 /// The measurements to make.
 #[derive(Debug, Clone)]
@@ -309,8 +308,8 @@ impl SolverTotals {
 
 fn proved(chunks: &[Chunk], prover: &mut Prover) -> SolverTotals {
     let mut totals = SolverTotals::default();
-    for chunk in chunks {
-        let report = prover.judge_by_solver(chunk, true);
+    for batch in prover::batches(chunks) {
+        let report = prover.solve_batch(&batch, true);
         totals.hits += report.statistics.pattern_hits;
         totals.misses += report.statistics.pattern_misses;
         totals.checks += report.statistics.solver_checks;
@@ -346,15 +345,9 @@ fn measure_block(bytes: &[u8], checker_only: bool, report: &mut ProveReport) -> 
     let proved = report.refuted + report.inconclusive == before;
     let mut prover = Prover::new(ProverSettings::default());
     let mut replay = block.before_planted;
-    let mut found: BTreeMap<bool, Verdict> = BTreeMap::new();
-    for chunk in collect::chunks(&block.planted, &replay) {
-        let judged = prover.judge(&chunk, &mut replay);
-        if !judged.by_replay.is_proved() {
-            found.insert(true, judged.by_replay);
-            found.insert(false, judged.by_solver);
-            break;
-        }
-    }
+    let planted = collect::chunks(&block.planted, &replay);
+    let judged = prover.judge_batch(&Vec::from_iter(&planted), &mut replay);
+    let found = [judged.by_replay, judged.by_solver];
     let names = |verdict: &Verdict| match verdict {
         Verdict::Refuted(counterexample) => {
             let named = |id| counterexample.transactions.iter().any(|named| named.id == id);
@@ -365,7 +358,7 @@ fn measure_block(bytes: &[u8], checker_only: bool, report: &mut ProveReport) -> 
     Ok(BlockResults {
         transactions: block.evidence.transactions,
         proved,
-        planted_refuted: found.len() == 2 && found.values().all(|verdict| matches!(verdict, Verdict::Refuted(_))),
-        planted_named: found.get(&true).is_some_and(names),
+        planted_refuted: found.iter().all(|verdict| matches!(verdict, Verdict::Refuted(_))),
+        planted_named: found.iter().all(names),
     })
 }

@@ -150,10 +150,8 @@ impl ProvedLedger {
     fn prove(&mut self, record: &BatchRecord) -> Vec<Chunk> {
         let chunks = collect::chunks_of(&Testimony::of_record(record).unwrap(), &self.replay, self.chunk_size);
         assert_eq!(borsh::from_slice::<Vec<Chunk>>(&canonical_bytes(&chunks)).unwrap(), chunks);
-        for chunk in &chunks {
-            let report = with_prover(|prover| prover.judge(chunk, &mut self.replay));
-            assert_eq!((report.verdict, report.statistics.solver_unknown), (Verdict::Proved, 0));
-        }
+        let report = with_prover(|prover| prover.judge_batch(&Vec::from_iter(&chunks), &mut self.replay));
+        assert_eq!((report.verdict, report.statistics.solver_unknown), (Verdict::Proved, 0));
         if let Some(policies) = self.replay.policies() {
             assert_eq!(policies.clock_ms(), self.table.clock.elapsed_ms);
             assert!(
@@ -186,9 +184,10 @@ impl ProvedLedger {
     pub(super) fn verdicts(&self, chunks: &[Chunk]) -> [Verdict; 2] {
         let mut replay = self.replay.clone();
         let by_replay = chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map(Verdict::from);
-        let mut by_solver =
-            chunks.iter().map(|chunk| with_prover(|prover| prover.judge_by_solver(chunk, true).verdict));
-        [by_replay, by_solver.find(|verdict| !verdict.is_proved())].map(|verdict| verdict.unwrap_or(Verdict::Proved))
+        [
+            by_replay.unwrap_or(Verdict::Proved),
+            with_prover(|prover| prover.solve_batch(&Vec::from_iter(chunks), true).verdict),
+        ]
     }
 
     pub(super) fn id(&self, owner: usize) -> Option<PolicyId> {

@@ -159,7 +159,7 @@ fn the_largest_policy_is_proved() {
 }
 
 #[test]
-fn the_most_signers_and_signatures_are_proved_with_three_patterns() {
+fn the_most_signers_and_signatures_are_proved_with_five_patterns() {
     let (mut ledger, keys) = (ProvedLedger::new(), [10, 11, 12, 13, 14]);
     let action = PolicyAction::Set(Policy::new(quorum(4, &keys), quorum(1, &[10])));
     let change = |number: usize| {
@@ -184,7 +184,7 @@ fn the_most_signers_and_signatures_are_proved_with_three_patterns() {
     });
     assert_eq!(most.signature_count(), SIGNATURES_MAX);
     assert!(matches!(ledger.verdicts(&ledger.forced(&[too_many])), [Verdict::Refuted(_), _]));
-    assert_eq!(Decomposition::of(&ledger.commit(&[most])[0], true, 0).patterns.len(), 3);
+    assert_eq!(Decomposition::of(&[&ledger.commit(&[most])[0]], true, 0).patterns.len(), 5);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn the_number_of_patterns_does_not_grow_with_the_rotations_in_a_batch() {
             id = batch.last().and_then(id_after);
             batch.push(ledger.spend(0, id, &[new]));
         }
-        let used = ledger.commit(&batch).into_iter().flat_map(|chunk| Decomposition::of(&chunk, true, 0).patterns);
+        let used = Decomposition::of(&Vec::from_iter(&ledger.commit(&batch)), true, 0).patterns.into_iter();
         used.map(|used| used.pattern.digest()).collect::<BTreeSet<_>>()
     };
     assert_eq!(patterns(200), patterns(4));

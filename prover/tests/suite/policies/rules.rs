@@ -78,7 +78,8 @@ fn a_stale_policy_is_refuted_at_every_position_of_a_window() {
 fn a_short_quorum_and_foreign_keys_are_refuted() {
     let ledger = custodian();
     let spend = |keys| [ledger.spend(0, ledger.id(0), keys)];
-    let valid = with_prover(|prover| prover.judge_by_solver(&ledger.forced(&spend(&[11, 100]))[0], false));
+    let [_, valid] = [&[10, 11], &[11, 100]]
+        .map(|keys| with_prover(|prover| prover.judge_by_solver(&ledger.forced(&spend(keys))[0], false)));
     assert_eq!((valid.verdict, valid.statistics.pattern_misses), (Verdict::Proved, 0), "the cache is warm");
     assert_refuted(&ledger, &spend(&[10]), "too few spend keys");
     assert_refuted(&ledger, &spend(&[]), "sign");
@@ -251,7 +252,7 @@ fn the_replay_refutes_a_policy_beyond_the_limits() {
 #[test]
 fn exported_obligations_have_the_same_answers_in_other_solvers() {
     let (ledger, chunks) = each_change();
-    let mut sample = obligations(&chunks);
+    let mut sample: Vec<_> = chunks.chunks(1).flat_map(obligations).collect();
     assert!(sample.iter().all(|obligation| library(obligation) == "unsat"));
     for invalid in
         [ledger.spend(0, None, &[]), ledger.spend(0, ledger.id(0), &[10]), ledger.change(0, start(1), &[30, 31, 40])]

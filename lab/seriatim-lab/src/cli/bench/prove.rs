@@ -15,7 +15,7 @@ use seriatim::cli::{drawing, output, progress};
 
 const EXAMPLES: &str = "\
 Five ways of proving the same obligations are measured: a fresh solver for every chunk (the baseline, on the first \
-2,000 transactions), one incremental solver without a cache, one with a cold pattern cache, one with a warm cache, \
+1,000 transactions), one incremental solver without a cache, one with a cold pattern cache, one with a warm cache, \
 and the linear checker alone, which also verifies signatures. Times are single-thread CPU time, so other work on the \
 machine does not count. The hit rate counts obligations, and `without solver` counts the transactions that needed no \
 solver call at all.

@@ -83,14 +83,15 @@ impl StepTimes {
                 std::hint::black_box(Chunk::digest(chunks.iter().map(Collected::chunk)));
                 lap(3);
                 for chunk in &chunks {
-                    let accepted = replay.accept_collected(chunk);
-                    lap(4);
-                    let report = prover.judge_by_solver(chunk.chunk(), accepted.is_ok());
-                    lap(5);
-                    round.solved_transactions += report.solved_entries.len();
-                    count(&report.verdict, totals);
-                    accepted.map_err(|finding| anyhow::anyhow!("batch {}: {finding}", head.batch))?;
+                    replay
+                        .accept_collected(chunk)
+                        .map_err(|finding| anyhow::anyhow!("batch {}: {finding}", head.batch))?;
                 }
+                lap(4);
+                let report = prover.solve_batch(&chunks.iter().map(Collected::chunk).collect::<Vec<_>>(), true);
+                lap(5);
+                round.solved_transactions += report.solved_entries.len();
+                count(&report.verdict, totals);
             }
         }
         Ok(round)

@@ -1,0 +1,87 @@
+//! Slices a batch by object, and renames the ids and positions in each slice.
+
+use std::collections::HashSet;
+
+use checker::Fate;
+use ledger::{Sequence, TransactionId};
+
+use super::{ClaimedResult, Instance, Subject, Visit};
+use crate::index::{BatchIndex, MentionKind, ObjectName};
+use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber, number_in};
+use crate::pattern::{Claim, Pattern, Role};
+
+/// The state of terms that have not settled, and of a note that was not committed.
+const OPEN: Fate = Fate::Live { created_at: Sequence::new(0) };
+
+/// Visits the history of each object.
+pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult], visit: Visit<'_>) {
+    let (mut events, mut writers, mut ids) = (Vec::new(), Writers(Vec::new()), None);
+    for (object, indexed) in index.objects.iter().enumerate() {
+        events.clear();
+        writers.0.clear();
+        let initial = match indexed.name {
+            ObjectName::Output(output) => writers.rename(&output.before),
+            ObjectName::Key(_) => writers.rename(&prior_state_of_key(index, claims, object, &mut ids)),
+        };
+        let (mut first, mut previous_unit) = (None, None);
+        for mention in index.history(object) {
+            events.push(match mention {
+                MentionKind::Listed(state) => HistoryEvent::Listed(writers.rename(state)),
+                MentionKind::Access { transaction, index: position, role } => {
+                    let (indexed, claimed) = (&index.transactions[transaction], &claims[transaction]);
+                    let (entry, claim, rank) = (indexed.entry, claimed.claim, claimed.rank(position));
+                    let observed = entry.observations.get(position).filter(|_| claimed.is_observable);
+                    first = first.or(Some(transaction));
+                    HistoryEvent::Access(AccessPattern {
+                        role,
+                        claim,
+                        commits: entry.outcome.is_committed(),
+                        continues: previous_unit.replace(indexed.unit) == Some(indexed.unit) && claim != Claim::Skipped,
+                        rank,
+                        cited: claimed.winner_of(position).map_or(0, |by| writers.rename(&Fate::Spent { by })),
+                        writer: match (claim == Claim::Passes && role.writes(), role == Role::Created) {
+                            (true, true) => writers.rename(&Fate::Live { created_at: entry.sequence }),
+                            (true, false) => writers.rename(&Fate::Spent { by: entry.id() }).abs(),
+                            (false, _) => 0,
+                        },
+                        observed: observed.and_then(Option::as_ref).map(|state| writers.rename(state)),
+                    })
+                }
+            });
+        }
+        let pattern = Pattern::History(HistoryPattern { initial, events });
+        let instance = Instance { subject: Subject::Object(object), ..Instance::new(pattern, first.unwrap_or(0)) };
+        visit(&instance);
+        // a batch has thousands of histories, so they share one buffer
+        events = if let Pattern::History(pattern) = instance.pattern { pattern.events } else { Vec::new() };
+    }
+}
+
+/// The evidence lists no state for terms and notes. They count as used before the batch if a rejection names a winner from
+/// outside it, which the replay verifies.
+fn prior_state_of_key(
+    index: &BatchIndex<'_>,
+    claims: &[ClaimedResult],
+    object: usize,
+    ids: &mut Option<HashSet<TransactionId>>,
+) -> Fate {
+    let mut winners = index.history(object).filter_map(|mention| match mention {
+        MentionKind::Access { transaction, index, .. } => claims[transaction].winner_of(index),
+        MentionKind::Listed(_) => None,
+    });
+    let all_ids = || index.transactions.iter().map(|transaction| transaction.entry.id()).collect();
+    winners.find(|winner| !ids.get_or_insert_with(all_ids).contains(winner)).map_or(OPEN, |by| Fate::Spent { by })
+}
+
+/// The distinct states that one history mentions.
+struct Writers(Vec<Fate>);
+
+impl Writers {
+    fn rename(&mut self, state: &Fate) -> StateNumber {
+        match state {
+            Fate::Absent => 0,
+            Fate::Live { .. } => number_in(&mut self.0, *state),
+            Fate::Spent { .. } => -number_in(&mut self.0, *state),
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! A batch and the lemmas as SMT-LIB 2, for any solver. Each file asks for a counterexample, so `unsat` is a proof.
+
+use std::collections::HashSet;
+
+use checker::{Chunk, Finding};
+use z3::ast::Bool;
+
+use crate::abstraction::{Instance, Subject, for_each_instance, outcome_name, winner};
+use crate::decomposition::Decomposition;
+use crate::encode::{SymbolNames, encode, encode_named};
+use crate::formula::Formula;
+use crate::index::{BatchIndex, ObjectName};
+use crate::lemmas::lemmas;
+use crate::pattern::{ENCODER_VERSION, Pattern, Role};
+
+const LEGEND: &str = "\
+An object is an output, the terms of a trade, or a note such as a payment reference. Its state is 0 if it was never created,
+W if writer W created it, and -W if writer W spent it. A result is 0 (passes), 1 (skipped with its group) or a rejection code.
+Checks run in the order of their stage and then their index, and the first one that fails gives the result.";
+
+/// A file with one `check-sat` command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SmtFile {
+    /// The file name, without its extension.
+    pub name: String,
+    /// The content.
+    pub text: String,
+}
+
+/// One file for each lemma.
+#[must_use]
+pub fn lemma_files() -> Vec<SmtFile> {
+    let files = lemmas().into_iter().map(|lemma| {
+        let mut script = Script::new("UFLIA", &format!("Lemma {}: {}", lemma.name, lemma.statement));
+        script.comment(&format!("Roles are numbered from 1: {:?}.", Role::ALL));
+        script.add("", &lemma.formula, &lemma.hypotheses);
+        script.finish(format!("lemma-{}", lemma.name))
+    });
+    files.collect()
+}
+
+/// The whole batch as one formula, with its actual amounts and positions, and without windows or patterns. Calls `progress` with
+/// the number of obligations written so far, and their total.
+///
+/// # Errors
+/// If the evidence is too malformed to have all of its obligations.
+pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<SmtFile, Finding> {
+    let (index, mut instances) = (BatchIndex::of(chunks)?, Vec::new());
+    for_each_instance(&index, chunks, false, &mut |instance| instances.push(instance.clone()))?;
+    let batch = chunks.first().map_or(0, |chunk| chunk.batch);
+    let mut script = Script::new("QF_LIA", &format!("Batch {batch}: is any claim about it wrong?"));
+    for transaction in 0..index.transactions.len() {
+        script.comment(&describe_transaction(&index, transaction));
+    }
+    for (number, instance) in instances.iter().enumerate() {
+        let transactions =
+            instance.parts(&index).into_iter().map(|it| it.map(|it| symbol(&index, it)).unwrap_or_default());
+        let names = SymbolNames { prefix: format!("o{number}_"), transactions: transactions.collect() };
+        script.lines.push(String::new());
+        script.comment(&describe(&index, instance));
+        script.add(&names.prefix, &encode_named(instance, &names), &[]);
+        progress(number + 1, instances.len());
+    }
+    Ok(script.finish(format!("batch-{batch}")))
+}
+
+/// One file for each pattern that a prover solves for this batch, named by the digest that attestations list.
+///
+/// # Errors
+/// As for [`batch_file`].
+pub fn pattern_files(chunks: &[&Chunk]) -> Result<Vec<SmtFile>, Finding> {
+    let (index, Decomposition { patterns, defect, .. }) =
+        (BatchIndex::of(chunks)?, Decomposition::of(chunks, false, 0));
+    let files = patterns.iter().map(|used| {
+        let mut script = Script::new("QF_LIA", &format!("A pattern. Uses in this batch: {}.", used.uses.len()));
+        script.comment(&format!("The first use is all or part of this obligation:\n{}", describe(&index, &used.first)));
+        for transaction in used.first.parts(&index).into_iter().flatten() {
+            script.comment(&describe_transaction(&index, transaction));
+        }
+        script.add("", &encode(&used.pattern), &[]);
+        script.finish(used.pattern.digest().to_string())
+    });
+    defect.map_or_else(|| Ok(files.collect()), Err)
+}
+
+/// A transaction's name, from its log position. Claimed positions are not used, because false evidence can repeat them.
+fn symbol(index: &BatchIndex<'_>, transaction: usize) -> String {
+    let first = u128::from(index.transactions[0].chunk.before.next.get());
+    format!("tx{}", first + u128::try_from(transaction).unwrap_or_default())
+}
+
+fn describe_transaction(index: &BatchIndex<'_>, transaction: usize) -> String {
+    let entry = index.transactions[transaction].entry;
+    let lost_to = winner(entry).map_or_else(String::new, |winner| format!(", lost to {winner}"));
+    format!("{} is transaction {}: {}{lost_to}", symbol(index, transaction), entry.id(), outcome_name(entry))
+}
+
+fn describe(index: &BatchIndex<'_>, instance: &Instance) -> String {
+    let names: Vec<String> = instance.parts(index).into_iter().flatten().map(|it| symbol(index, it)).collect();
+    let names = names.join(", ");
+    match (&instance.subject, &instance.pattern) {
+        (Subject::Object(object), _) => describe_history(index, *object),
+        (Subject::Policy { party, .. }, _) => format!("The signing policy of {party}, for {names}"),
+        (Subject::Group, _) => format!("The atomic group of {names}"),
+        (Subject::Transaction, Pattern::Order(_)) => format!("The real-time order of {names}"),
+        (Subject::Transaction, Pattern::Balance(_)) => format!("The amounts of one asset in {names}"),
+        (Subject::Transaction, _) => format!("The stateless checks of {names}"),
+    }
+}
+
+fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
+    let title = match index.objects[object].name {
+        ObjectName::Output(output) => format!("The history of output {}", output.id),
+        ObjectName::Key(key) => format!("The history of the terms or note {key}"),
+    };
+    let lines = index.users(object).map(|(transaction, role)| {
+        let action = match role {
+            Role::Input => "spends it",
+            Role::Reference => "reads it",
+            Role::Created => "creates it",
+            Role::Proposed => "proposes the terms",
+            Role::Settled => "settles the terms",
+            Role::Note => "uses the note",
+        };
+        format!(
+            "\n  {} {action} ({})",
+            symbol(index, transaction),
+            outcome_name(index.transactions[transaction].entry)
+        )
+    });
+    [title].into_iter().chain(lines).collect()
+}
+
+#[derive(Default)]
+struct Script {
+    lines: Vec<String>,
+    /// Obligations repeat the facts about a transaction that they share.
+    written: HashSet<String>,
+    violations: Vec<String>,
+}
+
+impl Script {
+    fn new(logic: &str, title: &str) -> Self {
+        let mut script = Self::default();
+        script.comment(&format!("{title}\nEncoder version {ENCODER_VERSION}. The answer unsat is a proof.\n{LEGEND}"));
+        script.lines.push(format!("(set-logic {logic})"));
+        script
+    }
+
+    fn comment(&mut self, text: &str) {
+        self.lines.extend(text.lines().map(|line| format!("; {line}")));
+    }
+
+    fn command(&mut self, command: String) {
+        if self.written.insert(command.clone()) {
+            self.lines.push(command);
+        }
+    }
+
+    fn add(&mut self, prefix: &str, formula: &Formula, descriptions: &[&str]) {
+        formula.declarations.iter().for_each(|declaration| self.command(declaration.clone()));
+        for (number, assertion) in formula.assertions.iter().enumerate() {
+            self.comment(descriptions.get(number).unwrap_or(&""));
+            self.command(format!("(assert {})", text_of(assertion)));
+        }
+        for (number, (label, violation)) in formula.violations.iter().enumerate() {
+            let name = format!("{prefix}violation_{number}");
+            self.lines.push(format!("(define-fun {name} () Bool ; {}\n  {})", label.cause, text_of(violation)));
+            self.violations.push(name);
+        }
+    }
+
+    fn finish(self, name: String) -> SmtFile {
+        let goal = match self.violations.as_slice() {
+            [] => "false".to_owned(),
+            [only] => only.clone(),
+            several => format!("(or {})", several.join(" ")),
+        };
+        SmtFile { name, text: format!("{}\n\n(assert {goal})\n(check-sat)\n", self.lines.join("\n")) }
+    }
+}
+
+/// Removes the weight with which Z3 annotates each quantifier, because other solvers warn about it.
+fn text_of(term: &Bool) -> String {
+    let text = term.to_string().replace("(! ", "");
+    text.split(":weight 0)").map(str::trim_end).collect::<String>().replace('\n', "\n  ")
+}

@@ -1,0 +1,114 @@
+//! Formulas: named hypotheses, and the violations that must be impossible under them.
+
+use checker::Invariant;
+use z3::ast::{Bool, Int};
+
+/// Identifies a wrong claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Label {
+    /// The violated property.
+    pub invariant: Invariant,
+    /// The index of the history's event, the group's member or the window's access, if the claim is about one.
+    pub part: Option<usize>,
+    /// A description of the violation.
+    pub cause: &'static str,
+}
+
+/// Hypotheses, and the violations that would refute the claims.
+#[derive(Debug, Default)]
+pub struct Formula {
+    /// The SMT-LIB declarations of its symbols.
+    pub declarations: Vec<String>,
+    /// The hypotheses.
+    pub assertions: Vec<Bool>,
+    /// All ways in which a claim can be wrong.
+    pub violations: Vec<(Label, Bool)>,
+}
+
+impl Formula {
+    /// The formula "some claim is wrong".
+    #[must_use]
+    pub fn goal(&self) -> Bool {
+        any(self.violations.iter().map(|(_, violation)| violation.clone()))
+    }
+
+    pub(crate) fn declare_bool(&mut self, name: &str) -> Bool {
+        self.declarations.push(format!("(declare-const {name} Bool)"));
+        Bool::new_const(name)
+    }
+
+    pub(crate) fn declare_int(&mut self, name: &str) -> Int {
+        self.declarations.push(format!("(declare-const {name} Int)"));
+        Int::new_const(name)
+    }
+
+    pub(crate) fn define_bool(&mut self, name: &str, value: bool) -> Bool {
+        let fact = self.declare_bool(name);
+        self.assertions.push(if value { fact.clone() } else { fact.not() });
+        fact
+    }
+
+    pub(crate) fn define_int(&mut self, name: &str, value: &Int) -> Int {
+        let symbol = self.declare_int(name);
+        self.assertions.push(symbol.eq(value));
+        symbol
+    }
+
+    pub(crate) fn require(&mut self, label: Label, condition: &Bool) {
+        if condition.as_bool() != Some(true) {
+            self.violations.push((label, condition.not()));
+        }
+    }
+}
+
+// These constructors drop literal `true` and `false` operands, which keeps exported formulas readable.
+
+pub(crate) fn truth(value: bool) -> Bool {
+    Bool::from_bool(value)
+}
+
+pub(crate) fn number(value: impl Into<i64>) -> Int {
+    Int::from_i64(value.into())
+}
+
+pub(crate) fn all(conditions: impl IntoIterator<Item = Bool>) -> Bool {
+    connect(conditions.into_iter().collect(), true, Bool::and)
+}
+
+pub(crate) fn any(conditions: impl IntoIterator<Item = Bool>) -> Bool {
+    connect(conditions.into_iter().collect(), false, Bool::or)
+}
+
+fn connect(mut operands: Vec<Bool>, neutral: bool, connective: fn(&[Bool]) -> Bool) -> Bool {
+    operands.retain(|operand| operand.as_bool() != Some(neutral));
+    match operands.as_slice() {
+        [] => truth(neutral),
+        [only] => only.clone(),
+        several if several.iter().any(|operand| operand.as_bool().is_some()) => truth(!neutral),
+        several => connective(several),
+    }
+}
+
+pub(crate) fn implies(condition: &Bool, consequence: Bool) -> Bool {
+    match condition.as_bool() {
+        Some(true) => consequence,
+        Some(false) => truth(true),
+        None => condition.implies(consequence),
+    }
+}
+
+pub(crate) fn choose(condition: &Bool, if_true: &Int, if_false: &Int) -> Int {
+    match condition.as_bool() {
+        Some(true) => if_true.clone(),
+        Some(false) => if_false.clone(),
+        None => condition.ite(if_true, if_false),
+    }
+}
+
+pub(crate) fn sum(amounts: &[Int]) -> Int {
+    match amounts {
+        [] => number(0),
+        [only] => only.clone(),
+        several => Int::add(several),
+    }
+}

@@ -1,0 +1,158 @@
+//! The empty ledger satisfies the invariant, and every transaction preserves it.
+
+use checker::Invariant::{Conservation, Constraint, Outcome};
+use z3::ast::{Bool, Dynamic, Int};
+
+use super::Lemma;
+use super::symbolic::SymbolicTransaction;
+use crate::formula::{all, any, choose, implies, number};
+use crate::pattern::Role;
+use crate::rules::{self, is_absent, is_spent, is_unspent, unspent_amount};
+
+/// The effect of any transaction, executed in any state, on any one object.
+struct ObjectStep {
+    transaction: SymbolicTransaction,
+    state: Box<dyn Fn(&Dynamic) -> Int>,
+    object: Dynamic,
+    passes: Bool,
+    spends: Bool,
+    creates: Bool,
+    before: Int,
+    after: Int,
+}
+
+impl ObjectStep {
+    fn declare(lemma: &mut Lemma) -> Self {
+        let (transaction, state, object) = (lemma.transaction("tx"), lemma.per_object("state"), lemma.object("object"));
+        let result = lemma.execute("result", &transaction, &state, "The result follows the rules.");
+        let (before, used) = (state(&object), transaction.uses(&object));
+        let after = transaction.apply(&result.code, &object, &before);
+        Self {
+            transaction,
+            state,
+            object,
+            passes: result.passes(),
+            spends: used.spends,
+            creates: used.creates,
+            before,
+            after,
+        }
+    }
+
+    fn assume_new(&self, lemma: &mut Lemma) {
+        let is_new = self.transaction.uses(&self.object).is_new(&self.before);
+        lemma.assume("History obligation: a created output is new.", is_new);
+    }
+}
+
+/// The object has been spent at most once, and only after its creation. `next` is the next log position.
+fn is_spent_in_order(state: &Int, [spends, created_at, spent_at, next]: [&Int; 4]) -> Bool {
+    all([
+        spends.eq(choose(&is_spent(state), &number(1), &number(0))),
+        implies(&is_absent(state).not(), created_at.lt(next)),
+        implies(&is_spent(state), created_at.lt(spent_at)),
+    ])
+}
+
+/// A negative position exists only if its grant was unspent when it was created.
+fn is_granted(state: &Int, amount: &Int, had_grant: Bool) -> Bool {
+    any([is_absent(state), amount.ge(0), had_grant])
+}
+
+/// Over some set of an asset's outputs, the unspent total changes by what the transaction creates less what it spends.
+fn totals_match(passes: &Bool, [before, after, inputs, outputs]: [&Int; 4]) -> Bool {
+    after.eq(choose(passes, &(before - inputs + outputs), before))
+}
+
+pub(super) fn genesis() -> Lemma {
+    let mut lemma = Lemma::new("genesis", "The empty ledger satisfies the invariant.");
+    let [state, amount, created_at, spent_at] = lemma.ints(["state", "amount", "created_at", "spent_at"]);
+    let ([had_grant], zero) = (lemma.bools(["had_grant"]), number(0));
+    let is_open = all([is_unspent(&state), amount.eq(&zero), created_at.lt(0)]);
+    lemma.assume(
+        "An output is absent. Terms and notes are unspent, predate the log and have no amount.",
+        any([is_absent(&state), is_open]),
+    );
+    lemma.conclude(Outcome, &is_spent_in_order(&state, [&zero, &created_at, &spent_at, &zero]), "an object is spent");
+    lemma.conclude(Constraint, &is_granted(&state, &amount, had_grant), "a position is negative");
+    lemma.conclude(Conservation, &unspent_amount(&state, &amount).eq(&zero), "an asset has a supply");
+    lemma
+}
+
+pub(super) fn single_spend() -> Lemma {
+    let mut lemma = Lemma::new("single-spend", "No transaction spends an object a second time or before its creation.");
+    let step = ObjectStep::declare(&mut lemma);
+    let [spends, created_at, spent_at, next, position] =
+        lemma.ints(["spends", "created_at", "spent_at", "next", "position"]);
+    step.assume_new(&mut lemma);
+    lemma.assume("Order obligation: positions increase.", position.ge(&next));
+    lemma.assume("The invariant holds.", is_spent_in_order(&step.before, [&spends, &created_at, &spent_at, &next]));
+    let [is_spending, is_creating] = [step.spends, step.creates].map(|does| all([step.passes.clone(), does]));
+    let record = [
+        &choose(&is_spending, &(&spends + number(1)), &spends),
+        &choose(&is_creating, &position, &created_at),
+        &choose(&is_spending, &position, &spent_at),
+        &(&position + number(1)),
+    ];
+    lemma.conclude(Outcome, &is_spent_in_order(&step.after, record), "the object is spent twice or too early");
+    lemma
+}
+
+pub(super) fn grants() -> Lemma {
+    let mut lemma = Lemma::new("grants", "A negative position is created only while its grant is unspent.");
+    let step = ObjectStep::declare(&mut lemma);
+    let (grant, [amount], [had_grant]) = (lemma.object("grant"), lemma.ints(["amount"]), lemma.bools(["had_grant"]));
+    lemma.assume("The invariant holds.", is_granted(&step.before, &amount, had_grant.clone()));
+    lemma.assume(
+        "Balance obligation: the transaction references the grant of each negative output.",
+        implies(&step.creates, rules::may_create(&amount, step.transaction.has_role(&grant, Role::Reference))),
+    );
+    let had_grant = all([step.passes, step.creates]).ite(&is_unspent(&(step.state)(&grant)), &had_grant);
+    lemma.conclude(Constraint, &is_granted(&step.after, &amount, had_grant), "a position is negative without a grant");
+    lemma
+}
+
+pub(super) fn totals() -> Lemma {
+    let mut lemma = Lemma::new(
+        "totals",
+        "Over any set of outputs, the unspent total changes by what a transaction creates less what it spends.",
+    );
+    let step = ObjectStep::declare(&mut lemma);
+    let [before, after, inputs, outputs, amount] = lemma.ints(["before", "after", "inputs", "outputs", "amount"]);
+    step.assume_new(&mut lemma);
+    lemma.assume(
+        "It holds for a set without the object.",
+        totals_match(&step.passes, [&before, &after, &inputs, &outputs]),
+    );
+    let zero = number(0);
+    let extended = [
+        &(before + unspent_amount(&step.before, &amount)),
+        &(after + unspent_amount(&step.after, &amount)),
+        &(inputs + choose(&step.spends, &amount, &zero)),
+        &(outputs + choose(&step.creates, &amount, &zero)),
+    ];
+    lemma.conclude(Conservation, &totals_match(&step.passes, [&zero; 4]), "it fails for the empty set");
+    lemma.conclude(Conservation, &totals_match(&step.passes, extended), "it fails for the set with the object");
+    lemma
+}
+
+pub(super) fn supply() -> Lemma {
+    let mut lemma = Lemma::new("supply", "An asset's unspent total equals its supply, which only its issuer changes.");
+    let [before, after, inputs, outputs, supply, change] =
+        lemma.ints(["before", "after", "inputs", "outputs", "supply", "change"]);
+    let [passes, issuer_signs] = lemma.bools(["passes", "issuer_signs"]);
+    lemma.assume("The invariant holds.", before.eq(&supply));
+    lemma.assume(
+        "Lemma totals, for all outputs of the asset.",
+        totals_match(&passes, [&before, &after, &inputs, &outputs]),
+    );
+    lemma.assume("Balance obligation: the amounts add up.", rules::is_conserved(&inputs, &change, &outputs));
+    lemma.assume(
+        "Balance obligation: the issuer signs a supply change.",
+        rules::may_change_supply(&change, issuer_signs.clone()),
+    );
+    let supply = choose(&passes, &(&supply + change), &supply);
+    lemma.conclude(Conservation, &after.eq(supply), "the unspent total differs from the supply");
+    lemma.conclude(Conservation, &any([after.eq(before), issuer_signs]), "the total changes without the issuer");
+    lemma
+}

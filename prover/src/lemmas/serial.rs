@@ -1,0 +1,196 @@
+//! Serial execution: its properties, and why the obligations of a batch determine it.
+
+use checker::Invariant::{Group, Observation, Outcome, PostState, RealTime};
+use z3::ast::{Bool, Dynamic, Int};
+
+use super::Lemma;
+use super::symbolic::{for_all_objects, same_result};
+use crate::formula::{all, any, choose, implies, truth};
+use crate::rules::{DerivedState, GroupRun, follows_seen, responds_after};
+
+pub(super) fn commutation() -> Lemma {
+    let mut lemma = Lemma::new(
+        "commutation",
+        "Two transactions have the same results and effects in either order, unless one writes an object that the other names.",
+    );
+    let (a, b, state) = (lemma.transaction("a"), lemma.transaction("b"), lemma.per_object("state"));
+    lemma.assume("B names nothing that A writes.", for_all_objects(|it| all([a.writes(it), b.names(it)]).not()));
+    lemma.assume("A names nothing that B writes.", for_all_objects(|it| all([b.writes(it), a.names(it)]).not()));
+    let a_first = lemma.execute("a_first", &a, &state, "The result of A, if it runs first.");
+    let b_first = lemma.execute("b_first", &b, &state, "The result of B, if it runs first.");
+    let after_a = |object: &Dynamic| a.apply(&a_first.code, object, &state(object));
+    let after_b = |object: &Dynamic| b.apply(&b_first.code, object, &state(object));
+    let a_second = lemma.execute("a_second", &a, &after_b, "The result of A after B.");
+    let b_second = lemma.execute("b_second", &b, &after_a, "The result of B after A.");
+    let object = lemma.object("object");
+    let same_state =
+        b.apply(&b_second.code, &object, &after_a(&object)).eq(a.apply(&a_second.code, &object, &after_b(&object)));
+    lemma.conclude(Outcome, &same_result(&a_first, &a_second), "the result of A depends on the order");
+    lemma.conclude(Outcome, &same_result(&b_first, &b_second), "the result of B depends on the order");
+    lemma.conclude(PostState, &same_state, "the final state depends on the order");
+    lemma
+}
+
+fn is_restored(run: &GroupRun, state: &Int, before_group: &Int) -> Bool {
+    any([run.is_running.clone(), state.eq(before_group)])
+}
+
+pub(super) fn rollback() -> Lemma {
+    let mut lemma =
+        Lemma::new("rollback", "Once a member of a group has failed, the state is that from before the group.");
+    let (member, [code], object) = (lemma.transaction("member"), lemma.ints(["code"]), lemma.object("object"));
+    let ([state, before_group], [is_running]) = (lemma.ints(["state", "before_group"]), lemma.bools(["is_running"]));
+    let run = GroupRun { is_running };
+    lemma.assume("It holds before this member.", is_restored(&run, &state, &before_group));
+    lemma.assume("The member is executed only if its group is running.", run.permits(&code));
+    let after = run.state_after(&code, &member.apply(&code, &object, &state), &before_group);
+    lemma.conclude(Group, &is_restored(&run.after(&code), &after, &before_group), "a failed group has an effect");
+    lemma
+}
+
+/// One object during a group: its state in serial execution, and what its history obligation has derived.
+struct TrackedObject {
+    state: Int,
+    before_group: Int,
+    derived: DerivedState,
+    /// An earlier member of the group names the object.
+    was_named: Bool,
+}
+
+impl TrackedObject {
+    fn declare(lemma: &mut Lemma) -> impl Fn(&Dynamic) -> Self + use<> {
+        let parts =
+            ["state", "before_group", "committed", "tentative", "earlier_accesses"].map(|it| lemma.per_object(it));
+        move |object| {
+            let [state, before_group, committed, tentative, accesses] = parts.each_ref().map(|part| part(object));
+            Self { state, before_group, derived: DerivedState { committed, tentative }, was_named: accesses.gt(0) }
+        }
+    }
+
+    fn visible(&self, is_executed: Bool) -> Int {
+        self.derived.visible(&all([self.was_named.clone(), is_executed]))
+    }
+
+    /// The induction hypothesis: the history is in step with serial execution. `commits` is the group's recorded outcome.
+    fn is_in_step(&self, run: &GroupRun, commits: &Bool) -> Bool {
+        all([
+            self.visible(run.is_running.clone()).eq(&self.state),
+            self.derived.committed.eq(choose(commits, &self.state, &self.before_group)),
+            is_restored(run, &self.state, &self.before_group),
+        ])
+    }
+}
+
+pub(super) fn start() -> Lemma {
+    let mut lemma =
+        Lemma::new("serial-start", "At the start of a group, each history is in step with serial execution.");
+    let [state, committed, tentative] = lemma.ints(["state", "committed", "tentative"]);
+    let [is_complete, commits] = lemma.bools(["is_complete", "commits"]);
+    lemma.assume(
+        "The state before the batch is right, or lemma serial-end for the previous group.",
+        committed.eq(&state),
+    );
+    let derived = DerivedState { committed, tentative };
+    let object = TrackedObject { before_group: state.clone(), state, derived, was_named: truth(false) };
+    lemma.conclude(
+        PostState,
+        &object.is_in_step(&GroupRun { is_running: is_complete }, &commits),
+        "a history is out of step",
+    );
+    lemma
+}
+
+pub(super) fn step() -> Lemma {
+    let mut lemma = Lemma::new(
+        "serial-step",
+        "If its obligations hold, a transaction has its claimed result in serial execution, and the histories stay in step.",
+    );
+    let (transaction, tracked) = (lemma.transaction("tx"), TrackedObject::declare(&mut lemma));
+    let (actual, claimed) = (lemma.result("actual"), lemma.result("claimed"));
+    let [is_running, commits] = lemma.bools(["is_running", "commits"]);
+    let run = GroupRun { is_running };
+    let visible = |object: &Dynamic| tracked(object).visible(claimed.is_executed());
+
+    lemma.assume("Every history is in step.", for_all_objects(|object| tracked(object).is_in_step(&run, &commits)));
+    let is_actual = lemma.is_result(&actual, &transaction, &|object| tracked(object).state);
+    lemma.assume("The result of serial execution.", all([run.permits(&actual.code), is_actual]));
+    let fits_transaction = lemma.fits_transaction(&claimed, &transaction);
+    lemma.assume("Transaction obligation: the claim agrees with the stateless checks.", fits_transaction);
+    lemma.assume(
+        "History obligations: the claim agrees with each derived state.",
+        transaction.agrees_with_objects(&claimed, &visible),
+    );
+    lemma.assume("Group obligation: exactly the members after a failure are skipped.", run.permits(&claimed.code));
+    lemma.assume(
+        "Group obligation: a group commits only if its members pass.",
+        implies(&commits, run.after(&claimed.code).is_running),
+    );
+
+    let object = lemma.object("object");
+    let (before, is_named) = (tracked(&object), transaction.names(&object));
+    let accessed = before.derived.after(transaction.apply(&claimed.code, &object, &visible(&object)), &commits);
+    let after = TrackedObject {
+        state: run.state_after(
+            &actual.code,
+            &transaction.apply(&actual.code, &object, &before.state),
+            &before.before_group,
+        ),
+        // a history has no event for a transaction that does not name its object
+        derived: DerivedState {
+            committed: choose(&is_named, &accessed.committed, &before.derived.committed),
+            tentative: choose(&is_named, &accessed.tentative, &before.derived.tentative),
+        },
+        was_named: any([before.was_named, is_named]),
+        before_group: before.before_group,
+    };
+    lemma.conclude(Outcome, &same_result(&actual, &claimed), "the claimed result is wrong");
+    lemma.conclude(Observation, &visible(&object).eq(before.state), "observations are compared with a wrong state");
+    lemma.conclude(PostState, &after.is_in_step(&run.after(&actual.code), &commits), "a history is out of step");
+    lemma
+}
+
+pub(super) fn end() -> Lemma {
+    let mut lemma = Lemma::new(
+        "serial-end",
+        "After a group, and so after the batch, each derived state is that of serial execution.",
+    );
+    let object = TrackedObject::declare(&mut lemma)(&lemma.object("object"));
+    let [is_running, commits] = lemma.bools(["is_running", "commits"]);
+    lemma.assume("Group obligation: a group commits exactly if it ran to its end.", commits.eq(&is_running));
+    lemma.assume("The history is in step.", object.is_in_step(&GroupRun { is_running }, &commits));
+    lemma.conclude(PostState, &object.derived.committed.eq(&object.state), "the derived state is wrong");
+    lemma
+}
+
+pub(super) fn windows() -> Lemma {
+    let mut lemma =
+        Lemma::new("windows", "Later groups see only committed writes, so their windows can omit every other access.");
+    let (transaction, [code], object) = (lemma.transaction("tx"), lemma.ints(["code"]), lemma.object("object"));
+    let ([committed, tentative], [continues, commits]) =
+        (lemma.ints(["committed", "tentative"]), lemma.bools(["continues", "commits"]));
+    lemma.assume("The access is not a committed write.", all([commits.clone(), transaction.writes(&object)]).not());
+    lemma.assume(
+        "Group obligation: if a member commits, so did the earlier members.",
+        implies(&all([commits.clone(), continues.clone()]), tentative.eq(&committed)),
+    );
+    let before = DerivedState { committed, tentative };
+    let after = before.after(transaction.apply(&code, &object, &before.visible(&continues)), &commits);
+    let [with, without] = [after, before].map(|derived| derived.visible(&truth(false)));
+    lemma.conclude(Observation, &with.eq(without), "omitting the access changes what a later group sees");
+    lemma
+}
+
+pub(super) fn real_time() -> Lemma {
+    let mut lemma = Lemma::new(
+        "real-time",
+        "B follows A in the log if A completed before B was submitted, or if B's signed head contains A.",
+    );
+    let [a, a_responded, b, b_stamp, b_head_size] =
+        lemma.ints(["a_position", "a_responded", "b_position", "b_stamp", "b_head_size"]);
+    lemma.assume("Order obligation: A was applied before its response.", responds_after(&a, &a_responded));
+    lemma.assume("Order obligation: B follows its stamp.", follows_seen(&b, &b_stamp, &a));
+    lemma.assume("Order obligation: B follows its signed head.", follows_seen(&b, &b_head_size, &a));
+    let precedes = any([a_responded.le(b_stamp), a.lt(b_head_size)]);
+    lemma.conclude(RealTime, &implies(&precedes, a.lt(b)), "the log order contradicts real time");
+    lemma
+}

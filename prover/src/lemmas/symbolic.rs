@@ -1,0 +1,187 @@
+//! Symbolic states and transactions, from which the lemmas are built.
+
+use checker::Invariant;
+use z3::ast::{Bool, Dynamic, Int, forall_const};
+use z3::{FuncDecl, Sort};
+
+use super::Lemma;
+use crate::formula::{Formula, Label, all, any, implies, number};
+use crate::pattern::Role;
+use crate::rules::{ExecutionResult, ObjectUse, RuleCheck, passes, stage_of};
+
+const OBJECT: &str = "Object";
+/// The sort of the checks that read no object, such as a deadline.
+const CHECK: &str = "Check";
+
+/// The state of every object.
+pub(super) type Objects<'a> = &'a dyn Fn(&Dynamic) -> Int;
+
+fn sort(name: &str) -> Sort {
+    Sort::uninterpreted(name.into())
+}
+
+fn for_all(sort_name: &str, condition: &dyn Fn(&Dynamic) -> Bool) -> Bool {
+    let each = Dynamic::new_const("each", &sort(sort_name));
+    forall_const(&[&each], &[], &condition(&each))
+}
+
+pub(super) fn for_all_objects(condition: impl Fn(&Dynamic) -> Bool) -> Bool {
+    for_all(OBJECT, &condition)
+}
+
+type Function = Box<dyn Fn(&Dynamic) -> Int>;
+
+impl Lemma {
+    pub(super) fn new(name: &'static str, statement: &'static str) -> Self {
+        let declarations = [OBJECT, CHECK].map(|sort| format!("(declare-sort {sort} 0)")).into();
+        Self { name, statement, hypotheses: Vec::new(), formula: Formula { declarations, ..Formula::default() } }
+    }
+
+    pub(super) fn assume(&mut self, description: &'static str, hypothesis: Bool) {
+        self.hypotheses.push(description);
+        self.formula.assertions.push(hypothesis);
+    }
+
+    /// Adds a conclusion. `cause` describes its violation.
+    pub(super) fn conclude(&mut self, invariant: Invariant, conclusion: &Bool, cause: &'static str) {
+        self.formula.require(Label { invariant, part: None, cause }, conclusion);
+    }
+
+    pub(super) fn ints<const N: usize>(&mut self, names: [&str; N]) -> [Int; N] {
+        names.map(|name| self.formula.declare_int(name))
+    }
+
+    pub(super) fn bools<const N: usize>(&mut self, names: [&str; N]) -> [Bool; N] {
+        names.map(|name| self.formula.declare_bool(name))
+    }
+
+    /// An arbitrary object. A conclusion about it holds for every object.
+    pub(super) fn object(&mut self, name: &str) -> Dynamic {
+        self.constant(name, OBJECT)
+    }
+
+    /// An arbitrary function from objects to integers.
+    pub(super) fn per_object(&mut self, name: &str) -> Function {
+        self.function(name, OBJECT)
+    }
+
+    fn constant(&mut self, name: &str, sort_name: &str) -> Dynamic {
+        self.formula.declarations.push(format!("(declare-const {name} {sort_name})"));
+        Dynamic::new_const(name, &sort(sort_name))
+    }
+
+    fn function(&mut self, name: &str, domain: &str) -> Function {
+        self.formula.declarations.push(format!("(declare-fun {name} ({domain}) Int)"));
+        let function = FuncDecl::new(name, &[&sort(domain)], &Sort::int());
+        Box::new(move |argument| function.apply(&[argument]).as_int().expect("the range is Int"))
+    }
+
+    pub(super) fn transaction(&mut self, name: &str) -> SymbolicTransaction {
+        SymbolicTransaction {
+            id: self.formula.declare_int(&format!("{name}_id")),
+            role: self.per_object(&format!("{name}_role")),
+            index: self.per_object(&format!("{name}_index")),
+            stateless: ["stage", "index", "code"].map(|part| self.function(&format!("{name}_check_{part}"), CHECK)),
+        }
+    }
+
+    pub(super) fn result(&mut self, name: &str) -> ExecutionResult {
+        let [code, stage, index, state] =
+            ["code", "stage", "index", "state"].map(|part| self.formula.declare_int(&format!("{name}_{part}")));
+        self.assume("The precedence of checks gives the stage of a result.", stage.eq(stage_of(&code)));
+        ExecutionResult { code, stage, index, state }
+    }
+
+    /// The result cites a check if it has to, and agrees with the checks that read no object.
+    pub(super) fn fits_transaction(&mut self, result: &ExecutionResult, transaction: &SymbolicTransaction) -> Bool {
+        let [object, check] = [OBJECT, CHECK].map(|sort| self.constant(&format!("{}_cites_{sort}", result.code), sort));
+        let cited = [transaction.check(&object, &number(0)), transaction.stateless_check(&check)];
+        all([
+            result.is_justified(any(cited.map(|check| result.cites(&check)))),
+            for_all(CHECK, &|check| result.agrees_with(&transaction.stateless_check(check))),
+        ])
+    }
+
+    /// The result is that of the transaction in this state, or says that it is skipped.
+    pub(super) fn is_result(
+        &mut self,
+        result: &ExecutionResult,
+        transaction: &SymbolicTransaction,
+        state: Objects<'_>,
+    ) -> Bool {
+        all([self.fits_transaction(result, transaction), transaction.agrees_with_objects(result, state)])
+    }
+
+    /// Declares the result of executing a transaction in a state.
+    pub(super) fn execute(
+        &mut self,
+        name: &str,
+        transaction: &SymbolicTransaction,
+        state: Objects<'_>,
+        description: &'static str,
+    ) -> ExecutionResult {
+        let result = self.result(name);
+        let is_result = self.is_result(&result, transaction, state);
+        self.assume(description, all([result.is_executed(), is_result]));
+        result
+    }
+}
+
+/// A transaction that names any set of objects, each in one role, and has any set of stateless checks.
+pub(super) struct SymbolicTransaction {
+    id: Int,
+    role: Function,
+    index: Function,
+    stateless: [Function; 3],
+}
+
+impl SymbolicTransaction {
+    /// The positive number that stands for the transaction in the states that it writes.
+    fn writer(&self) -> Int {
+        self.id.gt(0).ite(&self.id, &number(1))
+    }
+
+    pub(super) fn has_role(&self, object: &Dynamic, role: Role) -> Bool {
+        let numbered = (1_u8..).zip(Role::ALL).filter(|(_, other)| *other == role);
+        any(numbered.map(|(code, _)| (self.role)(object).eq(number(code))))
+    }
+
+    pub(super) fn uses(&self, object: &Dynamic) -> ObjectUse {
+        ObjectUse::of(&|role| self.has_role(object, role))
+    }
+
+    pub(super) fn names(&self, object: &Dynamic) -> Bool {
+        any(Role::ALL.map(|role| self.has_role(object, role)))
+    }
+
+    /// Follows [`Role::writes`], so that the lemmas also cover the code that slices histories.
+    pub(super) fn writes(&self, object: &Dynamic) -> Bool {
+        any(Role::ALL.into_iter().filter(|role| role.writes()).map(|role| self.has_role(object, role)))
+    }
+
+    pub(super) fn apply(&self, code: &Int, object: &Dynamic, state: &Int) -> Int {
+        self.uses(object).apply(state, &passes(code), &self.writer())
+    }
+
+    pub(super) fn agrees_with_objects(&self, result: &ExecutionResult, state: Objects<'_>) -> Bool {
+        for_all_objects(|object| result.agrees_with(&self.check(object, &state(object))))
+    }
+
+    fn check(&self, object: &Dynamic, state: &Int) -> RuleCheck {
+        self.uses(object).check((self.index)(object), state)
+    }
+
+    fn stateless_check(&self, check: &Dynamic) -> RuleCheck {
+        let [stage, index, code] = self.stateless.each_ref().map(|part| part(check));
+        RuleCheck { exists: stage.gt(0), stage, index, code, state: number(0) }
+    }
+}
+
+/// The same code and, for a rejection, the same check and winner.
+pub(super) fn same_result(one: &ExecutionResult, other: &ExecutionResult) -> Bool {
+    let is_rejection = all([one.is_executed(), one.passes().not()]);
+    all([
+        one.code.eq(&other.code),
+        implies(&is_rejection, all([one.index.eq(&other.index), one.state.eq(&other.state)])),
+    ])
+}

@@ -1,0 +1,272 @@
+//! The ledger's stateful rules as formulas. The [lemmas](crate::lemmas) apply them to symbolic transactions and states, and the
+//! [obligations](crate::encode) to the facts of a batch.
+//!
+//! An *object* is an output, the terms of a trade, or a note such as a payment reference. Terms and notes behave like outputs that
+//! have always existed: settling terms or committing a note spends them. The state of an object is one integer:
+//!
+//! | State | Meaning |
+//! |---|---|
+//! | 0 | It was never created. |
+//! | `w` > 0 | Transaction `w` created it, and it is unspent. |
+//! | −`w` | Transaction `w` spent it. |
+
+use z3::ast::{Bool, Int};
+
+use crate::formula::{all, any, choose, implies, number, truth};
+use crate::pattern::Role;
+
+/// The result code of a transaction that passes every check, and of a check that passes.
+pub(crate) const PASSES: u16 = 0;
+/// The result code of a group member that is not executed.
+pub(crate) const SKIPPED: u16 = 1;
+// The codes of `ledger::Rejection`, which never change.
+pub(crate) const EXPIRED: u16 = 200;
+pub(crate) const HEAD_UNKNOWN: u16 = 202;
+pub(crate) const NOT_YET_EXPIRED: u16 = 203;
+pub(crate) const ALLOCATION_EXPIRED: u16 = 204;
+const INPUT_UNKNOWN: u16 = 205;
+const INPUT_SPENT: u16 = 206;
+const REFERENCE_UNKNOWN: u16 = 207;
+const REFERENCE_SPENT: u16 = 208;
+pub(crate) const INSUFFICIENT_FUNDS: u16 = 210;
+pub(crate) const TOO_FRAGMENTED: u16 = 211;
+const TERMS_SETTLED: u16 = 213;
+const NOTE_REPEATED: u16 = 214;
+
+/// The codes of each stage of checks, in order of precedence. Stages are numbered from 1. Within a stage, checks run in the order
+/// in which the transaction names its objects.
+const STAGES: [&[u16]; 11] = [
+    &[EXPIRED],
+    &[HEAD_UNKNOWN],
+    &[NOT_YET_EXPIRED],
+    &[ALLOCATION_EXPIRED],
+    &[INPUT_UNKNOWN, INPUT_SPENT],
+    &[REFERENCE_UNKNOWN, REFERENCE_SPENT],
+    &[INSUFFICIENT_FUNDS],
+    &[TOO_FRAGMENTED],
+    &[TERMS_SETTLED],
+    &[NOTE_REPEATED],
+    &[PASSES],
+];
+
+/// The stage at which a transaction with this result stops, or 0 if no execution has that result.
+pub(crate) fn stage_of(code: &Int) -> Int {
+    let literal = code.as_i64();
+    let is = |other: &u16| literal.map_or_else(|| code.eq(number(*other)), |code| truth(code == i64::from(*other)));
+    (1_u8..)
+        .zip(STAGES)
+        .fold(number(0), |rest, (stage, codes)| choose(&any(codes.iter().map(is)), &number(stage), &rest))
+}
+
+pub(crate) fn passes(code: &Int) -> Bool {
+    code.eq(number(PASSES))
+}
+
+pub(crate) fn is_absent(state: &Int) -> Bool {
+    state.eq(number(0))
+}
+
+pub(crate) fn is_unspent(state: &Int) -> Bool {
+    state.gt(0)
+}
+
+pub(crate) fn is_spent(state: &Int) -> Bool {
+    state.lt(0)
+}
+
+/// One check of a transaction.
+pub(crate) struct RuleCheck {
+    /// Whether the transaction has this check.
+    pub(crate) exists: Bool,
+    pub(crate) stage: Int,
+    pub(crate) index: Int,
+    /// [`PASSES`], or the code of the rejection.
+    pub(crate) code: Int,
+    /// The state that a rejection reports, which identifies the winner of a race. 0 if the check reads no state.
+    pub(crate) state: Int,
+}
+
+impl RuleCheck {
+    /// A check that reads no object.
+    pub(crate) fn stateless(code: u16, index: Int, fails: &Bool) -> Self {
+        let (stage, code) = (stage_of(&number(code)), choose(fails, &number(code), &number(PASSES)));
+        Self { exists: truth(true), stage, index, code, state: number(0) }
+    }
+}
+
+/// The result of a transaction, which is that of its first failing check. A result is right if it
+/// [agrees with](Self::agrees_with) every check and [is justified](Self::is_justified).
+#[derive(Clone)]
+pub(crate) struct ExecutionResult {
+    pub(crate) code: Int,
+    /// The [stage](stage_of) of the code.
+    pub(crate) stage: Int,
+    pub(crate) index: Int,
+    pub(crate) state: Int,
+}
+
+impl ExecutionResult {
+    pub(crate) fn passes(&self) -> Bool {
+        passes(&self.code)
+    }
+
+    pub(crate) fn is_executed(&self) -> Bool {
+        self.stage.gt(0)
+    }
+
+    /// Whether the transaction got past the check of its signed head.
+    pub(crate) fn accepts_head(&self) -> Bool {
+        self.stage.gt(stage_of(&number(HEAD_UNKNOWN)))
+    }
+
+    /// Whether the transaction stopped at this check.
+    pub(crate) fn cites(&self, check: &RuleCheck) -> Bool {
+        all([check.exists.clone(), check.stage.eq(&self.stage), check.index.eq(&self.index)])
+    }
+
+    /// Earlier checks pass, and the cited check fails as reported.
+    pub(crate) fn agrees_with(&self, check: &RuleCheck) -> Bool {
+        let is_earlier =
+            any([check.stage.lt(&self.stage), all([check.stage.eq(&self.stage), check.index.lt(&self.index)])]);
+        all([
+            implies(&all([check.exists.clone(), is_earlier]), passes(&check.code)),
+            implies(&self.cites(check), all([check.code.eq(&self.code), check.state.eq(&self.state)])),
+        ])
+    }
+
+    /// A rejection must cite one of the transaction's checks.
+    pub(crate) fn is_justified(&self, cites_a_check: Bool) -> Bool {
+        any([self.passes(), self.code.eq(number(SKIPPED)), all([self.is_executed(), cites_a_check])])
+    }
+}
+
+/// How a transaction uses an object.
+pub(crate) struct ObjectUse {
+    /// The object must be unspent.
+    pub(crate) reads: Bool,
+    pub(crate) spends: Bool,
+    pub(crate) creates: Bool,
+    stage: Int,
+    code_if_absent: Int,
+    code_if_spent: Int,
+}
+
+impl ObjectUse {
+    /// The use for which `is` holds. If it holds for no role, the transaction does not name the object.
+    pub(crate) fn of(is: &dyn Fn(Role) -> Bool) -> Self {
+        let readers = [
+            (is(Role::Input), INPUT_UNKNOWN, INPUT_SPENT),
+            (is(Role::Reference), REFERENCE_UNKNOWN, REFERENCE_SPENT),
+            (any([Role::Proposed, Role::Settled].map(is)), TERMS_SETTLED, TERMS_SETTLED),
+            (is(Role::Note), NOTE_REPEATED, NOTE_REPEATED),
+        ];
+        let by_role = |value: &dyn Fn(u16, u16) -> Int| {
+            let possible = readers.iter().filter(|(applies, ..)| applies.as_bool() != Some(false));
+            possible.fold(number(0), |rest, (applies, absent, spent)| choose(applies, &value(*absent, *spent), &rest))
+        };
+        Self {
+            reads: any(readers.iter().map(|(applies, ..)| applies.clone())),
+            spends: any([Role::Input, Role::Settled, Role::Note].map(is)),
+            creates: is(Role::Created),
+            stage: by_role(&|_, spent| stage_of(&number(spent))),
+            code_if_absent: by_role(&|absent, _| number(absent)),
+            code_if_spent: by_role(&|_, spent| number(spent)),
+        }
+    }
+
+    pub(crate) fn in_role(role: Role) -> Self {
+        Self::of(&|other| truth(other == role))
+    }
+
+    pub(crate) fn check(&self, index: Int, state: &Int) -> RuleCheck {
+        let rejection = choose(&is_spent(state), &self.code_if_spent, &self.code_if_absent);
+        let code = choose(&is_unspent(state), &number(PASSES), &rejection);
+        RuleCheck { exists: self.reads.clone(), stage: self.stage.clone(), index, code, state: state.clone() }
+    }
+
+    /// An output does not exist before the transaction that creates it.
+    pub(crate) fn is_new(&self, state: &Int) -> Bool {
+        implies(&self.creates, is_absent(state))
+    }
+
+    /// The object's state after the transaction `writer`.
+    pub(crate) fn apply(&self, state: &Int, passes: &Bool, writer: &Int) -> Int {
+        let unless_created = choose(&all([passes.clone(), self.spends.clone()]), &writer.unary_minus(), state);
+        choose(&all([passes.clone(), self.creates.clone()]), writer, &unless_created)
+    }
+}
+
+/// The progress of an atomic group. A single transaction is a complete group of one.
+#[derive(Clone)]
+pub(crate) struct GroupRun {
+    /// The group is complete, and no member has failed so far. If that holds after the last member, the group commits.
+    pub(crate) is_running: Bool,
+}
+
+impl GroupRun {
+    /// A member is executed exactly if its group is still running.
+    pub(crate) fn permits(&self, code: &Int) -> Bool {
+        code.eq(number(SKIPPED)).eq(self.is_running.not())
+    }
+
+    pub(crate) fn fails_at(&self, code: &Int) -> Bool {
+        all([self.is_running.clone(), passes(code).not()])
+    }
+
+    pub(crate) fn after(&self, code: &Int) -> Self {
+        Self { is_running: all([self.is_running.clone(), passes(code)]) }
+    }
+
+    /// An object's state after a member in serial execution. The member that fails restores the state from before the group.
+    pub(crate) fn state_after(&self, code: &Int, applied: &Int, before_group: &Int) -> Int {
+        choose(&self.fails_at(code), before_group, applied)
+    }
+}
+
+/// An object's state as derived from its own history. The history lacks group members that do not name the object, so it learns
+/// of a rollback from the recorded outcome.
+#[derive(Clone)]
+pub(crate) struct DerivedState {
+    /// The state that committed transactions have left.
+    pub(crate) committed: Int,
+    /// The state that the last access left for later members of its group.
+    pub(crate) tentative: Int,
+}
+
+impl DerivedState {
+    /// The state that an access sees. It `continues` if it is executed, and the previous access belongs to the same group.
+    pub(crate) fn visible(&self, continues: &Bool) -> Int {
+        choose(continues, &self.tentative, &self.committed)
+    }
+
+    pub(crate) fn after(&self, applied: Int, commits: &Bool) -> Self {
+        Self { committed: choose(commits, &applied, &self.committed), tentative: applied }
+    }
+}
+
+/// An output's contribution to the unspent total of its asset.
+pub(crate) fn unspent_amount(state: &Int, amount: &Int) -> Int {
+    choose(&is_unspent(state), amount, &number(0))
+}
+
+pub(crate) fn is_conserved(inputs: &Int, supply_change: &Int, outputs: &Int) -> Bool {
+    (inputs + supply_change).eq(outputs)
+}
+
+pub(crate) fn may_change_supply(change: &Int, issuer_signs: Bool) -> Bool {
+    any([change.eq(number(0)), issuer_signs])
+}
+
+pub(crate) fn may_create(amount: &Int, references_grant: Bool) -> Bool {
+    any([amount.ge(0), references_grant])
+}
+
+/// A stamp or signed head shows that the first `seen` transactions were complete, so each `other` of them must come earlier.
+pub(crate) fn follows_seen(position: &Int, seen: &Int, other: &Int) -> Bool {
+    implies(&other.lt(seen), other.lt(position))
+}
+
+/// A node responds only after it has applied the transaction.
+pub(crate) fn responds_after(position: &Int, responded: &Int) -> Bool {
+    position.lt(responded)
+}

@@ -1,0 +1,39 @@
+//! Counts what the obligations of a batch cover, for reports.
+
+use checker::{Chunk, Finding};
+
+use crate::index::BatchIndex;
+
+/// What the obligations of a batch cover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProofScope {
+    /// The outputs that its transactions name.
+    pub outputs: usize,
+    /// The outputs that several transactions name.
+    pub shared_outputs: usize,
+    /// The terms and notes that can be used only once.
+    pub terms_and_notes: usize,
+    /// The atomic groups.
+    pub groups: usize,
+    /// The transactions with a signed head.
+    pub signed_heads: usize,
+}
+
+impl ProofScope {
+    /// The scope of a batch.
+    ///
+    /// # Errors
+    /// If the evidence does not list every output that its transactions name.
+    pub fn of(chunks: &[&Chunk]) -> Result<Self, Finding> {
+        let index = BatchIndex::of(chunks)?;
+        let outputs = || (0..index.objects.len()).filter(|object| index.output(*object).is_some());
+        let body = |transaction: usize| &index.transactions[transaction].entry.received.transaction().body;
+        Ok(Self {
+            outputs: outputs().count(),
+            shared_outputs: outputs().filter(|output| index.users(*output).count() > 1).count(),
+            terms_and_notes: index.objects.len() - outputs().count(),
+            groups: index.units.iter().filter(|unit| body(unit.start).atomic.is_some()).count(),
+            signed_heads: (0..index.transactions.len()).filter(|it| body(*it).seen_head.is_some()).count(),
+        })
+    }
+}

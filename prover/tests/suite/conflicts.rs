@@ -1,0 +1,257 @@
+//! Z3 alone finds each kind of conflict between two transactions of a batch, however far apart they are.
+
+use checker::collect::{CHUNK_TRANSACTIONS_MAX, Testimony};
+use checker::{Chunk, Fate, Invariant, Verdict};
+use ledger::merkle::empty_root;
+use ledger::transaction::SeenHead;
+use ledger::{
+    AtomicGroupId, Body, Contract, Input, Intent, Leg, Limits, LogTime, Movements, Note, Origin, Position, Quantity,
+    RecordedOutcome, ReferenceTarget, Rejection, Sequence, SupplyChange, Terms, TermsAction, TermsEntry, Transaction,
+    TransactionId, Unlock,
+};
+use prover::decomposition::Decomposition;
+use prover::export::{SmtFile, batch_file};
+use prover::{Prover, ProverSettings};
+
+use crate::exported::assert_other_solvers_agree;
+use crate::history::Batch;
+use crate::support::{Submitted, asset, identity, key, party};
+use crate::{fixture, liar};
+
+const NOW: LogTime = LogTime::from_unix_millis(1_000);
+const COMMITTED: RecordedOutcome = RecordedOutcome::Committed { chosen: Vec::new() };
+/// Enough transactions between a pair to put it into different chunks.
+const FAR: usize = CHUNK_TRANSACTIONS_MAX + 10;
+
+fn dollar(owner: &str) -> Contract {
+    Contract::Position(Position { asset: asset("USD"), owner: party(owner), quantity: Quantity::new(1) })
+}
+
+fn body(nonce: u64, movements: Movements) -> Body {
+    let mut signers = vec![party("bank"), party("alice")];
+    signers.sort_unstable();
+    let (cluster, valid_until, intent) = (identity().cluster, NOW.plus_millis(1), Intent::Movements(movements));
+    Body { cluster, group: 0, valid_until, nonce, seen_head: None, signers, intent, notes: Vec::new(), atomic: None }
+}
+
+fn issuance() -> Movements {
+    let supply = vec![SupplyChange { asset: asset("USD"), quantity: Quantity::new(1) }];
+    Movements { supply, outputs: vec![dollar("alice")], ..Movements::default() }
+}
+
+fn output_of(creator: &Body) -> Input {
+    Input { origin: Origin { transaction: creator.id(), index: 0 }, contract: dollar("alice"), unlock: Unlock::Owner }
+}
+
+fn spend(nonce: u64, creator: &Body) -> Body {
+    body(
+        nonce,
+        Movements { inputs: vec![output_of(creator)], outputs: vec![dollar("alice")], ..Movements::default() },
+    )
+}
+
+/// The only transaction before the batch.
+fn funding() -> Body {
+    body(0, issuance())
+}
+
+fn with_reference(nonce: u64) -> Body {
+    let (reference, target) = ("INV-1".parse().unwrap(), ReferenceTarget::Payment(0));
+    Body { notes: vec![Note::Reference { party: party("bank"), reference, target }], ..body(nonce, issuance()) }
+}
+
+fn settlement(nonce: u64) -> Body {
+    let leg = |[payer, receiver]: [&str; 2]| Leg {
+        payer: party(payer),
+        receiver: party(receiver),
+        asset: asset("USD"),
+        quantity: Quantity::new(1),
+    };
+    let terms = Terms { legs: vec![leg(["alice", "bank"]), leg(["bank", "alice"])], nonce: 0 };
+    body(nonce, Movements { terms: vec![TermsEntry { action: TermsAction::Settle, terms }], ..issuance() })
+}
+
+fn submission(members: &[Body]) -> Submitted {
+    let atomic = (members.len() > 1).then(|| AtomicGroupId::of(&members.iter().map(Body::id).collect::<Vec<_>>()));
+    let sign = |body: &Body| {
+        let body = Body { atomic, ..body.clone() };
+        let name = |signer| if signer == party("bank") { "bank" } else { "alice" };
+        Transaction { signatures: body.signers.iter().map(|it| key(name(*it)).sign_transaction(&body)).collect(), body }
+    };
+    Submitted::new(members.iter().map(sign).collect())
+}
+
+/// A batch as the real ledger applies it, and a false version in which its first and last transaction conflict.
+struct Conflict {
+    pair: [TransactionId; 2],
+    valid: Vec<Chunk>,
+    falsified: Vec<Chunk>,
+}
+
+impl Conflict {
+    fn of(submissions: Vec<Submitted>, falsify: impl FnOnce(&mut Testimony)) -> Self {
+        let history =
+            [vec![submission(&[funding()])], submissions].map(|submissions| Batch { log_time: NOW, submissions });
+        let testimonies = fixture::testimonies(&history);
+        let (mut claims, (_, replay)) = (testimonies[1].clone(), fixture::chunks(&testimonies[..1], 1));
+        let pair = [claims.lines.first(), claims.lines.last()].map(|line| line.unwrap().record.transaction);
+        let valid = fixture::chunks(&testimonies, CHUNK_TRANSACTIONS_MAX).0.split_off(1);
+        falsify(&mut claims);
+        Self { pair, valid, falsified: liar::chunks(&claims, &replay, CHUNK_TRANSACTIONS_MAX) }
+    }
+
+    /// The transactions between the pair are expired copies of the last. They lengthen the history that the pair shares, so that
+    /// it is divided into windows.
+    fn between(first: Body, last: Body, distance: usize, falsify: impl FnOnce(&mut Testimony)) -> Self {
+        let copies = (100..).take(distance).map(|nonce| Body { nonce, valid_until: NOW, ..last.clone() });
+        Self::of(
+            [first].into_iter().chain(copies).chain([last.clone()]).map(|it| submission(&[it])).collect(),
+            falsify,
+        )
+    }
+
+    fn edited(mut self, edit: impl FnOnce(&mut [Chunk], [TransactionId; 2])) -> Self {
+        edit(&mut self.falsified, self.pair);
+        self
+    }
+}
+
+fn commit_first(claims: &mut Testimony) {
+    claims.lines[0].record.outcome = COMMITTED;
+}
+
+fn commit_last(claims: &mut Testimony) {
+    claims.lines.last_mut().unwrap().record.outcome = COMMITTED;
+}
+
+fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
+    let (first, second) = (spend(1, &funding()), spend(2, &funding()));
+    let contested = output_of(&funding()).origin.output_id(&dollar("alice"));
+    let pair = |first: &Body, last: &Body, falsify: &dyn Fn(&mut Testimony)| {
+        Conflict::between(first.clone(), last.clone(), distance, falsify)
+    };
+    let wrong_winner = |claims: &mut Testimony| {
+        let lost = Rejection::InputSpent { input: 0, output: contested, winner: second.id() };
+        claims.lines[0].record.outcome = RecordedOutcome::Rejected(lost);
+        commit_last(claims);
+    };
+    let wrong_final_state = pair(&first, &second, &|_| ()).edited(|chunks, [_, loser]| {
+        let listed = chunks.last_mut().unwrap().touched.iter_mut().find(|output| output.id == contested);
+        listed.unwrap().after = Fate::Spent { by: loser };
+    });
+    // every chunk is then consistent in itself
+    let hidden_double_spend = pair(&first, &second, &commit_last).edited(|chunks, _| {
+        for output in chunks[1..].iter_mut().flat_map(|chunk| &mut chunk.touched).filter(|it| it.id == contested) {
+            output.before = Fate::Live { created_at: Sequence::new(0) };
+        }
+    });
+    let rejected = Body { valid_until: NOW, ..first.clone() };
+    let passing = (100..).take(distance.min(Limits::V1.group_members_max - 2)).map(|nonce| body(nonce, issuance()));
+    let members: Vec<Body> = [first.clone()].into_iter().chain(passing).chain([second.clone()]).collect();
+    let head = SeenHead { size: Sequence::new(u64::try_from(distance).unwrap() + 3), log_root: empty_root() };
+    let early = || pair(&Body { seen_head: Some(head), ..first.clone() }, &body(2, issuance()), &commit_first);
+    let confirmed = early().edited(|chunks, _| chunks[0].entries[0].observed_root = Some(head.log_root));
+    let stamped = pair(&first, &second, &|_| ()).edited(|chunks, _| chunks[0].entries[0].invoked = head.size);
+    let hidden = if distance == 0 { Invariant::Outcome } else { Invariant::PostState };
+    vec![
+        ("two spenders commit", Invariant::Outcome, pair(&first, &second, &commit_last)),
+        ("two spenders commit, each from an unspent state", hidden, hidden_double_spend),
+        ("the wrong spender wins", Invariant::Outcome, pair(&first, &second, &wrong_winner)),
+        ("a spend precedes the creation", Invariant::Outcome, pair(&spend(3, &first), &first, &commit_first)),
+        (
+            "a spend follows a rejected creator",
+            Invariant::Outcome,
+            pair(&rejected, &spend(3, &rejected), &commit_last),
+        ),
+        ("half a group commits", Invariant::Group, Conflict::of(vec![submission(&members)], commit_first)),
+        (
+            "a reference commits twice",
+            Invariant::Outcome,
+            pair(&with_reference(1), &with_reference(2), &commit_last),
+        ),
+        ("terms settle twice", Invariant::Outcome, pair(&settlement(1), &settlement(2), &commit_last)),
+        ("the final state is wrong", Invariant::PostState, wrong_final_state),
+        ("the order contradicts a signed head", Invariant::RealTime, early()),
+        ("the order contradicts a signed head that the evidence confirms", Invariant::RealTime, confirmed),
+        ("the order contradicts a stamp", Invariant::RealTime, stamped),
+    ]
+}
+
+fn all(chunks: &[Chunk]) -> Vec<&Chunk> {
+    chunks.iter().collect()
+}
+
+fn assert_found(name: &str, invariant: Invariant, Conflict { pair, valid, falsified }: &Conflict) {
+    let settings = ProverSettings { audit_every: 0, ..ProverSettings::default() };
+    let (cold, mut warm) = (Prover::new(settings), Prover::new(settings));
+    assert_eq!(warm.solve_batch(&all(valid), false).verdict, Verdict::Proved, "{name}");
+    assert_eq!(Decomposition::of(&all(falsified), true, 0).defect, None, "{name}: only Z3 may object");
+    for mut prover in [cold, warm] {
+        let report = prover.solve_batch(&all(falsified), true);
+        let Verdict::Refuted(found) = report.verdict else { panic!("{name}: {}", report.verdict) };
+        assert!(report.answers.last().is_some_and(|answer| !answer.proved), "{name}");
+        assert_eq!(found.invariant, invariant, "{name}: {found}");
+        assert!(pair.iter().all(|id| found.transactions.iter().any(|named| named.id == *id)), "{name}: {found}");
+    }
+}
+
+#[test]
+fn z3_finds_each_conflict_and_names_both_transactions_with_a_cold_and_a_warm_cache() {
+    for distance in [0, FAR] {
+        for (name, invariant, conflict) in conflicts(distance) {
+            assert_eq!(conflict.falsified.len() > 1, distance == FAR && invariant != Invariant::Group, "{name}");
+            assert_found(name, invariant, &conflict);
+        }
+    }
+}
+
+#[test]
+fn a_double_spend_is_found_in_the_longest_history_which_needs_few_patterns() {
+    let race = |distance| Conflict::between(spend(1, &funding()), spend(2, &funding()), distance, commit_last);
+    let (short, longest) = (race(FAR), race(Limits::V1.bundle_transactions_max - 2));
+    assert_found("the longest history", Invariant::Outcome, &longest);
+    let [few, many] = [&short, &longest].map(|it| Decomposition::of(&all(&it.valid), true, 0).patterns.len());
+    assert_eq!(few, many);
+    // the audit of the first transaction proves the history as a whole
+    let audited = Prover::new(ProverSettings { audit_every: 2, ..ProverSettings::default() })
+        .solve_batch(&all(&longest.valid), true);
+    assert_eq!((audited.verdict, audited.statistics.solver_unknown), (Verdict::Proved, 0));
+}
+
+fn exported(chunks: &[Chunk]) -> SmtFile {
+    batch_file(&all(chunks), &|_, _| ()).unwrap()
+}
+
+#[test]
+fn an_export_names_the_transactions_of_a_race() {
+    let Conflict { pair: [winner, loser], valid, .. } = conflicts(0).remove(0).2;
+    let SmtFile { name, text } = exported(&valid);
+    assert_eq!(name, "batch-2");
+    for expected in [
+        format!(
+            "; tx1 is transaction {winner}: committed\n; tx2 is transaction {loser}: InputSpent, lost to {winner}\n"
+        ),
+        ";   tx1 spends it (committed)\n;   tx2 spends it (InputSpent)\n".to_owned(),
+    ] {
+        assert!(text.contains(&expected), "{expected} is missing from:\n{text}");
+    }
+}
+
+fn assert_other_solvers_find(distance: usize) {
+    for (name, _, Conflict { valid, falsified, .. }) in conflicts(distance) {
+        println!("{name}");
+        assert_other_solvers_agree(&[exported(&valid), exported(&falsified)], &["unsat", "sat"]);
+    }
+}
+
+#[test]
+#[ignore = "needs second-solver"]
+fn other_solvers_find_each_conflict() {
+    assert_other_solvers_find(0);
+}
+
+#[test]
+#[ignore = "long; needs second-solver"]
+fn other_solvers_find_each_conflict_across_chunks() {
+    assert_other_solvers_find(FAR);
+}
