@@ -1,6 +1,7 @@
 //! `seriatim demo`: runs settlements, kills the leader in the middle, and proves that nothing was lost.
 
 mod day;
+mod races;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,9 +23,9 @@ use super::{fresh_run, output, progress, typed, view};
 
 /// Run a cluster under load, kill its leader, and prove that nothing was lost
 ///
-/// The demo starts a local cluster on which many parties settle trades. Halfway through, it kills the leader with
-/// SIGKILL and later restarts it. Finally, it audits the state against every node's history and verifies the provers'
-/// attestations by replaying the batches.
+/// The demo starts a local cluster on which many parties settle trades, while one tries to spend its coins twice.
+/// Halfway through, it kills the leader with SIGKILL and later restarts it. Finally, it audits the state against every
+/// node's history and verifies the provers' attestations by replaying the batches.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n seriatim demo\n seriatim demo --seconds 60 --nodes 5 --report demo.json\n seriatim demo
@@ -124,8 +125,15 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     let mut trust = super::dev::write_trust(&cluster).await?;
     let length = Duration::from_secs(arguments.seconds);
     let drawing = tokio::spawn(view::draw(cluster.access(), Arc::clone(&meter), Some(length)));
-    let (traded, faults) = trade_through_crash(&mut cluster, market, Arc::clone(&meter), length).await?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let trading = trade_through_crash(&mut cluster, market, Arc::clone(&meter), length, &stop);
+    let racing = async { Ok(races::run(&client, &stop).await) };
+    let ((mut traded, faults), races) = tokio::try_join!(trading, racing)?;
     drawing.abort();
+    match races {
+        Ok(races) => races.add_to(&mut traded),
+        Err(fault) => traded.problems.push(format!("{fault:#}")),
+    }
 
     let mut report =
         Report { workload: "demo".to_owned(), faults, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
@@ -168,12 +176,12 @@ async fn trade_through_crash(
     market: Market,
     meter: Arc<Meter>,
     length: Duration,
+    stop: &Arc<AtomicBool>,
 ) -> anyhow::Result<(Traded, Vec<String>)> {
-    let stop = Arc::new(AtomicBool::new(false));
     let connections: Vec<Client> =
         (0..cluster.endpoints().len()).map(|_| trading_client(cluster)).collect::<Result<_, _>>()?;
     let trading = tokio::spawn({
-        let stop = Arc::clone(&stop);
+        let stop = Arc::clone(stop);
         async move { market.trade(&connections, meter, stop).await }
     });
     let mut faults = Vec::new();

@@ -16,7 +16,9 @@ fn report(output: &Output) -> serde_json::Value {
 
 #[test]
 fn the_demo_kills_the_leader_and_loses_nothing() {
-    let report = report(&seriatim(&["demo", "--seconds", "6", "--pairs", "16", "--json"]));
+    let output = seriatim(&["demo", "--seconds", "6", "--pairs", "16", "--json"]);
+    let report = report(&output);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("double spends, and exactly one spend won each race"));
     assert!(report["settlements_committed"].as_u64().unwrap() > 0);
     assert_eq!(report["faults"].as_array().unwrap().len(), 2);
     assert_eq!((report["lost"].as_u64(), report["unknown"].as_u64()), (Some(0), Some(0)));

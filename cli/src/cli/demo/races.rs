@@ -1,0 +1,71 @@
+//! Attempted double spends during the demo, so that its proofs cover real conflicts.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::bail;
+use client::{Client, Key, Outcome, Submitter, SubmitterOptions};
+use ledger::{AssetType, Quantity, Rejection, TransactionId};
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The races that have ended, each with exactly one winner.
+pub(super) struct Races {
+    /// The issuance and the winner of each race.
+    committed: Vec<TransactionId>,
+    supply: Vec<(AssetType, Quantity)>,
+    /// The batch of the first winner.
+    first_batch: Option<u64>,
+}
+
+impl Races {
+    /// Reports the races, and includes them in what the audit has to confirm.
+    pub(super) fn add_to(self, traded: &mut ::bench::trade::Traded) {
+        if let Some(batch) = self.first_batch {
+            eprintln!(
+                "Attempted {} double spends, and exactly one spend won each race. The first is in batch {batch}",
+                self.supply.len()
+            );
+        }
+        traded.acknowledged.extend(self.committed);
+        traded.supply.extend(self.supply);
+    }
+}
+
+/// Repeatedly issues a coin and pays it to two receivers at once, until `stop` is set.
+pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Races> {
+    // the demo's ledger is temporary, so its keys need not be secret
+    let [payer, receivers @ ..] = [1, 2, 3].map(|seed| Key::from_seed([seed; 32]));
+    let (asset, one) = (AssetType { issuer: payer.party(), symbol: "COIN".parse()? }, Quantity::new(1));
+    let submitter = Submitter::start(client, SubmitterOptions::default());
+    let mut races = Races { committed: Vec::new(), supply: Vec::new(), first_batch: None };
+    while !stop.load(Ordering::Relaxed) {
+        let prepared = client.begin().await?.issue(asset, payer.party(), one).prepare()?;
+        let (coin, issuance) = (prepared.outputs(), prepared.sign(&payer)?.finish()?);
+        let issued = client.submit(&issuance).await;
+        if !issued.is_committed() {
+            bail!("an issuance did not commit: {issued:?}");
+        }
+        let mut payments = Vec::new();
+        for receiver in &receivers {
+            let mut builder = client.begin().await?;
+            builder.spend_all(&coin).transfer(payer.party(), receiver.party(), asset, one);
+            payments.push(builder.prepare()?.sign(&payer)?.finish()?);
+        }
+        let mut outcomes = submitter.submit_many(payments).await;
+        outcomes.sort_by_key(Outcome::is_committed);
+        match outcomes.as_slice() {
+            [
+                Outcome::Rejected { rejection: Rejection::InputSpent { winner, .. }, .. },
+                Outcome::Committed { record, batch },
+            ] if *winner == record.transaction => {
+                races.committed.extend([issuance.id(), *winner]);
+                races.supply.push((asset, one));
+                races.first_batch.get_or_insert(*batch);
+            }
+            _ => bail!("two spends of one output did not have exactly one winner: {outcomes:?}"),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(races)
+}
