@@ -114,9 +114,9 @@ planted_bugs() {
         --lib --test suite --no-fail-fast -- --nocapture flaws:: planted_bugs_are_found_here
 }
 
-# A rolling upgrade from a real build of release 0.3.0. OLD_SERIATIM may name that binary, which saves building it.
+# A rolling upgrade from a real build of release 0.4.0. OLD_SERIATIM may name that binary, which saves building it.
 mixed_versions() {
-    local release=00cb6b1f old=${OLD_SERIATIM:-}
+    local release=e2d8b61a old=${OLD_SERIATIM:-}
     prepare
     build_quickly seriatim
     if [ -z "$old" ]; then
