@@ -52,6 +52,10 @@ impl ArchiveReader {
         catalog.refresh().await.map_err(problem)?;
         read(&mut catalog).await.map_err(problem)
     }
+
+    pub(crate) async fn stored_attestations(&self, first: u64, last: u64) -> Result<Vec<Numbered>, Problem> {
+        self.read(move |catalog| catalog.stored_attestations(first, last).boxed()).await
+    }
 }
 
 impl LogArchive for ArchiveReader {

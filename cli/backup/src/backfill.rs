@@ -184,14 +184,17 @@ impl Repository {
         source: &ArchiveReader,
         batches: RangeInclusive<u64>,
     ) -> Result<(), RepositoryFault> {
-        let (mut first, end) = batches.into_inner();
+        let (mut first, end) = batches.clone().into_inner();
         while first <= end {
             let mut object = LogObject { batches: source.batches(first).await?, ..LogObject::default() };
             object.batches.retain(|record| record.head.batch <= end);
             let gone =
                 || RepositoryFault::NotContinued(format!("batch {first} has disappeared from the previous repository"));
             let last = object.batches.last().ok_or_else(gone)?.head.batch;
-            for Numbered { number, attestation } in source.attestations(first, last).await? {
+            // The batches before the range may come from a snapshot that predates their attestations.
+            let mut late = source.stored_attestations(first, last).await?;
+            late.retain(|it| it.attestation.findings.statement.last_batch < *batches.start());
+            for Numbered { number, attestation } in late.into_iter().chain(source.attestations(first, last).await?) {
                 if attestation.findings.statement.last_batch <= last {
                     object.attestations.push(canonical_bytes(&attestation));
                     object.last_attestation = number;

@@ -273,7 +273,9 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         "the copied log would expire with the snapshots: use --continue-from together with --keep-log"
     );
     anyhow::ensure!(
-        previous.as_ref().is_none_or(|previous| Path::new(&previous.location) != Path::new(&place.repository)),
+        previous.as_ref().is_none_or(
+            |previous| std::path::absolute(&previous.location).ok() != std::path::absolute(&place.repository).ok()
+        ),
         "a repository cannot continue itself: back up into a new one, and name the old one with --continue-from"
     );
     let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep, keep_log };
@@ -378,9 +380,13 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
         println!("the repository has no complete snapshot yet");
     } else {
         println!("{}", columns(&rows).trim_end());
+        const DAY_MS: u64 = 86_400_000;
         let kept = match (contents.is_archive, contents.keep_log_ms) {
             (false, _) => "as long as the snapshots".to_owned(),
             (true, None) => "forever".to_owned(),
+            (true, Some(keep_ms)) if keep_ms > DAY_MS && keep_ms % DAY_MS == 0 => {
+                format!("for {}days", keep_ms / DAY_MS)
+            }
             (true, Some(keep_ms)) => format!("for {}", humantime::format_duration(Duration::from_millis(keep_ms))),
         };
         let lacks = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };

@@ -103,8 +103,9 @@ pub enum TrustFault {
     /// The proof that would connect the heads is pruned, and no governor has signed a period that explains it.
     #[error(
         "the ledger has pruned batch {batch}, the last batch recorded in the trust file, so it cannot prove that \
-         it continues the same history. Ask the operator whether the ledger was restored. To continue without \
-         the proof, run `seriatim trust update --accept-history`"
+         it continues the same history. To get the proof from its archive, run `seriatim trust update --archive \
+         REPOSITORY`. Otherwise, ask the operator whether the ledger was restored. To continue without the proof, \
+         run `seriatim trust update --accept-history`"
     )]
     Pruned {
         /// The batch of the newest head that was seen.

@@ -151,6 +151,22 @@ impl Catalog {
         Ok(found)
     }
 
+    /// The attestations that are stored with these batches, whichever batches they cover.
+    pub(super) async fn stored_attestations(
+        &mut self,
+        first: u64,
+        last: u64,
+    ) -> Result<Vec<Numbered>, RepositoryFault> {
+        let (mut next, mut found) = (first, Vec::new());
+        while next <= last
+            && let Some(entry) = self.entry_of(next).await?
+        {
+            found.extend(self.object(entry.object).await?.numbered());
+            next = entry.object.1 + 1;
+        }
+        Ok(found)
+    }
+
     pub(super) async fn find(&mut self, key: SearchKey) -> Result<Vec<ArchivedTransaction>, RepositoryFault> {
         let (hash, mut found) = (key.hash(), BTreeMap::new());
         for extent in self.extents.clone() {

@@ -188,3 +188,25 @@ async fn a_shorter_retention_frees_storage_that_has_no_byte_left() {
     assert!(!snapshots.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(&format!("{oldest:020}"))));
     stage.must('a', &format!("verify backup {repository}")).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_continued_archive_keeps_attestations_that_are_newer_than_their_batches_snapshot() {
+    let stage = stage().await;
+    let _node = stage.start_pruning().await;
+    stage.commit_briefly('a').await;
+    // with this retention, the log starts after the first snapshot, as in release 0.4.0
+    let old = "backups run old --once --keep 1h";
+    let unattested = stage.must_json('a', old).await["batch"].as_u64().unwrap();
+    let _prover = stage.spawn_empty_prover('a', "");
+    stage.wait_for_batch('a', "/proofs/attested_batch", unattested).await;
+    let _backups = stage.spawn(
+        "backups",
+        ["backups", "run", &stage.file("old"), "--keep", "1h", "--endpoint", stage.grpc('a')].map(str::to_owned).into(),
+    );
+    stage.commit_until('a', |status| has_pruned(status, unattested + 20)).await;
+
+    stage.must('a', "backups run new --once --keep-log forever --continue-from old").await;
+    stage.must('a', "trust init --trust trust.toml").await;
+    assert!(stage.must('a', "verify ledger --trust trust.toml --archive new").await.starts_with("verified"));
+}

@@ -148,15 +148,18 @@ impl Summary {
         let mut problems = audit.problems.clone();
         let needs_provers = !self.options.provers.is_empty() || self.options.required > 0;
         // only a replayed acknowledgement counts here, and not a node's report of one
-        let missing = self.report.unattested.without(&acknowledged(&self.report.changes)).count();
-        if needs_provers && missing > 0 {
+        let missing = self.report.unattested.without(&acknowledged(&self.report.changes));
+        if needs_provers && !missing.is_empty() {
             // after another problem, this advice could lead the auditor to skip a disputed batch
             let advice =
                 " (if earlier provers attested them, list every key with --prover-key, or start later with --from)";
             let advice =
                 if self.record.coverage.gaps.is_empty() { advice } else { " (see docs/runbooks/proof-gaps.md)" };
             let advice = if problems.is_empty() { advice } else { "" };
-            problems.push(format!("{missing} batches are not attested by the trusted provers{advice}"));
+            problems.push(format!(
+                "{} batches are not attested by the trusted provers{advice}: {missing}",
+                missing.count()
+            ));
         }
         if !audit.signed {
             problems.push("the replayed history is not covered by a signed head".to_owned());
