@@ -123,7 +123,7 @@ fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::R
     anyhow::ensure!(
         earlier.is_some()
             || !path.join(deployment::OFFLINE_BACKUP_KEY).exists()
-            || path.join(deployment::BACKUP_KEY).exists(),
+            || (path.join(deployment::BACKUP_KEY).exists() && !path.join(rebuild::MARKER).exists()),
         "{} has the offline files of an existing ledger. To recover that ledger's directory, pass --rebuild. For a new \
          ledger, specify a new or empty directory",
         path.display()
@@ -148,6 +148,8 @@ fn write_over(
     storage.save(&directory)?;
     // saved after the secrets, so that its presence shows that they were all created
     directory.save()?;
+    // usually absent, and ignored from now on
+    drop(std::fs::remove_file(path.join(rebuild::MARKER)));
     offline::record_backup_key(&directory)?;
     settings_file::write_operator_env(&directory)?;
     match directory.deployment.platform {

@@ -139,13 +139,15 @@ impl DeploymentOptions {
         deployment.keep_log = self.keep_log.as_deref().map(trimmed).or(deployment.keep_log.take());
         let location = self.backups.as_deref().map(trimmed);
         let place = |location: &Option<String>| location.as_ref().map(|it| it.trim_end_matches('/').to_owned());
+        let keeps_source = self.continue_from.is_some()
+            && place(&self.continue_from.as_deref().map(trimmed)) == place(&deployment.continue_from);
         if (self.no_backups || location.is_some()) && place(&location) != place(&deployment.backups) {
             let previous = std::mem::replace(&mut deployment.backups, location).or(deployment.continue_from.take());
             // nothing is pruned before the setup has finished, so the nodes still have the whole log
             let is_needed =
                 deployment.is_formed && deployment.keep_log.is_some() && place(&previous) != place(&deployment.backups);
             deployment.continue_from = previous.filter(|_| is_needed);
-            deployment.has_previous_key = false;
+            deployment.has_previous_key &= keeps_source;
         }
         if let Some(previous) = self.continue_from.as_deref().map(trimmed) {
             deployment.continue_from = Some(previous).filter(|previous| previous != "none");

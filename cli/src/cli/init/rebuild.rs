@@ -19,6 +19,9 @@ use super::{offline, secrets};
 use crate::cli::doctor::ClusterState;
 use crate::cli::endpoints::{AdminConnection, Endpoints};
 
+/// Tells an unfinished rebuild from an interrupted first run, which may be completed as a new ledger.
+pub(super) const MARKER: &str = "secrets/rebuilding";
+
 /// Restores the keys and the operator's settings. `deployment.toml` is not written yet, so a failed run can be repeated.
 pub(super) fn from_offline(
     path: &Path,
@@ -41,6 +44,7 @@ pub(super) fn from_offline(
     let deployment = Deployment { is_formed: true, initialize_until: None, ..deployment };
     let directory = DeploymentDirectory::create(path, deployment, false)?;
     directory.protect()?;
+    directory.write(MARKER, "")?;
     offline::copy_back(&directory)?;
     let deployed = directory.deployment.signing_keys();
     for file in &deployed {

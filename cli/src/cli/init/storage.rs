@@ -39,7 +39,8 @@ impl Storage {
             Some(file) => (StorageSettings::read_file(file).context("--backup-env")?, Some(stored.unwrap_or_default())),
             None => (stored?, None),
         };
-        if let Some(location) = deployment.bucket() {
+        // operators of release 0.4.0 may have completed these settings in the deployed file
+        if let Some(location) = deployment.bucket().filter(|_| given.is_some() || deployment.has_archive()) {
             settings.check(location).context("the backup process would refuse its storage settings (--backup-env)")?;
         }
         let mut contents = BTreeMap::new();

@@ -80,6 +80,9 @@ fn a_deployment_of_an_earlier_release_changes_only_when_it_opts_in() {
     }
     operator.init("");
     assert!(operator.read("deployment.toml").lines().eq(earlier));
+    fs::write(operator.path(deployment::STORAGE_ENV), "AWS_ENDPOINT=http://storage:9000\n").unwrap();
+    operator.init("");
+    fs::remove_file(operator.path(deployment::STORAGE_ENV)).unwrap();
     assert!(warns(&operator.init("--node-ids 4,5,6 --backups s3://bucket/2"), "--keep-log forever"));
     assert_eq!(operator.read("hosts/a/units"), "seriatim-node\nseriatim-backups\n");
     let settings = operator.read("hosts/a/backups.env") + &operator.read("hosts/c/prover.toml");
@@ -126,6 +129,7 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
     );
     assert!(warns(&operator.init("--backups s3://bucket/2"), "has been replaced"));
     assert_eq!(operator.read(OFFLINE_BACKUP_KEY), operator.read("hosts/a/backup.key"));
+    operator.init("--backups s3://bucket/corrected --continue-from s3://bucket/venue");
     assert_eq!(operator.read("hosts/a/previous-backup.key"), old);
     operator
         .assert_has("hosts/a/backups.env", &["SERIATIM_BACKUP_PREVIOUS_KEY_FILE=/etc/seriatim/previous-backup.key"]);
@@ -237,4 +241,14 @@ fn the_running_members_keep_their_positions() {
     );
     assert_eq!(adopted(COMPOSE, &grown), None);
     assert_eq!(adopted(PACKAGE, &grown[..4]), None);
+}
+
+#[test]
+fn an_unfinished_rebuild_cannot_become_a_new_ledger() {
+    let operator = Operator::new();
+    operator.init(BUCKET);
+    operator.without_offline(|| fs::remove_dir_all(operator.path("")).unwrap());
+    rebuild::from_offline(&operator.path(""), &CommandLine::parse_from(["init"]).options, SystemTime::now()).unwrap();
+    assert!(operator.refusal(BUCKET).contains("pass --rebuild"));
+    operator.rebuild("").unwrap();
 }
