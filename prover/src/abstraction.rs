@@ -192,7 +192,7 @@ fn collect_amounts(index: &BatchIndex<'_>, number: usize, amounts: &mut Vec<Asse
         let issuer_signs = entry.received.transaction().body.signers.contains(&change.asset.issuer);
         amounts.push(AssetTerm { asset: change.asset, quantity: change.quantity, flow: Flow::Supply { issuer_signs } });
     }
-    amounts.sort_unstable_by(|one, other| one.asset.cmp(&other.asset));
+    amounts.sort_unstable_by_key(|term| term.asset);
 }
 
 fn balance(number: usize, amounts: &[AssetTerm]) -> Instance {
