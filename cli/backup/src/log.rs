@@ -60,7 +60,11 @@ struct LogFeed<F> {
 
 impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogFeed<F> {
     /// The next object, which begins with the first of these batches, and its last head.
-    async fn object(&mut self, batches: RangeInclusive<u64>) -> Result<(LogObject, Head), RepositoryFault> {
+    async fn object(
+        &mut self,
+        batches: RangeInclusive<u64>,
+        attestation_max: u64,
+    ) -> Result<(LogObject, Head), RepositoryFault> {
         let (mut object, mut bytes, mut batch) = (LogObject::default(), 0, *batches.start());
         let head = loop {
             let record = next(&mut self.records, batch).await?;
@@ -75,6 +79,7 @@ impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogFeed<F> {
         // a backlog of attestations is spread over several objects
         bytes = 0;
         while bytes < OBJECT_BYTES
+            && self.last_attestation < attestation_max
             && let Some(found) = self.attestation_up_to(head.batch).await?
         {
             let encoded = canonical_bytes(&found.attestation);
@@ -107,6 +112,9 @@ pub(crate) fn batches_of(log: &[(u64, u64)]) -> BatchSet {
 pub(crate) struct LogEnd {
     pub(crate) head: Head,
     pub(crate) last_attestation: u64,
+    /// The last batch and attestation of the next object, if a write of it has failed. It may have been stored and read anyway, so it
+    /// is written again with the same content.
+    pub(crate) attempted: Option<(u64, u64)>,
 }
 
 pub(crate) fn name((first, last): (u64, u64)) -> String {
@@ -198,10 +206,11 @@ impl Repository {
     pub(crate) async fn end_of(&self, objects: &[(u64, u64)]) -> Result<Option<LogEnd>, RepositoryFault> {
         for range in objects.iter().rev() {
             if let Some(object) = RepositoryFault::unless_damaged(self.log_object(*range).await)? {
-                return Ok(object
-                    .batches
-                    .last()
-                    .map(|last| LogEnd { head: last.head, last_attestation: object.last_attestation }));
+                return Ok(object.batches.last().map(|last| LogEnd {
+                    head: last.head,
+                    last_attestation: object.last_attestation,
+                    attempted: None,
+                }));
             }
         }
         Ok(None)
@@ -220,9 +229,11 @@ impl Repository {
         let fetch_page = async |from| node.attestations(from).await;
         let mut feed = LogFeed { records, fetch_page, page: VecDeque::new(), last_attestation: end.last_attestation };
         while end.head.batch < newest {
-            let (object, head) = feed.object(end.head.batch + 1..=newest).await?;
+            let (last, attestation_max) = end.attempted.unwrap_or((newest, u64::MAX));
+            let (object, head) = feed.object(end.head.batch + 1..=last.min(newest), attestation_max).await?;
+            end.attempted = Some((head.batch, object.last_attestation));
             self.put_log_object((end.head.batch + 1, head.batch), &object).await?;
-            *end = LogEnd { head, last_attestation: object.last_attestation };
+            *end = LogEnd { head, last_attestation: object.last_attestation, attempted: None };
         }
         Ok(())
     }
@@ -240,7 +251,7 @@ impl Repository {
         let last_attestation = self.end_of(&before).await?.map_or(0, |end| end.last_attestation);
         let mut feed = LogFeed { records, fetch_page, page: VecDeque::new(), last_attestation };
         while first <= last {
-            let (mut object, head) = feed.object(first..=last).await?;
+            let (mut object, head) = feed.object(first..=last, u64::MAX).await?;
             while head.batch == last
                 && let Some(Numbered { attestation, .. }) = feed.attestation_up_to(u64::MAX).await?
             {

@@ -463,7 +463,11 @@ impl<N: BackupNode> BackupJob<N> {
             let Some(manifest) = self.repository.intact_manifest(snapshot).await? else { continue };
             let head = *manifest.head();
             let near = node.attestation_near(head.batch).await?;
-            return Ok(Some(LogEnd { head, last_attestation: near.saturating_sub(ATTESTATIONS_BEFORE) }));
+            return Ok(Some(LogEnd {
+                head,
+                last_attestation: near.saturating_sub(ATTESTATIONS_BEFORE),
+                attempted: None,
+            }));
         }
         Ok(None)
     }

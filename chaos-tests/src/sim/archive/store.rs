@@ -75,7 +75,17 @@ impl fmt::Display for SimStore {
 #[tonic::async_trait]
 impl ObjectStore for SimStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let stored = self.clone().transmit().await?.put_opts(location, payload, options).await;
+        let objects = self.clone().transmit().await?;
+        if location.as_ref().starts_with("log/")
+            && let Ok(earlier) = objects.get_opts(location, GetOptions::default()).await
+        {
+            let has_grown = u64::try_from(payload.content_length()).is_ok_and(|bytes| bytes > earlier.meta.size);
+            assert!(
+                !has_grown,
+                "{location} is replaced by a longer object, which readers that have cached it will miss"
+            );
+        }
+        let stored = objects.put_opts(location, payload, options).await;
         self.clone().transmit().await?;
         let is_lost = *lock(&self.condition) == StoreCondition::LosingResponses && self.dice.chance(LOST_PER_MILLE);
         if is_lost { Err(refused()) } else { stored }
