@@ -115,7 +115,9 @@ impl Encoder<'_> {
     fn claimed(&mut self, part: usize, claim: Claim, state: Int) -> ExecutionResult {
         let name = self.transaction_name(part);
         let code = self.formula.define_int(&format!("{name}_result"), &code_of(claim));
-        let stage = self.formula.define_int(&format!("{name}_stage"), &rules::stage_of(&code_of(claim)));
+        // an export spells out the precedence, so that a reader can change a result
+        let stage = rules::stage_of(&if self.names.transactions.is_empty() { code_of(claim) } else { code.clone() });
+        let stage = self.formula.define_int(&format!("{name}_stage"), &stage);
         ExecutionResult { code, stage, index: number(0), state }
     }
 

@@ -70,10 +70,12 @@ impl<'a> BatchIndex<'a> {
         let entries = || chunks.iter().flat_map(|chunk| &chunk.entries);
         let (count, listed) = (entries().count(), chunks.iter().map(|chunk| chunk.touched.len()).sum());
         let needs_ids = chunks.len() > 1 || entries().any(is_command);
-        // Early protocols let terms settle repeatedly. Evidence has no protocol number, but either of these implies a later one.
-        let terms_settle_once = chunks.iter().any(|chunk| chunk.policies.is_some())
-            || entries()
-                .any(|entry| matches!(entry.outcome, RecordedOutcome::Rejected(Rejection::TermsSettled { .. })));
+        // Early protocols let terms settle repeatedly. Evidence has no protocol number, but each of these implies a later one.
+        let implies_rule = |entry: &Entry| {
+            !entry.received.transaction().body.notes.is_empty()
+                || matches!(entry.outcome, RecordedOutcome::Rejected(Rejection::TermsSettled { .. }))
+        };
+        let terms_settle_once = chunks.iter().any(|chunk| chunk.policies.is_some()) || entries().any(implies_rule);
         let mut index = Self::default();
         index.transactions.reserve(count);
         index.objects.reserve(listed + count);

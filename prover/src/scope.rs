@@ -2,7 +2,7 @@
 
 use checker::{Chunk, Finding};
 
-use crate::index::BatchIndex;
+use crate::index::{BatchIndex, is_command};
 
 /// What the obligations of a batch cover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub struct ProofScope {
     pub groups: usize,
     /// The transactions with a signed head.
     pub signed_heads: usize,
+    /// The commands. Only the replay knows which outputs are available to them.
+    pub commands: usize,
 }
 
 impl ProofScope {
@@ -30,6 +32,7 @@ impl ProofScope {
         let body = |transaction: usize| &index.transactions[transaction].entry.received.transaction().body;
         Ok(Self {
             outputs: outputs().count(),
+            commands: index.transactions.iter().filter(|it| is_command(it.entry)).count(),
             shared_outputs: outputs().filter(|output| index.users(*output).count() > 1).count(),
             terms_and_notes: index.objects.len() - outputs().count(),
             groups: index.units.iter().filter(|unit| body(unit.start).atomic.is_some()).count(),

@@ -28,9 +28,14 @@ use super::{fresh_run, output, progress, typed, view};
 /// node's history and verifies the provers' attestations by replaying the batches.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n seriatim demo\n seriatim demo --seconds 60 --nodes 5 --report demo.json\n seriatim demo
---keep leave the cluster running and print its addresses\n seriatim demo day simulate a settlement
-day and serve the desk's web UI",
+    after_help = "\
+Examples:
+  seriatim demo
+  seriatim demo --seconds 60 --nodes 5 --report demo.json
+  # leaves the cluster running and prints its addresses
+  seriatim demo --keep
+  # simulates a settlement day and serves the desk's web UI
+  seriatim demo day",
     args_conflicts_with_subcommands = true
 )]
 pub(crate) struct DemoArguments {

@@ -168,7 +168,7 @@ fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -
 
 /// What Z3 has proved about the batch, in words.
 fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) -> Vec<String> {
-    let ProofScope { outputs, shared_outputs, terms_and_notes, groups, signed_heads } = *scope;
+    let ProofScope { outputs, shared_outputs, terms_and_notes, groups, signed_heads, commands } = *scope;
     let transactions = graph.nodes.len();
     let statements = [
         (
@@ -186,7 +186,11 @@ fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) ->
         (groups, format!("each atomic group commits or fails as a whole (groups: {groups})")),
         (
             transactions,
-            format!("the order respects real time (stamps: {transactions}, signed heads: {signed_heads})"),
+            format!("the order respects every stamp and signed head (signed heads: {signed_heads})"),
+        ),
+        (
+            commands,
+            format!("this assumes the outputs that each command selected or lacked (commands: {commands})"),
         ),
     ];
     statements.into_iter().filter(|(count, _)| verdict.is_proved() && *count > 0).map(|(_, words)| words).collect()

@@ -4,7 +4,7 @@ use checker::Invariant::{Observation, Order, Outcome, PostState};
 use z3::ast::Int;
 
 use super::{Encoder, relative_index};
-use crate::formula::{number, truth};
+use crate::formula::{implies, number, truth};
 use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber};
 use crate::rules::{DerivedState, ObjectUse};
 
@@ -34,6 +34,7 @@ impl Encoder<'_> {
         self.rule_for(part, Order, &used.is_new(&visible), "it creates an output that already exists");
         let agrees = claimed.agrees_with(&used.check(relative_index(access.rank), &visible));
         self.rule_for(part, Outcome, &agrees, "its outcome contradicts the state that earlier transactions left");
+        self.rule_for(part, Outcome, &implies(&commits, claimed.passes()), "it commits although it does not pass");
         if let Some(observed) = access.observed {
             let is_right = visible.eq(self.state(observed));
             self.rule_for(part, Observation, &is_right, "it observed a state that earlier transactions did not leave");

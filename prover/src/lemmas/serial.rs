@@ -170,7 +170,7 @@ pub(super) fn windows() -> Lemma {
         (lemma.ints(["committed", "tentative"]), lemma.bools(["continues", "commits"]));
     lemma.assume("The access is not a committed write.", all([commits.clone(), transaction.writes(&object)]).not());
     lemma.assume(
-        "Group obligation: if a member commits, so did the earlier members.",
+        "A group commits as a whole, so its previous access left equal tentative and committed states.",
         implies(&all([commits.clone(), continues.clone()]), tentative.eq(&committed)),
     );
     let before = DerivedState { committed, tentative };
@@ -183,11 +183,14 @@ pub(super) fn windows() -> Lemma {
 pub(super) fn real_time() -> Lemma {
     let mut lemma = Lemma::new(
         "real-time",
-        "B follows A in the log if A completed before B was submitted, or if B's signed head contains A.",
+        "B follows A in the log if B's stamp or accepted head contains A, or the stamp has reached that of A's response.",
     );
     let [a, a_responded, b, b_stamp, b_head_size] =
         lemma.ints(["a_position", "a_responded", "b_position", "b_stamp", "b_head_size"]);
-    lemma.assume("Order obligation: A was applied before its response.", responds_after(&a, &a_responded));
+    lemma.assume(
+        "A node responds only after applying A. This is assumed if the evidence has no response.",
+        responds_after(&a, &a_responded),
+    );
     lemma.assume("Order obligation: B follows its stamp.", follows_seen(&b, &b_stamp, &a));
     lemma.assume("Order obligation: B follows its signed head.", follows_seen(&b, &b_head_size, &a));
     let precedes = any([a_responded.le(b_stamp), a.lt(b_head_size)]);

@@ -223,7 +223,7 @@ fn exported(chunks: &[Chunk]) -> SmtFile {
 }
 
 #[test]
-fn an_export_names_the_transactions_of_a_race() {
+fn an_export_names_the_transactions_of_a_race_and_refutes_a_second_winner() {
     let Conflict { pair: [winner, loser], valid, .. } = conflicts(0).remove(0).2;
     let SmtFile { name, text } = exported(&valid);
     assert_eq!(name, "batch-2");
@@ -234,6 +234,16 @@ fn an_export_names_the_transactions_of_a_race() {
         ";   tx1 spends it (committed)\n;   tx2 spends it (InputSpent)\n".to_owned(),
     ] {
         assert!(text.contains(&expected), "{expected} is missing from:\n{text}");
+    }
+    for (honest, edited) in [
+        ("(assert (not tx2_commits))", "(assert tx2_commits)"),
+        ("(assert (= tx2_result 206))", "(assert (= tx2_result 0))"),
+    ] {
+        assert_eq!(
+            crate::exported::library(&SmtFile { name: name.clone(), text: text.replace(honest, edited) }),
+            "sat",
+            "{edited}"
+        );
     }
 }
 
