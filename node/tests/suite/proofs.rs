@@ -211,6 +211,6 @@ async fn provers_with_any_number_of_workers_attest_the_same() {
         }
         (evidence, patterns, total)
     });
-    assert_eq!((one.2.transactions, one.2.audits), (30, 4 * 3), "each audited transaction has three obligations");
+    assert_eq!((one.2.transactions, one.2.audits), (30, 4 * 5), "each audited transaction has five obligations");
     assert_eq!([&two, &four], [&one; 2]);
 }

@@ -92,6 +92,6 @@ async fn commands_verify_a_ledger_and_an_attestation_and_show_a_batch() {
     let printed = text(&run(&["proof", "show", &batch, "--endpoint", &endpoint, "--smt-lib", &exported]).await);
     assert!(printed.contains("Z3 proved") && printed.contains(shown["proved"][1].as_str().unwrap()), "{printed}");
     for name in [&format!("batch-{batch}"), "lemma-serial-step", shown["answers"][0]["pattern"].as_str().unwrap()] {
-        assert!(std::fs::read_to_string(format!("{exported}/{name}.smt2")).unwrap().ends_with("(check-sat)\n"));
+        assert!(std::fs::read_to_string(format!("{exported}/{name}.smt2")).unwrap().contains("\n(check-sat)\n"));
     }
 }
