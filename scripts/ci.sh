@@ -114,19 +114,22 @@ planted_bugs() {
         --lib --test suite --no-fail-fast -- --nocapture flaws:: planted_bugs_are_found_here
 }
 
-# A rolling upgrade from a real build of release 0.4.0. OLD_SERIATIM may name that binary, which saves building it.
+# Rolling upgrades from real builds of releases 0.3.0 and 0.4.0. OLD_SERIATIM names one old binary to use instead.
 mixed_versions() {
-    local release=e2d8b61a old=${OLD_SERIATIM:-}
+    local release source new="$target_dir/debug/seriatim"
     prepare
     build_quickly seriatim
-    if [ -z "$old" ]; then
-        local source="$target_dir/release-$release"
+    if [ -n "${OLD_SERIATIM:-}" ]; then
+        scripts/rehearse-upgrade "$OLD_SERIATIM" "$new"
+        return
+    fi
+    for release in 00cb6b1f e2d8b61a; do
+        source="$target_dir/release-$release"
         mkdir -p "$source"
         git archive $release | tar -xC "$source"
         (cd "$source" && cargo build --locked -p seriatim --target-dir target)
-        old="$source/target/debug/seriatim"
-    fi
-    scripts/rehearse-upgrade "$old" "$target_dir/debug/seriatim"
+        scripts/rehearse-upgrade "$source/target/debug/seriatim" "$new"
+    done
 }
 
 # The test requires a minimum number of faults, and one round of table repairs can take minutes.
