@@ -70,8 +70,8 @@ cargo_test() {
 
 compatibility() { scripts/check-compatibility; }
 
-# new_seeds [SECONDS [DESK_SECONDS]]: simulates new seeds, by default for two minutes. Split votes, governors, private ledgers,
-# SDK applications and signing policies get an eighth of the time each. Swaps and archives share another eighth.
+# new_seeds [SECONDS [DESK_SECONDS]]: simulates new seeds, by default for two minutes. Governors, private ledgers,
+# SDK applications and signing policies get an eighth of the time each. Swaps, archives, impairments and split votes get a sixteenth.
 # DESK_SECONDS, less than a quarter, go to desks and settlement days.
 new_seeds() {
     [ $# -gt 0 ] || set -- 120
@@ -91,7 +91,8 @@ new_seeds() {
     for workload in ${2:+--desks --day}; do
         "$program" chaos sim --seed "$(date +%s)" --for "$(($2 / 2))s" "$workload" --json >>"$reports" || code=$?
     done
-    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --faults SplitVote --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --faults SplitVote --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --impairments --steps 1 --json >>"$reports" || code=$?
     # what failed; the commands that run it again come last in the log
     grep '"verdict":"violated"' "$reports" >&2 || true
     sed -n '/"verdict":"violated"/s/.*"replay":"\([^"]*\)".*/failed: \1/p' "$reports" >"$replays"
@@ -145,7 +146,9 @@ partial_failures() {
     seed=$(date +%s)
     "$program" chaos sim --seed "$seed" --count 500 --steps 4 \
         --faults BlockConnections,CutOneWay,Bridge,Partition,IsolateLeader,ChangeDiskSpeed,StallNode,CrashLeader
+    "$program" chaos sim --seed "$seed" --count 500 --steps 1 --impairments
     rm -rf "$target_dir/partial-failures"
+    "$program" chaos run --duration 5m --faults impairments --usual-log --out "$target_dir/partial-failures/impairments"
     "$program" chaos run --duration 5m --faults $faults --out "$target_dir/partial-failures/local"
     "$program" chaos run --duration 5m --faults $faults --nodes 5 --rtt 70ms --out "$target_dir/partial-failures/sites"
 }

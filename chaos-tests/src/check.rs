@@ -20,6 +20,7 @@ mod registers_edn;
 pub mod attestations;
 pub mod governance;
 pub mod availability;
+pub mod progress;
 pub mod coverage;
 pub mod sdk;
 

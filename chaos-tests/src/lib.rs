@@ -12,6 +12,7 @@
 //! Deliberately absent: any use of the ledger's own apply in the checks.
 
 pub mod dice;
+pub mod impairments;
 pub mod history;
 mod recording;
 pub mod workload;

@@ -27,6 +27,8 @@ use tokio::time::Instant;
 const DEVIATION_MAX_MS: i64 = 1_000;
 /// A clock reading counts for this long after it was received.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
+/// A response that takes longer says too little about when its time was read.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 const TIME_BYTES: usize = 8;
 const DAY_MS: u64 = 86_400_000;
 /// The longest leap of log time that a lone voter takes by itself, in milliseconds: longer than a ledger is usually idle.
@@ -157,6 +159,9 @@ impl Clocks {
         let time = answer.len().checked_sub(TIME_BYTES).map(|end| answer.split_off(end));
         let time = time.and_then(|time| <[u8; TIME_BYTES]>::try_from(time.as_ref()).ok());
         let time = time.ok_or_else(|| CallError::Lost(format!("node {from} did not report its time")))?;
+        if asked.elapsed() > ROUND_TRIP_MAX {
+            return Ok(answer);
+        }
         // half of the round trip is taken as the way back
         let transit_ms = u64::try_from(asked.elapsed().as_millis() / 2).unwrap_or_default();
         let unix_millis = u64::from_be_bytes(time).saturating_add(transit_ms);

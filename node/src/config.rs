@@ -22,6 +22,7 @@ use tls::Files;
 
 use crate::gateway::ClientRate;
 use crate::integrity::ScrubOptions;
+use crate::round_trips::RTT_MS_MAX;
 
 service::settings! {
     /// Settings of a node, as far as they are given.
@@ -396,10 +397,10 @@ fn has_passed(until: &str) -> Result<bool, ConfigFault> {
 fn rtt_max(millis: u64) -> Result<Duration, ConfigFault> {
     let too_long = || {
         ConfigFault::Settings(format!(
-            "--max-rtt-ms {millis} is above the limit of 500: place the nodes closer together"
+            "--max-rtt-ms {millis} is above the limit of {RTT_MS_MAX}: place the nodes closer together"
         ))
     };
-    (millis <= 500).then(|| Duration::from_millis(millis)).ok_or_else(too_long)
+    (millis <= RTT_MS_MAX).then(|| Duration::from_millis(millis)).ok_or_else(too_long)
 }
 
 fn preferred_leaders(text: &str) -> Result<Vec<u64>, ConfigFault> {

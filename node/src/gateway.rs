@@ -2,15 +2,16 @@
 //!
 //! ```text
 //! submit ─► lane (bounded) ─► bundle (no waiting when idle, larger under load) ─► certify (validators)
-//!        ─► forward (to the leader, again and again until it is applied) ─► answer (from this replica's own apply)
+//!        ─► forward (to each leader until one commits it) ─► answer (from this replica's own apply)
 //! ```
-//! A bundle may be ordered twice without harm, because each transaction id has one outcome. So forwarding is retried without
-//! checking whether the last attempt arrived.
+//! A bundle may be ordered twice without harm, because each transaction id has one outcome. So an attempt without a response is
+//! simply repeated. A bundle that the leader has accepted is not, because copies would slow it down further.
 //!
 //! Invariants: every admitted submission is answered once. An outcome is returned only after this replica has applied it. If the
 //! outcome is not known by the deadline, the answer is "unknown".
 
 mod bundler;
+mod delivery;
 mod forward;
 mod pace;
 mod traced;
@@ -44,6 +45,7 @@ use bundler::InFlight;
 use pace::Pace;
 use window::Window;
 
+pub use delivery::Deliveries;
 pub use forward::{ConfigureFault, ForwardAnswer, ForwardRequest};
 pub(crate) use forward::{attest, configure, hold_settings, misstates_members, order_update, serve as serve_forward};
 pub use waiting::Waiting;
@@ -95,7 +97,7 @@ pub struct GatewayOptions {
     pub bundle_transactions_max: usize,
     /// A bundle is closed at this many bytes, including its [`PolicyWork`].
     pub bundle_bytes_max: usize,
-    /// How long one forwarding attempt may take before the next one.
+    /// How long one forwarding attempt may make no progress. The leader responds within half of this time.
     pub forward_timeout: Duration,
     /// Pause between two attempts.
     pub retry_pause: Duration,
@@ -214,6 +216,8 @@ pub struct GatewayDependencies {
     pub restore_guard: RestoreGuard,
     /// Sizes the window.
     pub round_trips: RoundTrips,
+    /// The bundles on their way into the log.
+    pub deliveries: Deliveries,
 }
 
 /// One node's gateway. Clones share it.
@@ -316,6 +320,10 @@ impl Gateway {
                 pace.reset();
             }
         }
+    }
+
+    pub(crate) fn deliveries(&self) -> &Deliveries {
+        &self.0.dependencies.deliveries
     }
 
     pub(crate) fn window(&self) -> Window {

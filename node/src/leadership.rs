@@ -1,23 +1,30 @@
 //! Decides when a leader hands over, and to which voter.
 //!
-//! [`hand_over`] is the only way in which a node gives up leadership by itself. It has [`successor`] check the voters first, because
-//! a failed transfer pauses commits until the next election. The [`monitor`] returns leadership to preferred nodes, and takes it
-//! away from a leader with a slow disk or a slow quorum.
+//! A leader that cannot commit gives way, whatever the cause: the [`monitor`] observes it, [`decision`] has the rules, and
+//! [`demotion`] keeps it from returning too soon.
+//!
+//! A leader that can commit leaves through [`hand_over`], for example for a [`preference`]. That has [`successor`] check the voters
+//! first, because a failed transfer pauses commits until the next election.
 //!
 //! Every voter sees every transfer and records its [`history`], so a back-off survives a change of leader.
 
+mod decision;
+mod trial;
+mod demotion;
+mod monitor;
 mod history;
 mod successor;
-mod monitor;
+mod preference;
 
 use std::time::Duration;
 
 use sequencer::{MemberFault, NodeId, RaftRole};
 use tokio::time::timeout;
 
+pub(crate) use self::demotion::Demotion;
 pub(crate) use self::history::TransferHistory;
-pub(crate) use self::monitor::run;
 pub(crate) use self::successor::{OFFER, answer_offer};
+pub(crate) use self::trial::{PROGRESS, ProgressRequest, TRIAL_DATA, answer_progress};
 use crate::replica::Replica;
 
 /// The longest time that a stopping leader spends on its handover.
@@ -30,9 +37,6 @@ const NO_SUCCESSOR: &str = "no other voter is reachable, up to date and free of 
 pub(crate) enum HandoverReason {
     /// The operator prefers this other node.
     Preference(NodeId),
-    SlowDisk,
-    /// Commits wait for a slow voter, and this other node reaches a voter that the leader does not.
-    SlowQuorum(NodeId),
     /// The leader has corrupt data, but can keep leading.
     Corruption,
     /// The leader is about to stop for a repair.
@@ -45,13 +49,17 @@ impl HandoverReason {
     const fn description(self) -> &'static str {
         match self {
             Self::Preference(_) => "to a preferred leader",
-            Self::SlowDisk => "because this node's disk is slow",
-            Self::SlowQuorum(_) => "because commits are slow and this node cannot reach all voters",
             Self::Corruption | Self::Repair => "because this node has corrupt data",
             Self::Removal => "because this node is being removed",
             Self::Shutdown => "because this node is stopping",
         }
     }
+}
+
+/// Never returns.
+pub(crate) async fn run(replica: Replica) {
+    let (history, demotion) = (replica.transfer_history().record(&replica), replica.demotion().recover(&replica));
+    futures::future::join4(history, demotion, Box::pin(monitor::run(&replica)), preference::run(&replica)).await;
 }
 
 /// Transfers leadership to the best voter. Does nothing if this node does not lead.
@@ -73,6 +81,11 @@ pub(crate) async fn hand_over(replica: &Replica, reason: HandoverReason) -> Resu
     transfer.unwrap_or(Err(MemberFault::InProgress)).map(drop)
 }
 
+/// How long work may wait: two election timeouts, but longer than the leader may take to accept a bundle.
+fn patience(replica: &Replica) -> Duration {
+    (replica.sequencer().options().election_timeout_max * 2).max(Duration::from_millis(1_500))
+}
+
 /// How long a successor may take to become the leader.
 fn transfer_timeout(replica: &Replica) -> Duration {
     (replica.sequencer().options().election_timeout_max * 2).max(Duration::from_secs(2))
@@ -85,4 +98,17 @@ pub(crate) fn preference_warning(replica: &Replica) -> Option<String> {
     (!members.voters.is_empty()).then(|| {
         format!("--preferred-leaders lists node {unknown}, which is not a member and is ignored. Correct the list on every node")
     })
+}
+
+/// A warning if two syncs of the log do not fit into a candidate's first round of votes.
+pub(crate) fn disk_warning(replica: &Replica) -> Option<String> {
+    let options = replica.sequencer().options();
+    let tolerated = options.vote_time() / 2;
+    let sync = replica.sequencer().sync_time().filter(|sync| *sync > tolerated)?;
+    Some(format!(
+        "syncs of the Raft log take {} ms, but the timers allow for {} ms, so commits and elections that need \
+         this node are slow. Give it a faster disk, or reduce other load on the disk",
+        sync.as_millis(),
+        tolerated.as_millis()
+    ))
 }

@@ -4,21 +4,38 @@
 //! [`seams::Method`]. Nothing here retries a call: only the caller knows whether that is safe.
 
 mod channels;
+mod progress;
 mod refusal;
 mod server;
 mod transport;
 
+use std::time::Duration;
+
 use seams::Method;
 use seams::traces::{Call, Parent, Span, SpanKind};
 
-pub use channels::Channels;
-pub(crate) use channels::TrafficClass;
+pub use channels::{Channels, TrafficClass};
+pub(crate) use progress::next_message;
+pub use progress::{LinkActivity, TransferProgress};
 pub use server::InternalServer;
 pub use transport::GrpcTransport;
 
 /// The largest message between roles, in bytes. The largest snapshot piece and log entry (17 MiB) fit, with room for larger
 /// limits.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The slowest link between two nodes that the manual allows, in bytes per second.
+const BYTES_PER_SECOND_MIN: u32 = 64_000;
+
+/// The time that this many bytes take on the slowest link.
+pub(crate) fn slowest_transfer(bytes: impl TryInto<u32>) -> Duration {
+    Duration::from_secs(bytes.try_into().unwrap_or(u32::MAX).into()) / BYTES_PER_SECOND_MIN
+}
+
+/// The time that this many bytes take on a connection that shares the slowest link with those to three other peers.
+pub(crate) fn useful_transfer(bytes: impl TryInto<u32>) -> Duration {
+    slowest_transfer(bytes) * 4
+}
 
 /// HTTP/2 window of a stream: holds several entries on a connection of any distance, without one stream starving the others.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;

@@ -88,9 +88,9 @@ impl Paths {
         members.voters.keys().filter(|node| !links.is_down(**node)).count() * 2 > members.voters.len()
     }
 
-    /// A member that reaches `node`, if this node does not.
-    pub(crate) fn relay_to(&self, node: NodeId) -> Option<NodeId> {
-        Some(self.0.links.borrow().first_hop(node)).filter(|hop| *hop != node)
+    /// For how long a member's response to this node's probes is overdue.
+    pub(crate) fn unreachable_for(&self, node: NodeId) -> Duration {
+        self.0.links.borrow().silence(node).saturating_sub(PROBE_INTERVAL)
     }
 
     /// The sustained faults.

@@ -8,7 +8,7 @@ use seams::Method;
 use sequencer::NodeId;
 
 use crate::integrity::{SURVEY, SurveyRequest};
-use crate::leadership::OFFER;
+use crate::leadership::{OFFER, PROGRESS, ProgressRequest, TRIAL_DATA};
 use crate::network::TrafficClass;
 use crate::paths::{self, PathRequest};
 use crate::peers::{Peers, REMOVAL_INQUIRY, unsealed};
@@ -38,6 +38,10 @@ pub(crate) enum PeerRequest {
     RepairSurvey(SurveyRequest),
     /// Asks whether this node can take over. It holds the leader's list of preferred leaders.
     LeadershipOffer(Option<Vec<NodeId>>),
+    /// Asks what waits at this node, or has it take part in a trial.
+    Progress(Option<ProgressRequest>),
+    /// The data of a trial, which this node acknowledges after a sync.
+    TrialData,
     /// Asks for evidence that the sender was removed, starting at this signed change.
     RemovalInquiry(Option<u64>),
 }
@@ -71,6 +75,10 @@ impl PeerRequest {
             Self::RepairSurvey(SURVEY.decode(body).unwrap_or(SurveyRequest::Report))
         } else if OFFER.begins(body) {
             Self::LeadershipOffer(OFFER.decode(body))
+        } else if PROGRESS.begins(body) {
+            Self::Progress(PROGRESS.decode(body))
+        } else if TRIAL_DATA.begins(body) {
+            Self::TrialData
         } else if REMOVAL_INQUIRY.begins(body) {
             Self::RemovalInquiry(REMOVAL_INQUIRY.decode(body))
         } else {
@@ -84,6 +92,11 @@ impl PeerRequest {
         !matches!(self, Self::Validate | Self::AnnounceValidator | Self::Greeting | Self::Governed | Self::Lineage)
     }
 
+    /// Whether the request may hold log entries or a bundle.
+    pub(crate) const fn carries_entries(&self) -> bool {
+        matches!(self, Self::Sequencer(Method::RaftAppend) | Self::Forward | Self::Paths(Some(PathRequest::Relay(_))))
+    }
+
     /// The connection that carries this request as a single call.
     pub(crate) const fn traffic_class(&self) -> TrafficClass {
         if matches!(
@@ -91,6 +104,8 @@ impl PeerRequest {
             Self::Sequencer(Method::RaftSnapshotChunk) | Self::StateTransfer(Some(VouchRequest::Chunk { .. }))
         ) {
             TrafficClass::Bulk
+        } else if matches!(self, Self::TrialData) {
+            TrafficClass::Replication
         } else {
             TrafficClass::Control
         }

@@ -26,7 +26,8 @@ use crate::clocks::{ClockLeap, Clocks};
 use crate::gateway::{self, Gateway, GatewayDependencies};
 use crate::heads::{HeadDifference, Heads};
 use crate::integrity::Integrity;
-use crate::leadership::TransferHistory;
+use crate::leadership::{Demotion, TransferHistory};
+use crate::network::LinkActivity;
 use crate::paths::Paths;
 use crate::peers::Peers;
 use crate::restore_guard::RestoreObstacle;
@@ -67,6 +68,8 @@ struct ReplicaInner {
     key: SigningKey,
     preferred_leaders: Vec<NodeId>,
     transfer_history: TransferHistory,
+    demotion: Demotion,
+    link_activity: LinkActivity,
     tasks: TaskGroup,
 }
 
@@ -125,6 +128,14 @@ impl Replica {
 
     pub(crate) fn transfer_history(&self) -> &TransferHistory {
         &self.0.transfer_history
+    }
+
+    pub(crate) fn demotion(&self) -> &Demotion {
+        &self.0.demotion
+    }
+
+    pub(crate) fn link_activity(&self) -> &LinkActivity {
+        &self.0.link_activity
     }
 
     pub(crate) fn fetcher(&self) -> &Fetcher {

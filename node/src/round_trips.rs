@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use sequencer::{Members, NodeId, Status};
 
+/// The largest value of `--max-rtt-ms`.
+pub(crate) const RTT_MS_MAX: u64 = 500;
 /// The number of probes that are remembered per member.
 const SAMPLES: usize = 10;
 /// A member that is at most this far away counts as being in the same region.
@@ -62,18 +64,38 @@ impl RoundTrips {
             measured.filter_map(|(node, samples)| Some((*samples.iter().flatten().min()?, *node))).max()?;
         // a probe also includes the time to handle it
         (rtt > tolerated + NEARBY).then(|| {
+            let setting =
+                u64::try_from(rtt.as_millis().next_multiple_of(50)).ok().filter(|millis| *millis <= RTT_MS_MAX);
+            let remedy = setting.map_or_else(
+                || "Check the link for congestion, or place the nodes closer together".to_owned(),
+                |millis| {
+                    format!("Set --max-rtt-ms {millis} on every node, and remove --election-timeout-ms if it is set")
+                },
+            );
             format!(
                 "the round trip to node {node} takes {} ms, but the timers allow for {} ms, so elections may start \
-                 unnecessarily or fail. Set --max-rtt-ms {} on every node, and remove --election-timeout-ms if it is \
-                 set",
+                 unnecessarily or fail. {remedy}",
                 rtt.as_millis(),
-                tolerated.as_millis(),
-                rtt.as_millis().next_multiple_of(50)
+                tolerated.as_millis()
             )
         })
     }
 
     fn results(&self) -> MutexGuard<'_, ProbeResults> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_advises_only_a_value_that_the_setting_accepts() {
+        for (millis, remedy) in [(480, "--max-rtt-ms 500"), (501, "closer together")] {
+            let measured = RoundTrips::default();
+            (0..SAMPLES).for_each(|_| measured.record(2, Some(Duration::from_millis(millis))));
+            assert!(measured.warning(Duration::from_millis(100)).is_some_and(|warning| warning.contains(remedy)));
+        }
     }
 }

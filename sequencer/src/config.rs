@@ -143,10 +143,8 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         }),
         election_timeout_min: millis(options.election_timeout_min.saturating_sub(lease)),
         election_timeout_max: millis(lease),
-        // A leader that receives no answers must stay silent long enough for an election. Its last heartbeat may leave one timeout late,
-        // and followers need a pre-vote after their own timeout.
-        quorum_loss_probe_interval: (!is_planted(Flaw::DeafLeaderKeepsLeading))
-            .then(|| millis(options.election_timeout_max + options.heartbeat_timeout() * 3)),
+        // openraft would silence a leader after any pause that outlasts the lease, so `contact` does this instead
+        quorum_loss_probe_interval: is_planted(Flaw::PauseSilencesLeader).then(|| millis(options.quiet_period())),
         enable_pre_vote: Some(options.pre_vote),
         // a restarted leader would campaign without a pre-vote, and could depose its successor
         enable_leader_restore: Some(false),
@@ -181,7 +179,6 @@ mod tests {
         let lease = raft.election_timeout_max;
         assert_eq!(lease + raft.election_timeout_min, millis(options.election_timeout_min));
         assert_eq!(lease + raft.election_timeout_max, millis(options.election_timeout_max));
-        assert_eq!(raft.quorum_loss_probe_interval, Some(1_400));
     }
 
     #[test]

@@ -15,7 +15,7 @@
 //!
 //! Reading order: [`machine`] (the state machine's interface), `config` (openraft with our types), `encoding`,
 //! `log_store`, `state_machine`, `network` and `snapshot_transfer` (the four adapters), `compaction` and `transfers`,
-//! [`sequencer`], [`offer`], [`succession`].
+//! `elections` and `contact` (when a node campaigns, and when a leader sends), [`sequencer`], `progress`, [`offer`], [`succession`].
 
 pub mod fault;
 pub mod machine;
@@ -30,10 +30,13 @@ mod compaction;
 mod config;
 #[cfg(test)]
 mod conformance;
+mod contact;
+mod elections;
 mod encoding;
 mod log_store;
 mod members;
 mod network;
+mod progress;
 mod reads;
 mod snapshot_transfer;
 mod state_machine;
@@ -49,6 +52,7 @@ pub use log_store::LogExtent;
 pub use machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
 pub use offer::StateOffer;
 pub use options::SequencerOptions;
+pub use progress::Backlog;
 pub use sequencer::{ProposeResult, Sequencer, SequencerDependencies, SequencerMetrics};
 pub use status::{Leader, Leadership, Members, RaftRole, Status};
 pub use succession::{SuccessionFault, bootstrap_after};

@@ -11,10 +11,12 @@
 
 mod cache;
 mod reader;
+mod sync_times;
 mod writer;
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use seams::Compute;
 use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
@@ -22,8 +24,10 @@ use tokio::sync::{mpsc, watch};
 
 use self::cache::Cache;
 pub(crate) use self::reader::LogStoreReader;
+use self::sync_times::SyncTimes;
 use self::writer::PendingWrite;
 use crate::config::{LogId, Vote};
+use crate::elections::ElectionPace;
 use crate::encoding::{self, EncodedForm, Malformed};
 use crate::fault::FatalSwitch;
 use crate::machine::Machine;
@@ -50,6 +54,8 @@ pub(crate) struct LogStoreInner {
     state: Mutex<LogStoreState>,
     /// Bytes of entries in the log. Compaction watches this.
     live_bytes: watch::Sender<u64>,
+    /// Follows the votes and commits that are stored here.
+    pub(crate) election_pace: Arc<ElectionPace>,
 }
 
 #[derive(Debug, Clone)]
@@ -65,11 +71,14 @@ struct LogStoreState {
     written: u64,
     /// The same, up to and including `purged`.
     written_purged: u64,
+    /// The same, up to an entry that is committed.
+    written_committed: u64,
     /// Every entry before this index is durable.
     durable_end: u64,
     /// Counts truncations and purges, so that a reader can detect one.
     removals: u64,
     cache: Cache,
+    sync_times: SyncTimes,
 }
 
 impl LogStoreState {
@@ -103,6 +112,16 @@ impl LogStoreInner {
 
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.state().purged
+    }
+
+    pub(crate) fn sync_time(&self) -> Option<Duration> {
+        self.state().sync_times.sustained()
+    }
+
+    /// The bytes of the entries that are not committed. It is an estimate, because it must not wait for the disk.
+    pub(crate) fn uncommitted_bytes(&self) -> u64 {
+        let state = self.state();
+        state.written.saturating_sub(state.written_committed.max(state.written_purged))
     }
 
     /// Waits until everything that was written to the log so far is durable.
@@ -155,6 +174,7 @@ pub(crate) fn open(
         log_bytes_max: options.log_bytes_max,
         state: Mutex::new(state),
         live_bytes: watch::Sender::new(0),
+        election_pace: Arc::new(ElectionPace::new(options)),
     });
     shared.publish_live_bytes();
     let (pending, queue) = mpsc::channel(PENDING_MAX);
@@ -203,9 +223,11 @@ fn load(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
         last: purged,
         written: 0,
         written_purged: 0,
+        written_committed: 0,
         durable_end: begin,
         removals: 0,
         cache: Cache::default(),
+        sync_times: SyncTimes::default(),
     };
     if let Some((first, last)) = engine.bounds()? {
         if first != begin {
@@ -215,6 +237,7 @@ fn load(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
         let (last, _) = record(engine, last)?;
         state.last = Some(last.entry.log_id);
         state.written = last.written;
+        state.written_committed = last.written;
         state.written_purged = first.written.saturating_sub(first_bytes);
         state.durable_end = after(state.last);
     }

@@ -236,7 +236,7 @@ impl Sequencer {
 
     /// Whether a voter has answered this leader within the given time.
     pub(crate) fn answers(&self, id: NodeId, time: Duration) -> bool {
-        if id == self.id() {
+        if id == self.id() || self.contact().response(id).is_some_and(|it| it.received.elapsed() <= time) {
             return true;
         }
         let metrics = self.raft().metrics();

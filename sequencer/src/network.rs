@@ -17,11 +17,13 @@ use openraft::network::RaftNetworkFactory;
 use seams::{Address, CallError, Transport};
 
 pub(crate) use self::peer::PeerConnection;
-use self::peer::Reachability;
+use self::peer::{AppendTimeout, Reachability};
 pub(crate) use self::serve::{NOT_SERVED, STOPPED, UNREADABLE, refused};
 pub(crate) use self::waiters::Waiters;
 use crate::NodeId;
 use crate::config::{RaftNode, TypeConfig};
+use crate::contact::Contact;
+use crate::elections::ElectionPace;
 use crate::options::SequencerOptions;
 use crate::state_machine::StateMachine;
 use crate::transfers::Transfers;
@@ -33,6 +35,8 @@ pub(crate) struct PeerFactory {
     pub(crate) state_machine: StateMachine,
     pub(crate) transfers: Transfers,
     pub(crate) waiters: Arc<Waiters>,
+    pub(crate) contact: Arc<Contact>,
+    pub(crate) pace: Arc<ElectionPace>,
 }
 
 impl PeerFactory {
@@ -48,6 +52,9 @@ impl PeerFactory {
             pipelined,
             reachability: Reachability::default(),
             probes: 0,
+            contact: Arc::clone(&self.contact),
+            pace: Arc::clone(&self.pace),
+            append_timeout: AppendTimeout::new(self.options.append_timeout),
         }
     }
 }

@@ -17,21 +17,20 @@ pub struct SequencerOptions {
     pub heartbeat: Duration,
     /// A follower starts an election after a random time without heartbeats, between this and
     /// [`Self::election_timeout_max`]. A candidate retries after a random time between this minus half of the maximum,
-    /// and half of the maximum. Votes must be synced and returned by then. So this has to be at least three quarters of
-    /// the maximum, which leaves at least a quarter of it for the votes.
+    /// and half of the maximum. It waits longer after failed elections. This has to be at least three quarters of the
+    /// maximum, which leaves at least a quarter of it for the first round of votes.
     pub election_timeout_min: Duration,
     /// The longest such time. For half of it after a heartbeat, a node rejects the vote requests of others. So a
     /// leader that stalls for longer than that, but for less than [`Self::election_timeout_min`], can be replaced
-    /// only by a node that had already missed its heartbeats. A leader that gets no answers from a majority for this
-    /// long stops sending heartbeats, so that the others can elect a leader that receives their answers.
+    /// only by a node that had already missed its heartbeats. A leader that runs for the minimum without a response
+    /// from a majority stops sending, so that the others can elect a leader that receives their responses.
     pub election_timeout_max: Duration,
     /// Whether a candidate first asks if it could win, so that a node that returns after a network failure does not
     /// depose the leader.
     pub pre_vote: bool,
-    /// Time in which a follower must acknowledge entries before the stream to it is reopened. Longer than any sync of
-    /// a healthy disk.
+    /// The stream to a follower is reopened after this long without progress. The time grows for a follower whose disk needs more.
     pub append_timeout: Duration,
-    /// Timeout for one piece of a snapshot.
+    /// How long a piece of a snapshot may make no progress.
     pub snapshot_piece_timeout: Duration,
     /// Timeout for a node to verify and install a received snapshot.
     pub snapshot_install_timeout: Duration,
@@ -98,9 +97,21 @@ impl SequencerOptions {
         self.election_timeout_max / 8
     }
 
-    /// How long the answer to a heartbeat counts: about two round trips. openraft requires less than the timeout of a vote.
+    /// How long a heartbeat delays the next one: about two round trips. openraft requires less than the timeout of a vote.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
-        (self.election_timeout_min.saturating_sub(self.election_timeout_max / 2) * 4 / 5).max(self.heartbeat)
+        (self.vote_time() * 4 / 5).max(self.heartbeat)
+    }
+
+    /// The time that a candidate has for its first round of votes, which takes two syncs and a round trip.
+    #[must_use]
+    pub fn vote_time(&self) -> Duration {
+        self.election_timeout_min.saturating_sub(self.election_timeout_max / 2)
+    }
+
+    /// How long a leader must be silent for an election. Its last heartbeat may arrive late, and followers need a pre-vote after
+    /// their own timeout.
+    pub(crate) fn quiet_period(&self) -> Duration {
+        self.election_timeout_max + self.heartbeat_timeout() * 3
     }
 
     /// # Errors

@@ -18,11 +18,12 @@ use seams::{
 };
 use storage::LogEngine;
 use tokio::sync::{Mutex, Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::NodeId;
 use crate::compaction::Compaction;
 use crate::config::{Payload, RaftMetrics, RaftNode, Response, SeamsRuntime, TypeConfig, raft_config};
+use crate::contact::{Contact, Heartbeats};
 use crate::encoding;
 use crate::fault::{FatalFault, FatalSwitch, InitializeFault, ProposeFault, StartFault};
 use crate::log_store;
@@ -85,6 +86,7 @@ struct SequencerInner {
     leadership: watch::Receiver<Leadership>,
     transfer_target: watch::Sender<Option<NodeId>>,
     waiters: Arc<Waiters>,
+    contact: Arc<Contact>,
     transfers: Transfers,
     fatal: FatalSwitch,
     /// Bytes of proposals that can still be accepted.
@@ -123,8 +125,10 @@ impl Sequencer {
             StateMachine::new(&options, Arc::clone(&machine), Arc::clone(&compute), Arc::clone(&log), fatal.clone());
         state_machine.open().await.map_err(|fault| StartFault::Recovery(FatalFault::Machine(fault)))?;
         let transfers = Transfers::default();
-        let waiters = Arc::default();
+        let (waiters, contact) = (Arc::default(), Arc::default());
         let network = PeerFactory {
+            contact: Arc::clone(&contact),
+            pace: Arc::clone(&log.election_pace),
             waiters: Arc::clone(&waiters),
             transport: Arc::clone(&transport),
             options: Arc::clone(&options),
@@ -137,7 +141,14 @@ impl Sequencer {
         })?;
 
         let (status, leadership) = watch_status(&raft, fatal.clone());
-        drop(seams::tasks::spawn(send_heartbeats(raft.clone(), leadership.clone(), Arc::clone(&options))));
+        let heartbeats = Heartbeats {
+            raft: raft.clone(),
+            status: status.clone(),
+            contact: Arc::clone(&contact),
+            pace: Arc::clone(&log.election_pace),
+            options: Arc::clone(&options),
+        };
+        drop(seams::tasks::spawn(heartbeats.run(leadership.clone())));
         let compaction = Compaction {
             raft: raft.clone(),
             log: Arc::clone(&log),
@@ -158,6 +169,7 @@ impl Sequencer {
             leadership,
             transfer_target: watch::Sender::new(None),
             waiters,
+            contact,
             transfers,
             fatal,
             proposal_permits: Semaphore::new(options.proposal_bytes_max),
@@ -371,6 +383,14 @@ impl Sequencer {
         leads && !self.answers(member, self.0.options.election_timeout_max)
     }
 
+    pub(crate) fn contact(&self) -> &Contact {
+        &self.0.contact
+    }
+
+    pub(crate) fn log(&self) -> &log_store::LogStoreInner {
+        &self.0.log
+    }
+
     pub(crate) fn raft(&self) -> &Raft {
         &self.0.raft
     }
@@ -430,23 +450,16 @@ impl Service for Sequencer {
             return;
         }
         let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
-        drop(seams::tasks::spawn(seeded(seed, serve::stream(self.0.raft.clone(), duplex))));
+        drop(seams::tasks::spawn(seeded(
+            seed,
+            serve::stream(self.0.raft.clone(), Arc::clone(&self.0.log.election_pace), duplex),
+        )));
     }
 }
 
 /// Runs a future that spawns openraft's tasks. These inherit the seed for their randomness.
 fn seeded<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
     DeterministicRng::<SeamsRuntime>::scope(seed, future)
-}
-
-/// Triggers heartbeats while this node leads. Ends with openraft.
-async fn send_heartbeats(raft: Raft, mut leadership: watch::Receiver<Leadership>, options: Arc<SequencerOptions>) {
-    while leadership.wait_for(|now| now.leader == Some(options.id)).await.is_ok() {
-        if raft.trigger().heartbeat().await.is_err() {
-            return;
-        }
-        sleep(options.heartbeat).await;
-    }
 }
 
 /// Follows openraft's metrics. Raises a fatal fault if openraft ends without a shutdown.

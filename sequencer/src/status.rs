@@ -86,11 +86,13 @@ pub struct Leadership {
     pub role: RaftRole,
     /// The leader, if known.
     pub leader: Option<NodeId>,
+    /// The newest Raft term that this member knows.
+    pub term: u64,
 }
 
 impl Status {
     pub(crate) fn leadership(&self) -> Leadership {
-        Leadership { role: self.role, leader: self.leader.as_ref().map(|leader| leader.id) }
+        Leadership { role: self.role, leader: self.leader.as_ref().map(|leader| leader.id), term: self.term }
     }
 }
 

@@ -44,13 +44,24 @@ impl ClientRoute {
 
 /// Whether a majority of the voters is among the `healthy` ones, and all nodes of that majority reach each other.
 pub fn has_connected_majority<N: Copy>(voters: usize, healthy: &[N], reaches: &impl Fn(N, N) -> bool) -> bool {
-    has_clique(voters / 2 + 1, healthy, reaches)
+    connected_majority(voters, healthy, reaches).is_some()
 }
 
-fn has_clique<N: Copy>(size: usize, nodes: &[N], reaches: &impl Fn(N, N) -> bool) -> bool {
-    let Some((&first, rest)) = nodes.split_first().filter(|_| size > 0) else { return size == 0 };
+/// Such a majority. It includes the first healthy node if that is possible.
+pub(super) fn connected_majority<N: Copy>(
+    voters: usize,
+    healthy: &[N],
+    reaches: &impl Fn(N, N) -> bool,
+) -> Option<Vec<N>> {
+    clique(voters / 2 + 1, healthy, reaches)
+}
+
+fn clique<N: Copy>(size: usize, nodes: &[N], reaches: &impl Fn(N, N) -> bool) -> Option<Vec<N>> {
+    let Some((&first, rest)) = nodes.split_first().filter(|_| size > 0) else { return (size == 0).then(Vec::new) };
     let peers: Vec<N> = rest.iter().copied().filter(|&peer| reaches(first, peer) && reaches(peer, first)).collect();
-    has_clique(size - 1, &peers, reaches) || has_clique(size, rest, reaches)
+    clique(size - 1, &peers, reaches)
+        .map(|others| [vec![first], others].concat())
+        .or_else(|| clique(size, rest, reaches))
 }
 
 /// A period in which a fault was present and the cluster had to commit.
@@ -73,6 +84,7 @@ pub struct AvailabilityWindow {
 pub struct AvailabilityMonitor {
     run_began: Instant,
     rtt: Duration,
+    allowance: Duration,
     clients: Arc<Mutex<Vec<MonitoredClient>>>,
 }
 
@@ -96,7 +108,13 @@ impl AvailabilityMonitor {
     /// A monitor without clients, for a network whose longest round trip is `rtt`.
     #[must_use]
     pub fn new(run_began: Instant, rtt: Duration) -> Self {
-        Self { run_began, rtt, clients: Arc::default() }
+        Self { run_began, rtt, allowance: Duration::ZERO, clients: Arc::default() }
+    }
+
+    /// A monitor of the same clients, whose bounds are longer by the time that slow disks and links need.
+    #[must_use]
+    pub fn allowing(&self, allowance: Duration) -> Self {
+        Self { allowance, ..self.clone() }
     }
 
     /// Adds a client, which must submit new transactions continuously from now on.
@@ -147,7 +165,7 @@ impl AvailabilityMonitor {
     fn describe_stall(&self, clients: &[ClientProgress]) -> Option<String> {
         let routes = [(ClientRoute::Direct, "direct clients"), (ClientRoute::Balanced, "clients of the load balancer")];
         routes.into_iter().find_map(|(route, name)| {
-            let (bound, all) = (route.bound(self.rtt), on_route(clients, route).count());
+            let (bound, all) = (route.bound(self.rtt) + self.allowance, on_route(clients, route).count());
             let stalled = on_route(clients, route).filter(|progress| progress.stall > bound).count();
             (stalled > 0).then(|| format!("{stalled} of {all} {name} committed nothing for {} s", bound.as_secs()))
         })

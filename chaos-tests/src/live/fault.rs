@@ -87,6 +87,8 @@ pub enum Fault {
     CloneDisk,
     /// A node is restarted after its removal from the cluster.
     StartRemovedNode,
+    /// Links and nodes get random properties: blocked connections, size limits, bandwidth, delay, loss, slow syncs and pauses.
+    Impairments,
 }
 
 impl Fault {
@@ -108,6 +110,7 @@ impl Fault {
                 | Self::SlowDisk
                 | Self::FailDisk
                 | Self::FailSyncs
+                | Self::Impairments
         )
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use node::network::TrafficClass;
 use relay::{SiteLinks, Topology};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -17,9 +18,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::name_servers::NameServers;
 use super::network::{LinkEnd, LiveNetwork, ProcessAddresses};
 use crate::dice::Dice;
+use crate::impairments::{Flow, FlowDirection, FlowProperties, Impairments};
 
 /// Bytes read from a connection at once.
 const CHUNK_BYTES: usize = 64 * 1024;
+const SLOW_CHUNK_BYTES: usize = 4 * 1024;
 /// Number of chunks in flight in one direction of a connection.
 const IN_FLIGHT_MAX: usize = 1_024;
 /// Extra delay of a chunk that is lost and sent again.
@@ -58,8 +61,29 @@ struct LinksState {
     /// The ends without a network cable or an address.
     detached: BTreeSet<LinkEnd>,
     conditions: LinkConditions,
+    /// They name each node by [`node_number`].
+    impairments: Impairments,
     /// Number of resets. Each one breaks all connections that were opened before it.
     resets: u64,
+}
+
+impl LinksState {
+    /// The properties of the direction in which `from` sends. A proxy cannot tell a node's connections apart.
+    fn properties(&self, connection: (LinkEnd, LinkEnd), from: LinkEnd) -> FlowProperties {
+        let (LinkEnd::Node(opener), LinkEnd::Node(acceptor)) = connection else { return FlowProperties::default() };
+        let direction = if from == connection.0 { FlowDirection::Requests } else { FlowDirection::Responses };
+        self.impairments.flow(Flow {
+            opener: node_number(opener),
+            acceptor: node_number(acceptor),
+            class: TrafficClass::Control,
+            direction,
+        })
+    }
+}
+
+/// The number of the node at this position in reports.
+pub(super) fn node_number(position: usize) -> u64 {
+    u64::try_from(position + 1).unwrap_or(u64::MAX)
 }
 
 /// The state of all links. Clones share it.
@@ -151,6 +175,10 @@ impl Links {
         self.state.send_modify(|state| state.conditions = conditions);
     }
 
+    pub(super) fn impair(&self, impairments: Impairments) {
+        self.state.send_modify(|state| state.impairments = impairments);
+    }
+
     /// Restores all links, the name servers and normal conditions.
     pub(super) fn heal(&self) -> io::Result<()> {
         self.state.send_modify(|state| *state = LinksState { resets: state.resets, ..LinksState::default() });
@@ -236,14 +264,17 @@ impl Links {
         input: OwnedReadHalf,
         mut output: OwnedWriteHalf,
     ) {
-        let (in_flight, mut arriving) = mpsc::channel(IN_FLIGHT_MAX);
-        let reading = self.read_chunks(from, to, input, in_flight);
+        let (in_flight, mut arriving) = mpsc::channel::<(Instant, Bytes)>(IN_FLIGHT_MAX);
+        let reading = self.read_chunks(connection, from, to, input, in_flight);
         let mut state = self.state.subscribe();
         let is_open = |state: &LinksState| !state.cut.contains(&(from, to)) && !state.blocked.contains_key(&connection);
         let arriving = async {
             while let Some((arrival, chunk)) = arriving.recv().await {
                 sleep_until(arrival).await;
-                let is_intact = state.wait_for(is_open).await.is_ok();
+                // a chunk above the size limit holds up its connection, as a packet above the path's MTU does
+                let passes =
+                    |state: &LinksState| is_open(state) && state.properties(connection, from).passes(chunk.len());
+                let is_intact = state.wait_for(passes).await.is_ok();
                 if !is_intact || output.write_all(&chunk).await.is_err() {
                     return;
                 }
@@ -262,6 +293,7 @@ impl Links {
     /// Reads what is sent, and determines when each chunk arrives.
     async fn read_chunks(
         &self,
+        connection: (LinkEnd, LinkEnd),
         from: LinkEnd,
         to: LinkEnd,
         mut input: OwnedReadHalf,
@@ -269,10 +301,21 @@ impl Links {
     ) {
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut last = Instant::now();
-        while let Ok(count @ 1..) = input.read(&mut buffer).await {
+        let properties = || self.state.borrow().properties(connection, from);
+        // a slow link delivers its data gradually
+        let chunk_bytes = || match properties() {
+            FlowProperties { bytes_per_second: Some(_), message_bytes_max: None, .. } => SLOW_CHUNK_BYTES,
+            _ => CHUNK_BYTES,
+        };
+        while let Ok(count @ 1..) = input.read(&mut buffer[..chunk_bytes()]).await {
+            if properties().bytes_per_second.is_some() {
+                sleep(properties().transmission_time(count)).await;
+            }
             let LinkConditions { delay_ms, jitter_ms, loss_per_mille } = self.state.borrow().conditions;
             let retransmission = if self.dice.chance(loss_per_mille) { RETRANSMISSION_DELAY } else { Duration::ZERO };
-            let delay = Duration::from_millis(delay_ms + self.dice.between(0..=jitter_ms)) + retransmission;
+            let delay = Duration::from_millis(delay_ms + self.dice.between(0..=jitter_ms))
+                + retransmission
+                + properties().draw_delay(&self.dice);
             last = last.max(self.sites.transmit(self.site_of(from), self.site_of(to), count).await + delay);
             let chunk = Bytes::copy_from_slice(buffer.get(..count).unwrap_or_default());
             if in_flight.send((last, chunk)).await.is_err() {

@@ -5,6 +5,7 @@ mod availability;
 mod processes;
 mod network;
 mod disks;
+mod impaired;
 mod corruption;
 mod members;
 mod operator;
@@ -246,6 +247,7 @@ impl LiveNemesis<'_> {
             Fault::FullDisk => self.full_disk().await,
             Fault::StallDisk => self.stall_disk().await,
             Fault::SlowDisk => self.slow_disk().await,
+            Fault::Impairments => self.impair().await,
             Fault::FailDisk => self.fail_disk().await,
             Fault::FailSyncs => self.fail_syncs().await,
             Fault::FlipBit => self.flip_bit().await,

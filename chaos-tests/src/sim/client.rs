@@ -295,7 +295,10 @@ impl SimClient {
     }
 
     fn invoke_issue(&self) -> (Ticket, Vec<Bytes>) {
-        let issue = self.market.issue();
+        self.invoke_submission(&self.market.issue())
+    }
+
+    fn invoke_submission(&self, issue: &ledger::transaction::Transaction) -> (Ticket, Vec<Bytes>) {
         let members = vec![Bytes::from(issue.encode())];
         let call = ClientCall::Submission { members: members.clone(), ids: vec![issue.id()], answers: vec![None] };
         (self.history.invoke(self.number, call), members)

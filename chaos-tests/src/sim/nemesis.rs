@@ -2,6 +2,7 @@
 
 mod corruption;
 mod sustained;
+mod impaired;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

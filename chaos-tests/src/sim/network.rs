@@ -5,6 +5,7 @@
 //! process ends the call. Messages in flight are independent of their sender: they arrive even if it has crashed.
 
 mod identity;
+mod shaping;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,14 +15,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use node::network::{LinkActivity, TrafficClass, TransferProgress};
 use relay::{SiteLinks, Topology};
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, TaskGroup, Transport};
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 pub(super) use self::identity::{NodeIdentity, Witnesses};
 use crate::check::Property;
 use crate::dice::lock;
+use crate::impairments::FlowDirection;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// How long an attempt to connect waits for an answer.
@@ -78,6 +81,8 @@ struct SimNetworkState {
     links: SiteLinks,
     /// The addresses that are assigned to the sites in turn. Any other is at the first site.
     placed: Vec<Address>,
+    shaping: shaping::Shaping,
+    link_activities: BTreeMap<u64, LinkActivity>,
 }
 
 /// The process that listens at an address.
@@ -109,6 +114,8 @@ impl SimNetwork {
             streams_opened: 0,
             links: SiteLinks::default(),
             placed: Vec::new(),
+            shaping: shaping::Shaping::default(),
+            link_activities: BTreeMap::new(),
         };
         Self(Arc::new(SimNetworkInner {
             world: world.clone(),
@@ -228,6 +235,7 @@ impl SimNetwork {
     pub fn heal(&self) {
         self.state().cuts.clear();
         self.state().blocked.clear();
+        self.state().shaping = shaping::Shaping::default();
         self.0.changes.send_modify(|changes| *changes += 1);
     }
 
@@ -284,13 +292,26 @@ impl SimNetwork {
     }
 
     async fn relay(self, call: SimCall, answer: oneshot::Sender<Result<Bytes, CallError>>) {
+        let shaped = |direction| self.shaped([&call.from, &call.to], call.class, direction);
+        let on_progress = || {
+            if call.class != TrafficClass::Control {
+                call.progress.record();
+            }
+            !answer.is_closed()
+        };
+        if !shaped(FlowDirection::Requests).carry(call.body.len(), on_progress).await {
+            return;
+        }
         if self.0.world.chance(self.conditions().duplication_per_mille) {
             let (network, copy) = (self.clone(), call.clone());
             drop(tokio::spawn(async move { network.deliver(&copy).await }));
         }
         let Some(result) = self.deliver(&call).await else { return };
         let body = result.as_ref().map(Bytes::as_ref).unwrap_or_default();
-        if !self.is_blocked(&call.from, &call.to) && self.hop(&call.to, &call.from, Some(call.method), body).await {
+        if !self.is_blocked(&call.from, &call.to)
+            && shaped(FlowDirection::Responses).carry(body.len(), on_progress).await
+            && self.hop(&call.to, &call.from, Some(call.method), body).await
+        {
             // the caller may have given up
             drop(answer.send(result));
         }
@@ -303,6 +324,8 @@ struct SimCall {
     to: Address,
     method: Method,
     body: Bytes,
+    class: TrafficClass,
+    progress: TransferProgress,
     /// The calling node, and the number that it calls.
     nodes: Option<(NodeIdentity, u64)>,
 }
@@ -324,8 +347,16 @@ impl Endpoint {
         time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let network = self.network.clone();
-        let call =
-            SimCall { from: self.from.clone(), to: to.clone(), method, body, nodes: self.node.clone().zip(number) };
+        let (class, progress) = (TrafficClass::of_call(method, &body), TransferProgress::default());
+        let call = SimCall {
+            from: self.from.clone(),
+            to: to.clone(),
+            method,
+            body,
+            class,
+            progress: progress.clone(),
+            nodes: self.node.clone().zip(number),
+        };
         Box::pin(async move {
             let (answer, arrived) = oneshot::channel();
             drop(tokio::spawn(network.relay(call, answer)));
@@ -336,7 +367,7 @@ impl Endpoint {
                     Err(_) => std::future::pending().await,
                 }
             };
-            timeout(time_limit, arrived).await.unwrap_or(Err(CallError::Timeout))
+            progress.wait(Instant::now(), time_limit, arrived).await?
         })
     }
 }

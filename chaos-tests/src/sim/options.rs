@@ -22,6 +22,8 @@ pub struct SimulationOptions {
     pub day: bool,
     /// Whether the ledger prunes into an archive, while provers lose their keys and disks. It excludes the other workloads.
     pub archive: bool,
+    /// Whether generated link and disk faults follow the random faults, instead of the listed sustained ones.
+    pub impairments: bool,
     /// Whether parties also swap in one transaction, with the SDK's strategies.
     pub swaps: bool,
     /// Whether applications also use the settlement API, while their processes are killed, paused and duplicated.
@@ -56,6 +58,7 @@ impl SimulationOptions {
             desks: false,
             day: false,
             archive: false,
+            impairments: false,
             swaps: false,
             sdk: false,
             policies: false,
@@ -81,6 +84,9 @@ impl SimulationOptions {
         }
         if self.archive {
             command.push_str(" --archive");
+        }
+        if self.impairments {
+            command.push_str(" --impairments");
         }
         if self.swaps {
             command.push_str(" --swaps");

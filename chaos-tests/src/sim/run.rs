@@ -232,7 +232,11 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let history = Recorder::new(&world, &artifacts.journal);
     let observations = Observations::new(&world, &history);
     let (mut drawn, links) = (governors::draw(&options, draw_cluster(&world, &options)), DrawnLinks::draw(&options));
-    drawn.rtt_max = links.as_ref().map(|_| sites::RTT_MAX);
+    drawn.rtt_max = (links.is_some() || options.impairments).then_some(sites::RTT_MAX);
+    if options.impairments {
+        // The bounds allow for one transfer of a wide transaction, but not for a snapshot after each, or for its expiry.
+        (drawn.log_bytes_max, drawn.keep_history_ms) = (4 << 20, None);
+    }
     let protocol = drawn.protocol;
     let cluster = SimCluster::new(&world, &network, &observations, drawn);
     cluster.bootstrap().await;
@@ -317,6 +321,10 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         // After a violation, the cluster may not be healthy to begin with.
         for plan in WindowPlan::draw(&options).into_iter().take_while(|_| world.violated().is_none()) {
             nemesis.sustain(plan, until, client, &market).await;
+            recover(&world, &cluster, &clients, &history).await;
+        }
+        if options.impairments && world.violated().is_none() {
+            nemesis.impair(options.seed, until, client, &market).await;
             recover(&world, &cluster, &clients, &history).await;
         }
     }

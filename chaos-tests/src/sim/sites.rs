@@ -32,8 +32,11 @@ impl DrawnLinks {
     }
 
     /// The links of a simulation, if it runs across sites. A search for given kinds of faults stays on the faster local network.
+    /// Impairments bring their own delays.
     pub(super) fn draw(options: &SimulationOptions) -> Option<Self> {
-        let is_distant = options.kinds.is_empty() && Dice::new(options.seed.reverse_bits()).chance(SITES_PER_MILLE);
+        let is_distant = options.kinds.is_empty()
+            && !options.impairments
+            && Dice::new(options.seed.reverse_bits()).chance(SITES_PER_MILLE);
         is_distant.then(|| Self::of_seed(options.seed))
     }
 

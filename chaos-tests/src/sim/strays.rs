@@ -71,6 +71,7 @@ impl Strays {
         let ((log, volume), clock) = (disk.mount(), Arc::new(NodeClock::exact(&self.world)));
         let integrity = Integrity::load(identity.node, volume, clock.clone()).ok()?;
         let dependencies = ReplicaDependencies {
+            link_activity: Default::default(),
             transport: self.network.endpoint_of(identity.clone(), address.clone()),
             compute: Arc::new(Inline),
             clock,

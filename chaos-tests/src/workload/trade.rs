@@ -111,6 +111,21 @@ impl WorkloadMarket {
         self.issue_to(self.some_party(), Quantity::new(i128::from(self.dice.between(100..=10_000))))
     }
 
+    /// Issues one unit to each of this many new parties. Their keys make the transaction large even when it is packed.
+    #[must_use]
+    pub fn wide_issue(&self, receivers: u16) -> Transaction {
+        let asset = self.some_asset();
+        let position =
+            |_| Position { asset, owner: Party::from_bytes(self.dice.key_seed()), quantity: Quantity::new(1) };
+        let movements = Movements {
+            outputs: (0..receivers).map(position).map(Contract::Position).collect(),
+            supply: vec![SupplyChange { asset, quantity: Quantity::new(i128::from(receivers)) }],
+            ..Movements::default()
+        };
+        let body = self.body(vec![asset.issuer], Intent::Movements(movements));
+        self.sign(Body { valid_until: self.time_in(Duration::from_secs(300)), ..body })
+    }
+
     /// Issues some asset to this party.
     pub(super) fn issue_to(&self, owner: Party, quantity: Quantity) -> Transaction {
         let asset = self.some_asset();

@@ -5,7 +5,9 @@ use std::time::Duration;
 use chaos_tests::SimulationOptions;
 use chaos_tests::check::availability::{AvailabilityMonitor, ClientRoute, has_connected_majority};
 use chaos_tests::check::coverage::CommitActivity;
+use chaos_tests::check::progress::RequiredProgress;
 use chaos_tests::check::{CheckResults, Property};
+use chaos_tests::impairments::{FlowProperties, FlowRule, Impairments, NodeProperties};
 use chaos_tests::sim::fault::SimFault;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, advance, sleep};
@@ -95,5 +97,49 @@ fn clusters_commit_during_sustained_faults() {
     for kind in [SimFault::IsolateLeader, SimFault::BlockConnections, SimFault::ChangeDiskSpeed] {
         let reports = simulate_many(2, &SimulationOptions { kinds: vec![kind], steps: 2, ..SimulationOptions::new(1) });
         assert!(reports.iter().any(|report| report.findings.checked(Property::Availability) > 0), "{kind:?}");
+    }
+}
+
+pub(crate) fn impaired(seed: u64) -> SimulationOptions {
+    SimulationOptions { impairments: true, steps: 1, ..SimulationOptions::new(seed) }
+}
+
+#[test]
+fn clusters_commit_during_generated_impairments() {
+    let reports = simulate_many(4, &impaired(1));
+    assert!(reports.iter().any(|report| report.tallies.contains_key("impairments with a working majority")));
+}
+
+#[test]
+fn the_required_progress_follows_from_the_properties() {
+    let (all, none) = ([1, 2, 3], FlowProperties::default());
+    let links = |to: &[u64], properties| Impairments {
+        rules: vec![FlowRule::between(&all, to, properties)],
+        ..Impairments::default()
+    };
+    let nodes = |sync_ms, pause_ms| {
+        let [sync, pause] = [sync_ms, pause_ms].map(Duration::from_millis);
+        Impairments {
+            rules: Vec::new(),
+            nodes: all.map(|id| (id, NodeProperties { is_down: false, sync, pause })).into(),
+        }
+    };
+    for (impairments, majority, allowance, elections_max) in [
+        (links(&[2], FlowProperties { is_blocked: true, ..none }), Some([1, 3]), 0, Some(0)),
+        (links(&[1], FlowProperties { is_blocked: true, ..none }), Some([2, 3]), 0, Some(4)),
+        (links(&all, FlowProperties { bytes_per_second: Some(64_000), ..none }), Some([1, 2]), 4, Some(4)),
+        (links(&all, FlowProperties { message_bytes_max: Some(50_000), ..none }), None, 0, Some(4)),
+        (links(&[1], FlowProperties { bytes_per_second: Some(16_000), ..none }), Some([2, 3]), 4, Some(4)),
+        (links(&[1], FlowProperties { bytes_per_second: Some(2_000), ..none }), Some([2, 3]), 0, Some(4)),
+        (nodes(1_000, 0), Some([1, 2]), 14, Some(4)),
+        (nodes(0, 455), Some([1, 2]), 0, Some(0)),
+        (nodes(0, 2_000), None, 0, None),
+    ] {
+        let expected = RequiredProgress {
+            working_majority: majority.map(Vec::from),
+            allowance: SECOND * allowance,
+            elections_max,
+        };
+        assert_eq!(RequiredProgress::under(&impairments, &all, 1, 64_000), expected, "{impairments}");
     }
 }

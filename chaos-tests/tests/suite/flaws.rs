@@ -151,7 +151,13 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::NoPeerCertificates
         | Flaw::SuccessorUnchecked
         | Flaw::TransferWithoutBackoff
-        | Flaw::SlowLeaderStays
+        | Flaw::StalledLeaderStays
+        | Flaw::FailedLeaderReturns
+        | Flaw::SharedFaultDeposesLeader
+        | Flaw::TimeoutIgnoresProgress
+        | Flaw::BundleProposedAgain
+        | Flaw::ElectionsWithoutBackoff
+        | Flaw::PauseSilencesLeader
         | Flaw::RepairFromStaleSource
         | Flaw::RepairKeepsConflictingLog
         | Flaw::RepairDropsLogTail
@@ -406,6 +412,35 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
         .chain(KEPT.map(kept));
     let searches: Vec<BugSearch> = searches.filter(is_wanted).collect();
     if !searches.is_empty() || !STOLEN.map(stolen).iter().any(is_wanted) {
+        find_bugs(&searches);
+    }
+}
+
+/// The generator has to find both a stall and a needless election without a scenario.
+#[test]
+fn generated_impairments_find_bugs_in_the_rules_about_progress() {
+    let search = |(flaw, words): (Flaw, &'static str)| {
+        let simulate = Box::new(move |seed| {
+            flaws::plant(Some(flaw));
+            let report = simulate(&crate::availability::impaired(seed));
+            flaws::plant(None);
+            report
+        });
+        let (name, sentence) = (flaw.to_string(), flaw.sentence());
+        BugSearch {
+            name,
+            sentence,
+            layer: "impairments",
+            found_by: &[Availability],
+            words,
+            stopped_by: &[],
+            seeds: 1_000,
+            simulate,
+        }
+    };
+    let bugs = [(Flaw::StalledLeaderStays, "committed"), (Flaw::PauseSilencesLeader, "elections")];
+    let searches: Vec<_> = bugs.map(search).into_iter().filter(is_wanted).collect();
+    if !searches.is_empty() {
         find_bugs(&searches);
     }
 }

@@ -7,6 +7,7 @@ mod exclusion;
 mod leadership;
 mod paths;
 mod policies;
+mod progress;
 mod pruning;
 mod record;
 mod repair;

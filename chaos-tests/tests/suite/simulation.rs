@@ -160,6 +160,7 @@ fn seeds_that_failed_once_stay_sound() {
             desks,
             day,
             archive: modes.contains("archive"),
+            impairments: modes.contains("impairments"),
             swaps,
             sdk,
             policies,

@@ -284,8 +284,20 @@ flaws! {
     SuccessorUnchecked;
     /// A failed leadership transfer is retried without a back-off.
     TransferWithoutBackoff;
-    /// A leader with a slow disk does not transfer leadership.
-    SlowLeaderStays;
+    /// A leader stays although work waits that another voter could commit.
+    StalledLeaderStays;
+    /// A node that has given way takes the lead back while its fault lasts.
+    FailedLeaderReturns;
+    /// A stalled leader gives way without evidence that another voter would do better.
+    SharedFaultDeposesLeader;
+    /// A call or stream times out although its data is moving.
+    TimeoutIgnoresProgress;
+    /// A gateway proposes a bundle again while the same leader still has it.
+    BundleProposedAgain;
+    /// Elections are repeated at a fixed rate, however long votes take.
+    ElectionsWithoutBackoff;
+    /// A leader stops sending after a pause that is shorter than the election timeout.
+    PauseSilencesLeader;
     /// A repair accepts a state that is older than the start of the log.
     RepairFromStaleSource;
     /// A repair leaves log entries in place that conflict with the new state.

@@ -12,6 +12,7 @@ use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -111,7 +112,7 @@ impl Connections {
                     None => continue,
                 },
             };
-            return Connection { stream, opening, write_deadline: None, permit };
+            return Connection { stream, opening, write_deadline: None, permit, received: Arc::default() };
         }
     }
 
@@ -132,6 +133,15 @@ pub struct Caller {
     /// The role and the subject of its certificate, if it presented one.
     pub peer: PeerSlot,
     connection: ConnectionHandle,
+    received: Arc<AtomicUsize>,
+}
+
+impl Caller {
+    /// The bytes that have arrived on the connection so far, including those of incomplete messages. The count wraps around.
+    #[must_use]
+    pub fn received_bytes(&self) -> usize {
+        self.received.load(Ordering::Relaxed)
+    }
 }
 
 /// An accepted connection.
@@ -142,6 +152,7 @@ pub struct Connection {
     /// Set while the peer accepts no data.
     write_deadline: Option<Pin<Box<Sleep>>>,
     permit: ConnectionPermit,
+    received: Arc<AtomicUsize>,
 }
 
 impl Connection {
@@ -180,6 +191,7 @@ impl AsyncRead for Connection {
         }
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.received.fetch_add(buffer.filled().len() - before, Ordering::Relaxed);
         let Some(opening) = &mut self.opening else { return read };
         opening.bytes_left = opening.bytes_left.saturating_sub(buffer.filled().len() - before);
         if opening.bytes_left == 0 {
@@ -228,7 +240,12 @@ impl Connected for Connection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        Caller { address: self.permit.address, peer: self.stream.peer(), connection: self.permit.handle.clone() }
+        Caller {
+            address: self.permit.address,
+            peer: self.stream.peer(),
+            connection: self.permit.handle.clone(),
+            received: Arc::clone(&self.received),
+        }
     }
 }
 

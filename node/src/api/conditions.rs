@@ -85,6 +85,8 @@ impl Api {
         check_paths(replica, report);
         report.warning("outdated_validators", replica.and_then(outdated_validators));
         report.warning("high_rtt", replica.and_then(Replica::round_trip_warning));
+        report.warning("slow_disk", replica.and_then(crate::leadership::disk_warning));
+        report.warning("leader_demoted", replica.and_then(|replica| replica.demotion().warning()));
         report.warning("unknown_preferred_leader", replica.and_then(crate::leadership::preference_warning));
         let restore = replica.and_then(Replica::restore_obstacle);
         let message = |is_checking| restore.as_ref().filter(|it| (**it == RestoreObstacle::Checking) == is_checking);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
+use flaws::{Flaw, is_planted};
 use futures::future::OptionFuture;
 use ledger::LogTime;
 use ledger::bundle::{self, BundleParts};
@@ -21,10 +22,14 @@ use state::{ArchiveConfirmation, HoldUpdate, LedgerState};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Gateway, GatewayDependencies};
+use super::delivery::Delivery;
+use super::{Gateway, GatewayDependencies, GatewayInner};
+use crate::network::slowest_transfer;
 
 /// Version of the messages' encoding.
 const VERSION: u8 = 1;
+/// How long the leader waits for the result of a request other than a bundle.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change of the members waits for the entries before it.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,6 +61,9 @@ pub enum ForwardAnswer {
     Unknown(String),
     /// The entry can never be ordered.
     Refused(String),
+    /// The leader has the bundle at or before this index, and has not applied it yet. A gateway of release 0.4.0 cannot read
+    /// this response, and repeats its request.
+    Pending(u64),
 }
 
 /// Approximate size of a request without its bundle, in bytes.
@@ -89,7 +97,8 @@ fn decode<T: BorshDeserialize>(bytes: &[u8]) -> io::Result<T> {
 }
 
 /// The leader's side: stamps the request with log time and proposes it.
-pub(crate) async fn serve(dependencies: &GatewayDependencies, body: &[u8]) -> Result<Bytes, CallError> {
+pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallError> {
+    let dependencies = &gateway.0.dependencies;
     let request: ForwardRequest = decode(body).map_err(|fault| CallError::Refused {
         code: 400,
         message: format!("the forwarded request cannot be read: {fault}"),
@@ -99,8 +108,35 @@ pub(crate) async fn serve(dependencies: &GatewayDependencies, body: &[u8]) -> Re
     if !matches!(request, ForwardRequest::Attest(_)) {
         dependencies.sequencer.follower_waits();
     }
-    let deadline = Instant::now() + Duration::from_secs(10);
-    Ok(encode(&propose(dependencies, request, deadline).await, 0))
+    let time_limit =
+        if matches!(request, ForwardRequest::Bundle(_)) { gateway.0.options.forward_timeout } else { RESULT_TIMEOUT };
+    Ok(encode(&propose_once(dependencies, request, time_limit).await, 0))
+}
+
+/// Proposes a request, unless it is a bundle that this leader already has. A bundle's response is due after half of the time limit.
+async fn propose_once(
+    dependencies: &GatewayDependencies,
+    request: ForwardRequest,
+    time_limit: Duration,
+) -> ForwardAnswer {
+    let GatewayDependencies { sequencer, deliveries, .. } = dependencies;
+    let certificate =
+        if let ForwardRequest::Bundle(certified) = &request { certified.certificates.first() } else { None };
+    let Some(bundle) = certificate.map(|it| it.attested.bundle).filter(|_| !is_planted(Flaw::BundleProposedAgain))
+    else {
+        return propose(dependencies, request, Instant::now() + time_limit).await;
+    };
+    let (statuses, deadline) = (sequencer.watch(), Instant::now() + time_limit / 2);
+    let term = statuses.borrow().term;
+    if let Some(index) = deliveries.pending(bundle, &statuses.borrow()) {
+        return ForwardAnswer::Pending(index);
+    }
+    let answer = propose(dependencies, request, deadline).await;
+    let status = statuses.borrow();
+    if matches!(answer, ForwardAnswer::Unknown(_)) && status.term == term && Instant::now() >= deadline {
+        return ForwardAnswer::Pending(deliveries.record_pending(bundle, &status));
+    }
+    answer
 }
 
 async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardAnswer {
@@ -198,8 +234,7 @@ async fn attempt(
 ) -> Option<ForwardAnswer> {
     let leader = dependencies.sequencer.watch().borrow().leader.clone()?;
     if leader.id == dependencies.sequencer.id() {
-        let deadline = Instant::now() + timeout;
-        return Some(propose(dependencies, request.clone(), deadline).await);
+        return Some(propose_once(dependencies, request.clone(), timeout).await);
     }
     call(&*dependencies.transport, &leader, request, timeout).await
 }
@@ -210,7 +245,10 @@ async fn call(
     request: &ForwardRequest,
     timeout: Duration,
 ) -> Option<ForwardAnswer> {
-    match transport.call_node(leader.id, &leader.address, Method::Forward, request.encode(), timeout).await {
+    let body = request.encode();
+    // a large request can fill the queue of a slow link, and the retransmission of one packet then takes seconds
+    let timeout = timeout + slowest_transfer(body.len()).min(timeout * 2);
+    match transport.call_node(leader.id, &leader.address, Method::Forward, body, timeout).await {
         Ok(answer) => decode(&answer).ok(),
         Err(fault) => {
             tracing::debug!(%fault, leader = leader.id, "a bundle could not be forwarded to the leader");
@@ -219,41 +257,67 @@ async fn call(
     }
 }
 
-/// Forwards a bundle again and again. The caller drops this future once this replica has applied the bundle; otherwise it ends at
-/// the deadline. Between two attempts it leaves time for the last one to take effect. It stops waiting for a leader as soon as
-/// another node leads.
+/// Brings a bundle into the log. The caller drops this future once this replica has applied the bundle; otherwise it ends at
+/// the deadline.
 pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, deadline: Instant) {
-    let options = &gateway.0.options;
-    let request = ForwardRequest::Bundle(bundle);
-    while Instant::now() < deadline {
-        let timeout = options.forward_timeout.min(deadline.saturating_duration_since(Instant::now()));
-        // dropping the attempt loses only its response, and this replica learns the result when it applies the bundle
-        let answer = tokio::select! {
-            answer = attempt(&gateway.0.dependencies, &request, timeout) => answer,
-            () = leader_changes(&gateway.0.dependencies.sequencer) => None,
-        };
-        let pause = match answer {
-            // this replica will apply the bundle with one of the leader's next messages
-            Some(ForwardAnswer::Ordered(_)) => options.forward_timeout,
-            Some(ForwardAnswer::Overloaded(millis)) => Duration::from_millis(millis),
-            Some(ForwardAnswer::Refused(why)) => {
-                tracing::error!(%why, "the leader refused a bundle from this gateway");
-                // only a leader with other limits would order it
-                options.forward_timeout
+    let GatewayInner { dependencies, options, counters, .. } = &*gateway.0;
+    let (bytes, request, mut delivery) = (bundle.bundle.len(), ForwardRequest::Bundle(bundle), None);
+    let forwarding = async {
+        loop {
+            delivery.get_or_insert_with(|| dependencies.deliveries.begin(bytes));
+            let round = async {
+                let answer = attempt(dependencies, &request, options.forward_timeout).await;
+                if !matches!(answer, Some(ForwardAnswer::NotLeader(_) | ForwardAnswer::Unknown(_)) | None) {
+                    delivery = None;
+                }
+                until_retry(gateway, answer).await;
+            };
+            // dropping the attempt loses only its response, and this replica learns the result when it applies the bundle
+            tokio::select! {
+                () = round => {}
+                // a new leader accepts writes after its first round of heartbeats
+                () = leader_changes(&dependencies.sequencer) => sleep(options.retry_pause / 4).await,
             }
-            Some(ForwardAnswer::NotLeader(_) | ForwardAnswer::Unknown(_)) | None => options.retry_pause,
-        };
-        sleep(pause.min(deadline.saturating_duration_since(Instant::now()))).await;
-        gateway.0.counters.repeated_forwards.fetch_add(1, Ordering::Relaxed);
+            counters.repeated_forwards.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    let _elapsed = timeout_at(deadline, forwarding).await;
+    delivery.into_iter().for_each(Delivery::expire);
+}
+
+/// Waits until it is worth sending a bundle to the same leader again.
+async fn until_retry(gateway: &Gateway, answer: Option<ForwardAnswer>) {
+    let (options, sequencer) = (&gateway.0.options, &gateway.0.dependencies.sequencer);
+    // A replica can pass the bundle's entry without a result, by installing a snapshot. A copy then gets that result.
+    let passes = async |index: Option<u64>| {
+        drop(sequencer.watch_applied().wait_for(|applied| *applied >= index).await);
+        sleep(options.forward_timeout).await;
+    };
+    match answer {
+        Some(ForwardAnswer::Pending(index)) => passes(Some(index)).await,
+        Some(ForwardAnswer::Ordered(_)) => {
+            // by then, a heartbeat has reported the commit
+            sleep(options.forward_timeout / 2).await;
+            passes(sequencer.status().cluster_committed).await;
+        }
+        Some(ForwardAnswer::Overloaded(millis)) => sleep(Duration::from_millis(millis)).await,
+        Some(ForwardAnswer::Refused(why)) => {
+            tracing::error!(%why, "the leader refused a bundle from this gateway");
+            // only a leader with other limits would order it
+            sleep(options.forward_timeout).await;
+        }
+        Some(ForwardAnswer::NotLeader(_) | ForwardAnswer::Unknown(_)) | None => sleep(options.retry_pause).await,
     }
 }
 
-/// Returns when a node other than the current leader leads.
+/// Returns when another node leads, or the same node in a new term.
 async fn leader_changes(sequencer: &Sequencer) {
     let mut leadership = sequencer.watch_leadership();
-    let before = leadership.borrow().leader;
+    let before = *leadership.borrow();
     // an error means that the node is stopping
-    drop(leadership.wait_for(|now| now.leader.is_some() && now.leader != before).await);
+    drop(
+        leadership.wait_for(|now| now.leader.is_some() && (now.leader, now.term) != (before.leader, before.term)).await,
+    );
 }
 
 /// Why a change of the configuration is not confirmed.

@@ -1,115 +1,175 @@
-//! Checks once a second whether another voter should lead: one that the operator prefers, or one that would commit faster.
+//! Observes a leader's progress, and carries out the [decision](super::decision).
 //!
-//! The condition has to hold for several checks, and each handover doubles that number.
+//! Waits are counted in samples, so that a pause of this process is not mistaken for a stall.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
-use sequencer::{MemberFault, NodeId, RaftRole, Status};
-use tokio::time::{Instant, sleep};
+use futures::future::join_all;
+use sequencer::{Backlog, NodeId, RaftRole, Status};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
-use super::successor::{Fitness, assess};
-use super::{HandoverReason, hand_over};
+use super::decision::{
+    FollowerObservation, LeaderAction, LeaderObservations, TRIAL_BYTES_MAX, TrialPlan, Wait, decide,
+};
+use super::patience;
+use super::trial::{self, WaitReport};
 use crate::replica::Replica;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive checks before the first handover to a preferred voter, and before the first one because of a slow disk.
-const PREFERRED_CHECKS: u32 = 5;
-const SLOW_DISK_CHECKS: u32 = 3;
-const DOUBLINGS_MAX: u32 = 6;
-/// After this long without a handover, the wait is short again.
-const CALM_PERIOD: Duration = Duration::from_secs(600);
-/// A voter that was slow this many times in a row is asked only this rarely, because each offer writes to its disk.
-const SLOW_VOTER_CHECKS: u32 = 20;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// The samples with uncommitted entries that are remembered: several minutes.
+const SAMPLES_MAX: usize = 1_024;
 
-/// Consecutive checks with the same result.
-#[derive(Debug, Default)]
-struct Streaks {
-    own_disk_slow: u32,
-    quorum_slow: u32,
-    voters: BTreeMap<NodeId, VoterStreaks>,
-}
+type WaitReports = watch::Sender<BTreeMap<NodeId, WaitReport>>;
 
-#[derive(Debug, Default)]
-struct VoterStreaks {
-    healthy: u32,
-    slow: u32,
-    declining: u32,
-}
-
-fn extend(streak: &mut u32, continues: bool) -> u32 {
-    *streak = if continues { streak.saturating_add(1) } else { 0 };
-    *streak
+/// Ends with the sequencer.
+pub(super) async fn run(replica: &Replica) {
+    let mut leadership = replica.sequencer().watch_leadership();
+    while let Ok(began) = leadership.wait_for(|now| now.role == RaftRole::Leader).await.map(|now| *now) {
+        let (reports, observations) = (WaitReports::default(), watch::Sender::default());
+        // everything that is dropped here belongs to the term that has ended
+        tokio::select! {
+            biased;
+            _ = leadership.wait_for(|now| *now != began) => {}
+            () = poll_followers(replica, &reports) => {}
+            () = sample(replica, &reports, &observations) => {}
+            () = supervise(replica, began.term, &observations) => {}
+        }
+        sleep(SAMPLE_INTERVAL).await;
+    }
 }
 
 /// Never returns.
-pub(crate) async fn run(replica: Replica) {
-    futures::future::join(replica.transfer_history().record(&replica), check_periodically(&replica)).await;
+async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<LeaderObservations>) {
+    let mut samples = observations.subscribe();
+    while samples.changed().await.is_ok() {
+        let LeaderAction::RunTrial(plan) = decide(&samples.borrow()) else { continue };
+        let trial = Some(trial::run(replica, plan).await);
+        // a stall that all nodes shared may have ended during the trial
+        sleep(SAMPLE_INTERVAL * 2).await;
+        let observed = LeaderObservations { trial, ..samples.borrow().clone() };
+        tracing::debug!(?plan, ?observed, "the voters have run a trial");
+        if let LeaderAction::GiveWay(successor) = decide(&observed) {
+            give_way(replica, term, successor, plan, observed.longest_wait()).await;
+            break;
+        }
+        sleep(plan.time_limit).await;
+    }
+    std::future::pending().await
 }
 
-async fn check_periodically(replica: &Replica) {
-    let (mut streaks, mut doublings, mut handed_over) = (Streaks::default(), 0, Instant::now());
+async fn give_way(replica: &Replica, term: u64, successor: NodeId, plan: TrialPlan, wait: Wait) {
+    tracing::warn!(
+        successor,
+        "giving up leadership, because work has waited for {:.1?} and another voter can commit it",
+        wait.time
+    );
+    let time_limit = plan.time_limit.max(replica.sequencer().options().vote_time());
+    replica.demotion().set(replica, Some(TrialPlan { time_limit, ..plan }));
+    replica.sequencer().resign(term, successor).await;
+}
+
+/// Polls each voter at its own pace. Never returns.
+async fn poll_followers(replica: &Replica, reports: &WaitReports) {
     loop {
-        let before = replica.sequencer().status();
-        sleep(CHECK_INTERVAL).await;
-        if handed_over.elapsed() > CALM_PERIOD {
-            doublings = 0;
-        }
-        let Some(reason) = streaks.check(replica, &before, doublings).await else { continue };
-        match hand_over(replica, reason).await {
-            Err(MemberFault::Refused(_)) => continue,
-            Err(fault) => tracing::warn!(%fault, "leadership was not transferred; retrying later"),
-            Ok(()) => {}
-        }
-        (streaks, doublings, handed_over) = (Streaks::default(), DOUBLINGS_MAX.min(doublings + 1), Instant::now());
-    }
-}
-
-impl Streaks {
-    /// `before` is the status one interval ago.
-    async fn check(&mut self, replica: &Replica, before: &Status, doublings: u32) -> Option<HandoverReason> {
-        let now = replica.sequencer().status();
-        if now.role != RaftRole::Leader || !now.members.committed || now.members.changing {
-            *self = Self::default();
-            return None;
-        }
-        let committed = before.committed.map(|id| id.index);
-        let is_slow = now.synced < before.last_log && !is_planted(Flaw::SlowLeaderStays);
-        if extend(&mut self.own_disk_slow, is_slow) >= SLOW_DISK_CHECKS << doublings {
-            return Some(HandoverReason::SlowDisk);
-        }
-        if extend(&mut self.quorum_slow, now.committed.map(|id| id.index) < before.last_log)
-            >= SLOW_DISK_CHECKS << doublings
-            && let Some(relay) = now.members.voters.keys().find_map(|voter| replica.paths().relay_to(*voter))
-        {
-            return Some(HandoverReason::SlowQuorum(relay));
-        }
-        let required = if is_planted(Flaw::PreferenceWithoutDelay) { 1 } else { PREFERRED_CHECKS << doublings };
-        for &node in replica.preferred_leaders().iter().take_while(|node| **node != now.id) {
-            if self.voters.entry(node).or_default().check(replica, node, committed).await >= required {
-                return Some(HandoverReason::Preference(node));
+        let members = replica.sequencer().status().members;
+        let poll = async |node: NodeId| {
+            while replica.sequencer().watch().borrow().members == members {
+                let report =
+                    if node == replica.id() { None } else { WaitReport::fetch(replica, node, patience(replica)).await };
+                reports.send_modify(|reports| {
+                    reports.remove(&node);
+                    reports.extend(report.map(|report| (node, report)));
+                });
+                sleep(SAMPLE_INTERVAL).await;
             }
-        }
-        None
+        };
+        join_all(members.voters.keys().copied().map(poll)).await;
+        reports.send_replace(BTreeMap::new());
+        sleep(SAMPLE_INTERVAL).await;
     }
 }
 
-impl VoterStreaks {
-    /// Returns for how many checks a preferred voter has been healthy and has kept up.
-    async fn check(&mut self, replica: &Replica, node: NodeId, committed: Option<u64>) -> u32 {
-        let is_due = self.slow < SLOW_VOTER_CHECKS || self.slow.is_multiple_of(SLOW_VOTER_CHECKS);
-        let fitness =
-            if is_due { assess(replica, node, HandoverReason::Preference(node)).await } else { Fitness::Slow };
-        if extend(&mut self.slow, fitness == Fitness::Slow) == PREFERRED_CHECKS {
-            tracing::warn!("preferred leader {node} is too slow to lead: check its disk, its network and --max-rtt-ms");
+/// Never returns.
+async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::Sender<LeaderObservations>) {
+    let mut log = LogProgress::default();
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let status = replica.sequencer().status();
+        let own = log.sample(&status, replica.sequencer().backlog());
+        // this leader is not responsible for the time before its term
+        let in_term = |ms: u32| Duration::from_millis(ms.into()).min(log.now);
+        let undelivered =
+            |report: &WaitReport| Wait { time: in_term(report.undelivered_ms), bytes: report.undelivered_bytes };
+        let follower = |(node, report): (&NodeId, &WaitReport)| {
+            let (disconnected, replicated) =
+                (in_term(report.disconnected_ms), status.replicated.get(node).copied().flatten());
+            (*node, FollowerObservation { undelivered: undelivered(report), disconnected, replicated })
+        };
+        let report = WaitReport::of(replica, status.id);
+        // a leader that commits promptly is busy, but not congested
+        let is_congested =
+            (report.is_sending && !own.time.is_zero()) || reports.borrow().values().any(|it| it.is_sending);
+        observations.send_replace(LeaderObservations {
+            is_congested,
+            leader: status.id,
+            voters: status.members.voters.len(),
+            preferred: replica.preferred_leaders().to_vec(),
+            patience: patience(replica),
+            own: own.max(undelivered(&report)),
+            without_commit: log.now.saturating_sub(log.committed_at),
+            followers: reports.borrow().iter().map(follower).collect(),
+            trial: None,
+        });
+    }
+}
+
+/// The progress of the leader's log. Times count from the beginning of the term.
+#[derive(Debug, Default)]
+struct LogProgress {
+    now: Duration,
+    committed: Option<u64>,
+    committed_at: Duration,
+    confirmed_at: Duration,
+    /// The samples whose last entry is not both committed and synced here, oldest first.
+    samples: VecDeque<LogSample>,
+}
+
+#[derive(Debug)]
+struct LogSample {
+    at: Duration,
+    last_log: Option<u64>,
+    uncommitted_bytes: u32,
+}
+
+impl LogProgress {
+    /// Returns the longest wait.
+    fn sample(&mut self, status: &Status, backlog: Backlog) -> Wait {
+        self.now += SAMPLE_INTERVAL;
+        let (committed, bytes) =
+            (status.committed.map(|id| id.index), u32::try_from(backlog.bytes).unwrap_or(u32::MAX));
+        if std::mem::replace(&mut self.committed, committed) != committed {
+            self.committed_at = self.now;
         }
-        if extend(&mut self.declining, fitness == Fitness::Declining) == 1 {
-            tracing::warn!(
-                "preferred leader {node} declines to lead: check its health, and that its --preferred-leaders is also {:?}",
-                replica.preferred_leaders()
-            );
+        if backlog.is_confirmed {
+            self.confirmed_at = self.now;
         }
-        extend(&mut self.healthy, matches!(fitness, Fitness::Healthy { applied } if Some(applied) >= committed))
+        self.samples.truncate(SAMPLES_MAX);
+        self.samples.push_back(LogSample { at: self.now, last_log: status.last_log, uncommitted_bytes: bytes });
+        self.samples.retain(|sample| sample.last_log > committed.min(status.synced));
+        let wait = |done: Option<u64>| {
+            let oldest = self.samples.iter().find(|sample| sample.last_log > done);
+            // later entries may share a message with the oldest one
+            let wait = |it: &LogSample| Wait {
+                time: self.now.saturating_sub(it.at),
+                bytes: it.uncommitted_bytes.max(bytes.min(TRIAL_BYTES_MAX)),
+            };
+            oldest.map(wait).unwrap_or_default()
+        };
+        // The followers commit without this node's disk for a while, so a wait for it counts half.
+        let unsynced = Wait { time: wait(status.synced).time / 2, bytes: 0 };
+        let uncommitted = wait(committed);
+        unsynced.max(Wait { time: uncommitted.time.max(self.now.saturating_sub(self.confirmed_at)), ..uncommitted })
     }
 }

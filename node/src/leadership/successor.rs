@@ -34,7 +34,7 @@ pub(super) enum Fitness {
     Healthy { applied: u64 },
     /// It responds too late to be sure of winning an election, lags behind, or runs a release that cannot be asked.
     Slow,
-    /// It has corrupt data, reaches no quorum, or has another list of preferred leaders.
+    /// It has corrupt data, is demoted, reaches no quorum, or has another list of preferred leaders.
     Declining,
     /// It does not respond, or has recently failed to take over.
     Unavailable,
@@ -47,11 +47,10 @@ pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<
     let rank = |node: &NodeId| preferred.iter().position(|listed| listed == node).unwrap_or(usize::MAX);
     voters.sort_by_key(|node| (rank(node), Reverse(status.replicated.get(node))));
     let worst = match reason {
-        HandoverReason::Preference(node) | HandoverReason::SlowQuorum(node) => {
+        HandoverReason::Preference(node) => {
             voters.retain(|voter| *voter == node);
             None
         }
-        HandoverReason::SlowDisk => None,
         HandoverReason::Corruption | HandoverReason::Removal | HandoverReason::Shutdown => Some(Fitness::Slow),
         // otherwise the leader could not repair itself while every other voter has a finding
         HandoverReason::Repair => Some(Fitness::Declining),
@@ -120,7 +119,7 @@ async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_lim
 pub(crate) async fn answer_offer(replica: &Replica, list: Option<Vec<NodeId>>) -> Bytes {
     let accepts = list.is_some_and(|list| list.is_empty() || list == replica.preferred_leaders())
         && !replica.integrity().has_findings()
-        && replica.difference().is_none()
+        && replica.difference().is_none() && !replica.demotion().is_active()
         // the probes may predate the start of the other nodes, so only a sustained fault counts
         && (replica.paths().faults().leader.is_none() || replica.paths().reaches_majority(&replica.sequencer().status().members));
     if accepts {

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use proto::ProblemKind;
-use seams::{Address, CallError};
+use seams::{Address, CallError, Method};
 use tls::{Connector, Dialler, Expectation, Identity, Role, with_lookup_problem};
 use tonic::transport::{Channel, Endpoint};
 
-use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use super::{CONNECTION_WINDOW_BYTES, LinkActivity, STREAM_WINDOW_BYTES, TransferProgress};
 use crate::access::ExpectedRole;
+use crate::peer_request::PeerRequest;
 use crate::peers::is_from_other_node;
 
 /// A node of the same region accepts within milliseconds. One that is cut off is retried this soon.
@@ -24,21 +25,40 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that is silent for interval plus timeout is dropped: about as long as an election takes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// A ping waits behind the bytes in flight, which take seconds on a slow link.
+/// The largest call with entries that shares the connection of the heartbeats. It fits into one packet on any path.
+const CONTROL_BYTES_MAX: usize = 1_024;
+/// A ping waits behind the bytes in flight, which take seconds on a slow link. Progress reports normally make pings unnecessary.
+const REPLICATION_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Each class has its own TCP connection, so that a heartbeat never waits behind megabytes of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TrafficClass {
-    /// Heartbeats, votes and all other calls.
+pub enum TrafficClass {
+    /// Heartbeats, votes and other small calls. Their timeouts are fixed, while those of the other classes extend as data moves.
     Control,
-    /// The stream of log entries.
+    /// The stream of log entries, and larger calls that carry entries or bundles.
     Replication,
     /// Snapshots and repairs.
     Bulk,
 }
 
-type Connected = (Channel, Dialler);
+impl TrafficClass {
+    /// Every class.
+    pub const ALL: [Self; 3] = [Self::Control, Self::Replication, Self::Bulk];
+
+    /// The connection that carries a single call.
+    #[must_use]
+    pub fn of_call(method: Method, body: &Bytes) -> Self {
+        let request = PeerRequest::decode(method, body);
+        if request.carries_entries() && body.len() > CONTROL_BYTES_MAX {
+            Self::Replication
+        } else {
+            request.traffic_class()
+        }
+    }
+}
+
+type Connected = (Channel, Dialler, TransferProgress);
 /// An address, the node whose certificate is expected there, and the class.
 type Target = (Address, Option<u64>, TrafficClass);
 type Attempt = Shared<BoxFuture<'static, Result<Connected, String>>>;
@@ -48,6 +68,7 @@ type Attempt = Shared<BoxFuture<'static, Result<Connected, String>>>;
 pub struct Channels {
     identity: Option<Identity>,
     attempts: Arc<Mutex<Attempts>>,
+    pub(crate) activity: LinkActivity,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +81,8 @@ struct Attempts {
 #[derive(Debug, Clone)]
 pub(crate) struct NumberedChannel {
     pub(crate) channel: Channel,
+    /// Shared by all calls on the connection, because each may wait behind the others.
+    pub(crate) progress: TransferProgress,
     dialler: Dialler,
     target: Target,
     number: u64,
@@ -69,7 +92,7 @@ impl Channels {
     /// Connections that use TLS if there is an identity.
     #[must_use]
     pub fn secured(identity: Option<Identity>) -> Self {
-        Self { identity, attempts: Arc::default() }
+        Self { identity, ..Self::default() }
     }
 
     /// The identity that secures the connections.
@@ -89,14 +112,14 @@ impl Channels {
     ) -> Result<NumberedChannel, CallError> {
         let target = (address.clone(), expected.number(), class);
         let (number, attempt) = self.attempt(&target);
-        let (channel, dialler) = match attempt.await {
+        let (channel, dialler, progress) = match attempt.await {
             Ok(connected) => connected,
             Err(why) => {
                 self.forget(&target, number);
                 return Err(CallError::Unreachable(why));
             }
         };
-        let connection = NumberedChannel { channel, dialler, target, number };
+        let connection = NumberedChannel { channel, progress, dialler, target, number };
         match connection.dialler.tls().map(Connector::found) {
             Some(found) if !expected.accepts(found) => {
                 self.discard(&connection);
@@ -123,7 +146,8 @@ impl Channels {
 
     fn attempt(&self, target: &Target) -> (u64, Attempt) {
         let mut attempts = self.attempts();
-        let is_outdated = |attempt: &Attempt| matches!(attempt.peek(), Some(Ok((_, dialler))) if dialler.is_outdated());
+        let is_outdated =
+            |attempt: &Attempt| matches!(attempt.peek(), Some(Ok((_, dialler, _))) if dialler.is_outdated());
         if let Some(attempt) = attempts.by_target.get(target).filter(|(_, attempt)| !is_outdated(attempt)) {
             return attempt.clone();
         }
@@ -161,7 +185,7 @@ async fn connect(identity: Option<Identity>, (address, node, class): Target) -> 
     let dialler = Dialler::new(address.as_str(), connector, CONNECT_TIMEOUT);
     // the dialler would wait for the first lookup of a name, which continues after this timeout
     match tokio::time::timeout(CONNECT_TIMEOUT * 2, dialler.channel(&endpoint)).await {
-        Ok(Ok(channel)) => Ok((channel, dialler)),
+        Ok(Ok(channel)) => Ok((channel, dialler, TransferProgress::default())),
         Ok(Err(fault)) => Err(format!("{address}: {}", innermost(&fault))),
         Err(_) => Err(no_connection(&address, CONNECT_TIMEOUT * 2)),
     }
@@ -176,7 +200,11 @@ fn endpoint(address: &Address, secured: bool, class: TrafficClass) -> Result<End
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
         .map_err(|fault| format!("{address} is not an address (host:port): {fault}"))?
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(if class == TrafficClass::Bulk { BULK_KEEP_ALIVE_TIMEOUT } else { KEEP_ALIVE_TIMEOUT })
+        .keep_alive_timeout(match class {
+            TrafficClass::Control => KEEP_ALIVE_TIMEOUT,
+            TrafficClass::Replication => REPLICATION_KEEP_ALIVE_TIMEOUT,
+            TrafficClass::Bulk => BULK_KEEP_ALIVE_TIMEOUT,
+        })
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);

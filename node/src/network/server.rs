@@ -1,24 +1,27 @@
 //! The server side: the gRPC service `Internal` in front of a [`Service`].
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use proto::Problem;
-use proto::wire::InternalMessage;
 use proto::wire::internal_server::{Internal, InternalServer as Generated};
+use proto::wire::{ConnectionProgress, InternalMessage};
 use seams::traces::{Parent, SpanKind};
 use seams::{CallError, Method, Service, Wire, duplex};
 use service::access::peer_of;
+use service::connections::Caller;
 use tls::Peer;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::transport::STREAM_MESSAGES;
-use super::{MESSAGE_BYTES_MAX, refusal};
+use super::{MESSAGE_BYTES_MAX, progress, refusal};
 use crate::access::permit;
 
 /// Serves a [`Service`] to nodes and other roles.
@@ -62,6 +65,7 @@ fn method(message: &InternalMessage) -> Result<Method, Status> {
 #[tonic::async_trait]
 impl Internal for InternalServer {
     type StreamStream = BoxStream<'static, Result<InternalMessage, Status>>;
+    type ProgressStream = BoxStream<'static, Result<ConnectionProgress, Status>>;
 
     async fn call(&self, request: Request<InternalMessage>) -> Result<Response<InternalMessage>, Status> {
         let trace = Parent::of_headers(request.metadata().as_ref());
@@ -86,8 +90,19 @@ impl Internal for InternalServer {
         let (answers, results) = mpsc::channel(STREAM_MESSAGES);
         let service = Arc::clone(&self.service);
         let peer = peer_of(request.extensions());
-        drop(tokio::spawn(serve_stream(service, peer, request.into_inner(), answers)));
+        let caller = request.extensions().get::<Caller>().cloned();
+        drop(tokio::spawn(serve_stream(service, peer, caller, request.into_inner(), answers)));
         Ok(Response::new(ReceiverStream::new(results).boxed()))
+    }
+
+    async fn progress(
+        &self,
+        request: Request<Streaming<ConnectionProgress>>,
+    ) -> Result<Response<Self::ProgressStream>, Status> {
+        permit(peer_of(request.extensions()), Method::Status, &[]).map_err(refused)?;
+        let caller = request.extensions().get::<Caller>().cloned();
+        let caller = caller.ok_or_else(|| Status::unimplemented("this listener does not count bytes"))?;
+        Ok(Response::new(progress::reports(caller, request.into_inner())))
     }
 }
 
@@ -95,6 +110,7 @@ impl Internal for InternalServer {
 async fn serve_stream(
     service: Arc<dyn Service>,
     peer: Peer,
+    caller: Option<Caller>,
     mut requests: Streaming<InternalMessage>,
     answers: mpsc::Sender<Result<InternalMessage, Status>>,
 ) {
@@ -120,19 +136,26 @@ async fn serve_stream(
     // sent all its requests still gets the remaining answers.
     tokio::select! {
         () = &mut sending => {}
-        () = receive(peer, method, first, requests, incoming) => sending.await,
+        () = receive(peer, caller, method, first, requests, incoming) => sending.await,
     }
 }
 
 /// Passes the client's messages to the service until either side ends the stream.
 async fn receive(
     peer: Peer,
+    caller: Option<Caller>,
     method: Method,
     first: InternalMessage,
     mut requests: Streaming<InternalMessage>,
     incoming: mpsc::Sender<Result<Bytes, CallError>>,
 ) {
     let mut next = Ok(Some(first));
+    let has_completed = AtomicBool::new(false);
+    let mut arrivals = pin!(progress::follow_arrivals(caller, || {
+        if !has_completed.swap(false, Ordering::Relaxed) {
+            drop(incoming.try_send(Ok(Bytes::new())));
+        }
+    }));
     loop {
         let item = match next {
             // each message names its sender, so each one is checked
@@ -147,6 +170,11 @@ async fn receive(
         if incoming.send(item).await.is_err() || ended {
             return;
         }
-        next = requests.message().await;
+        has_completed.store(true, Ordering::Relaxed);
+        next = tokio::select! {
+            biased;
+            next = requests.message() => next,
+            never = &mut arrivals => match never {},
+        };
     }
 }

@@ -4,22 +4,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
+use http_body_util::BodyExt;
 use proto::wire::InternalMessage;
 use proto::wire::internal_client::InternalClient;
 use seams::traces::{Parent, SpanKind};
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Transport, Wire, duplex};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::codegen::http;
+use tonic::{Request, Response, Status, Streaming};
+use tower::ServiceExt;
 
 use super::channels::{Channels, NumberedChannel, TrafficClass, no_connection};
-use super::{MESSAGE_BYTES_MAX, refusal};
+use super::progress::follow_reports;
+use super::{LinkActivity, MESSAGE_BYTES_MAX, refusal};
 use crate::access::ExpectedRole;
 use crate::peer_request::PeerRequest;
 
 /// Messages of one stream that are buffered in each direction; HTTP/2 windows limit the rest.
 pub(super) const STREAM_MESSAGES: usize = 16;
+/// The largest call that needs no progress reports: a quarter of a second on the slowest link.
+const UNREPORTED_BYTES_MAX: usize = 16 * 1024;
 /// How long the server may take to accept a stream on an existing connection.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -44,34 +51,57 @@ impl GrpcTransport {
         time_limit: Duration,
         trace: &Parent,
     ) -> Result<Bytes, CallError> {
-        let deadline = Instant::now() + time_limit;
-        if method == Method::RaftVote {
-            // the handshake overlaps with the election, instead of delaying the new leader's first entry
+        let began = Instant::now();
+        let deadline = began + time_limit;
+        if method == Method::RaftVote || matches!(PeerRequest::decode(method, &body), PeerRequest::Paths(_)) {
+            // with the connection open, no handshake delays a new leader's first entry, or the first bundle that it is sent
             let (channels, to) = (self.channels.clone(), to.clone());
             drop(seams::tasks::spawn(async move { channels.get(&to, role, TrafficClass::Replication).await }));
         }
-        let class = PeerRequest::decode(method, &body).traffic_class();
+        let class = TrafficClass::of_call(method, &body);
         let connection = match timeout_at(deadline, self.channels.get(&to, role, class)).await {
             Ok(connected) => connected?,
             Err(_) => return Err(CallError::Unreachable(no_connection(&to, time_limit))),
         };
-        let mut client = client(&connection);
+        let is_large = class == TrafficClass::Bulk || body.len() > UNREPORTED_BYTES_MAX;
         let mut request = Request::new(message(method, body));
         trace.name_in(request.metadata_mut().as_mut());
-        match timeout_at(deadline, client.call(request)).await {
+        let response = if class == TrafficClass::Control {
+            timeout_at(deadline, client(connection.channel.clone()).call(request))
+                .await
+                .map_err(|_elapsed| CallError::Timeout)
+        } else if is_large {
+            let call = Box::pin(transfer(&connection, self.channels.activity.clone(), request));
+            connection.progress.wait(began, time_limit, call).await
+        } else {
+            connection.progress.wait(began, time_limit, client(connection.channel.clone()).call(request)).await
+        };
+        match response {
             Ok(Ok(answer)) => {
                 self.channels.check_responder(&connection, &answer.get_ref().body);
                 Ok(answer.into_inner().body)
             }
             Ok(Err(status)) => Err(self.failed(&connection, &status)),
-            Err(_) => Err(CallError::Timeout),
+            Err(timeout) => Err(timeout),
         }
     }
 
     async fn stream(self, to: Address, role: ExpectedRole, method: Method) -> Result<Duplex, CallError> {
         let connection = self.channels.get(&to, role, TrafficClass::Replication).await?;
         let (user, wire) = duplex(STREAM_MESSAGES);
-        drop(seams::tasks::spawn(self.carry(connection, method, wire)));
+        let (progress, notices) = (connection.progress.clone(), wire.incoming.clone());
+        let reports = follow_reports(connection.channel.clone(), self.channels.activity.clone(), move || {
+            progress.record();
+            // An empty message tells the stream's user of the progress. A full channel does so too.
+            drop(notices.try_send(Ok(Bytes::new())));
+        });
+        drop(seams::tasks::spawn(async move {
+            tokio::select! {
+                biased;
+                never = reports => match never {},
+                () = self.carry(connection, method, wire) => {}
+            }
+        }));
         Ok(user)
     }
 
@@ -79,7 +109,7 @@ impl GrpcTransport {
     async fn carry(self, connection: NumberedChannel, method: Method, wire: Wire) {
         let Wire { outgoing, incoming } = wire;
         let requests = ReceiverStream::new(outgoing).map(move |body| message(method, body));
-        let mut client = client(&connection);
+        let mut client = client(connection.channel.clone());
         let opened = timeout(OPEN_TIMEOUT, client.stream(requests)).await;
         let failure = match opened {
             Ok(Ok(answers)) => {
@@ -103,7 +133,11 @@ impl GrpcTransport {
                 }
             }
             Ok(Err(status)) => self.failed(&connection, &status),
-            Err(_) => CallError::Timeout,
+            Err(_) => {
+                // the reports of another call may be keeping a connection open that no longer carries requests
+                self.channels.discard(&connection);
+                CallError::Timeout
+            }
         };
         // the user may have dropped the stream
         drop(incoming.send(Err(failure)).await);
@@ -119,8 +153,30 @@ impl GrpcTransport {
     }
 }
 
-fn client(connection: &NumberedChannel) -> InternalClient<Channel> {
-    InternalClient::new(connection.channel.clone())
+/// Makes a call, and records the progress of its request and its response.
+async fn transfer(
+    connection: &NumberedChannel,
+    activity: LinkActivity,
+    request: Request<InternalMessage>,
+) -> Result<Response<InternalMessage>, Status> {
+    let progress = connection.progress.clone();
+    let observe = move |body: Body| {
+        Body::new(body.map_frame(move |frame| {
+            progress.record();
+            frame
+        }))
+    };
+    let mut client =
+        client(connection.channel.clone().map_response(|response: http::Response<Body>| response.map(observe)));
+    tokio::select! {
+        biased;
+        never = follow_reports(connection.channel.clone(), activity, || connection.progress.record()) => match never {},
+        response = client.call(request) => response,
+    }
+}
+
+fn client<T: GrpcService<Body, ResponseBody = Body>>(channel: T) -> InternalClient<T> {
+    InternalClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }

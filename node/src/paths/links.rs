@@ -8,6 +8,9 @@ use seams::CallError;
 use sequencer::{Members, NodeId};
 use tokio::time::Instant;
 
+/// How long calls take a detour after a write was lost on a link whose probes succeed.
+const DETOUR_TIME: Duration = Duration::from_secs(10);
+
 /// How calls reach a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
@@ -28,6 +31,10 @@ struct Link {
     reaches: Result<Vec<NodeId>, CallError>,
     /// When a call through this peer last failed.
     relay_failed: Option<Instant>,
+    /// When a write for this peer was last lost on the direct link.
+    write_lost: Option<Instant>,
+    /// When this peer last responded to a probe, or was first probed.
+    responded: Instant,
 }
 
 impl Link {
@@ -44,7 +51,13 @@ impl Links {
             return false;
         }
         let relay_failed = previous.and_then(|link| link.relay_failed);
-        self.0.insert(node, Link { probe_sent: sent, round_trip: sent.elapsed(), reaches, relay_failed });
+        // once the probes show the fault, they also show its end
+        let write_lost = previous.filter(|link| link.reaches.is_ok()).and_then(|link| link.write_lost);
+        let responded = if reaches.is_ok() { Instant::now() } else { previous.map_or(sent, |link| link.responded) };
+        self.0.insert(
+            node,
+            Link { probe_sent: sent, round_trip: sent.elapsed(), reaches, relay_failed, write_lost, responded },
+        );
         true
     }
 
@@ -53,6 +66,18 @@ impl Links {
         if let Some(link) = self.0.get_mut(&relay) {
             link.relay_failed = Some(Instant::now());
         }
+    }
+
+    /// Sends the next calls through a relay. Probes are small, so they do not show every fault of a link.
+    pub(super) fn record_lost_write(&mut self, to: NodeId) {
+        if let Some(link) = self.0.get_mut(&to) {
+            link.write_lost = Some(Instant::now());
+        }
+    }
+
+    /// The time since a member last responded to a probe.
+    pub(super) fn silence(&self, node: NodeId) -> Duration {
+        self.0.get(&node).map_or(Duration::ZERO, |link| link.responded.elapsed())
     }
 
     pub(super) fn retain(&mut self, members: &Members) {
@@ -81,15 +106,28 @@ impl Links {
     /// Whether the route to `to` that begins with `hop` has failed, and a new call would take another one.
     pub(super) fn is_superseded(&self, hop: NodeId, to: NodeId) -> bool {
         let is_working_relay = self.0.get(&hop).is_some_and(|link| hop != to && link.leads_to(to));
-        !is_working_relay && self.first_hop(to) != hop
+        let is_working_link = hop == to && !self.is_down(to);
+        !is_working_link && !is_working_relay && self.first_hop(to) != hop
     }
 
     /// The member to which a call for `to` is sent. Without a working route, the direct link is tried.
     pub(super) fn first_hop(&self, to: NodeId) -> NodeId {
         match self.route(to) {
             Route::Relayed { relay, .. } => relay,
-            Route::Direct | Route::Broken { .. } => to,
+            Route::Direct => self.detour(to).unwrap_or(to),
+            Route::Broken { .. } => to,
         }
+    }
+
+    /// The nearest relay that has not failed since the direct link lost a write.
+    fn detour(&self, to: NodeId) -> Option<NodeId> {
+        let lost = self
+            .0
+            .get(&to)?
+            .write_lost
+            .filter(|at| at.elapsed() < DETOUR_TIME && !is_planted(Flaw::NoRelayToLeader))?;
+        let relays = self.0.iter().filter(|(_, link)| link.leads_to(to) && link.relay_failed < Some(lost));
+        relays.min_by_key(|(_, link)| (link.relay_failed, link.round_trip)).map(|(relay, _)| *relay)
     }
 }
 
@@ -103,8 +141,8 @@ mod tests {
         for (node, seconds, reaches) in
             [(1, 2, Err(cause)), (2, 0, Ok(vec![3])), (3, 2, Ok(vec![1])), (4, 1, Ok(vec![1]))]
         {
-            let round_trip = Duration::from_secs(seconds);
-            links.0.insert(node, Link { probe_sent: Instant::now(), round_trip, reaches, relay_failed: None });
+            links.record(node, Instant::now(), reaches);
+            links.0.entry(node).and_modify(|link| link.round_trip = Duration::from_secs(seconds));
         }
         links
     }
@@ -117,6 +155,19 @@ mod tests {
         links.record_relay_failure(4);
         links.record(4, Instant::now(), Ok(vec![1]));
         assert_eq!(links.first_hop(1), 3);
+    }
+
+    #[test]
+    fn after_a_lost_write_each_relay_is_tried_and_then_the_direct_link() {
+        let mut links = without_node_1(CallError::Timeout);
+        links.record(1, Instant::now(), Ok(Vec::new()));
+        links.record_lost_write(1);
+        let hops = [(); 3].map(|()| {
+            let hop = links.first_hop(1);
+            links.record_relay_failure(hop);
+            hop
+        });
+        assert_eq!(hops, [4, 3, 1]);
     }
 
     #[test]

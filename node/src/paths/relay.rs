@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Transport};
 use sequencer::NodeId;
 
 use super::{MARK, PathRequest, Paths};
+use crate::network::slowest_transfer;
 use crate::peers::Peers;
 
 const RELAYED_METHODS: [Method; 2] = [Method::Forward, Method::ReadIndex];
@@ -54,6 +55,8 @@ impl Paths {
         let removed = || CallError::Unreachable(format!("the relay, node {relay}, is no longer a member"));
         let at = peers.address_of(relay).ok_or_else(removed)?;
         self.0.relayed_calls.fetch_add(1, Ordering::Relaxed);
+        // this node cannot see the progress of the second hop
+        let timeout = timeout + slowest_transfer(request.body.len());
         let request = MARK.encode(&PathRequest::Relay(request));
         let response: RelayResponse = match peers.call_node(relay, &at, Method::Status, request, timeout).await {
             Ok(response) => MARK.decode(&response).unwrap_or_else(|| Err("it does not relay calls".to_owned())),
@@ -95,7 +98,13 @@ impl Transport for Paths {
         let mut links = self.0.links.subscribe();
         let hop = links.borrow().first_hop(node);
         let call = if hop == node {
-            self.0.peers.call_node(node, at, method, body, timeout)
+            let paths = self.clone();
+            let record = move |fault: &CallError| {
+                if method == Method::Forward && fault.may_have_run() {
+                    paths.0.links.send_modify(|links| links.record_lost_write(node));
+                }
+            };
+            self.0.peers.call_node(node, at, method, body, timeout).inspect_err(record).boxed()
         } else {
             let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
             let request = RelayRequest { to: node, method: method.number(), timeout_ms, body: body.into() };

@@ -78,7 +78,6 @@ impl Peers {
         let needs_no_follower = others.is_empty() && self.0.options.is_address_configured;
         if is_confirmed
             || (needs_no_follower && self.answers_at(new).await)
-            || (!self.answers_at(&old).await && self.answers_at(new).await && !self.answers_at(&old).await)
             // behind NAT, the only member may not reach its own new address
             || (others.is_empty() && self.is_gone_from(&old).await)
         {

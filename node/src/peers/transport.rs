@@ -12,6 +12,7 @@ use validator::message::ValidateRequest;
 use super::envelope::Envelope;
 use super::refusal::PeerRefusal;
 use super::{Exclusion, Peers};
+use crate::network::next_message;
 use crate::peer_request::PeerRequest;
 
 /// The codes with which a program without envelopes refuses one: its sequencer's, and its other services'.
@@ -49,7 +50,7 @@ impl Peers {
 
     /// Checks the envelope with which a stream begins, and answers it. Returns the rest of the stream if it is admitted.
     pub(crate) async fn accept(&self, method: Method, mut stream: Duplex) -> Option<Duplex> {
-        let mut first = stream.incoming.recv().await?.ok()?;
+        let mut first = next_message(&mut stream).await?.ok()?;
         let Some(request) = Envelope::open(&mut first) else {
             self.admit_bare(method, &first).ok()?;
             return Some(self.prepend(first, stream));
@@ -163,7 +164,7 @@ impl Peers {
         let Sending::Sealed(envelope) = sending else { return Ok(stream) };
         let unopened = |why: &str| CallError::Unreachable(format!("{at} did not accept the stream: {why}"));
         stream.outgoing.send(envelope.seal(&[])).await.map_err(|_closed| unopened("the stream has ended"))?;
-        let answer = stream.incoming.recv().await.ok_or_else(|| unopened("the stream has ended"))?;
+        let answer = next_message(&mut stream).await.ok_or_else(|| unopened("the stream has ended"))?;
         answer
             .and_then(|answer| self.open_answer(node, &at, method, answer))
             .map_err(|why| unopened(&why.to_string()))?;

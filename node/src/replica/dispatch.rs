@@ -34,7 +34,7 @@ impl Replica {
                 let answer = self.sequencer().handle(method, body).await?;
                 Ok(if clocks::carries_time(method) { self.clocks().add_time(&answer) } else { answer })
             }
-            PeerRequest::Forward => Stage::Replication.poll(gateway::serve_forward(&self.0.dependencies, &body)).await,
+            PeerRequest::Forward => Stage::Replication.poll(gateway::serve_forward(self.gateway(), &body)).await,
             PeerRequest::ExchangeHead => self.0.heads.serve(&body).await,
             PeerRequest::Validate => self.0.service.validate(body).await,
             PeerRequest::AnnounceValidator => match self.pool().handle_announcement(&body) {
@@ -49,6 +49,11 @@ impl Replica {
             PeerRequest::StateTransfer(request) => Ok(self.0.vouching.answer(request).await),
             PeerRequest::RepairSurvey(request) => Ok(integrity::answer_survey(self, request).await),
             PeerRequest::LeadershipOffer(list) => Ok(leadership::answer_offer(self, list).await),
+            PeerRequest::Progress(request) => Ok(Box::pin(leadership::answer_progress(self, request)).await),
+            PeerRequest::TrialData => {
+                self.sequencer().remember_applied().await;
+                Ok(Bytes::new())
+            }
             PeerRequest::RemovalInquiry(first_change) => {
                 let (peers, state) = (self.peers().clone(), Arc::clone(self.state()));
                 Ok(offload(self.compute(), move || peers.removal_evidence(&state, first_change)).await)

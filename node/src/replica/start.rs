@@ -16,11 +16,12 @@ use validator::{PoolOptions, ServiceOptions, ValidatorPool, ValidatorService};
 
 use super::{Replica, ReplicaInner};
 use crate::clocks::{ClockedTransport, Clocks};
-use crate::gateway::{Gateway, GatewayDependencies, GatewayOptions, Waiting};
+use crate::gateway::{Deliveries, Gateway, GatewayDependencies, GatewayOptions, Waiting};
 use crate::heads::Heads;
 use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
-use crate::leadership::{self, TransferHistory};
+use crate::leadership::{self, Demotion, TransferHistory};
 use crate::machine::LedgerMachine;
+use crate::network::LinkActivity;
 use crate::paths::{self, Paths};
 use crate::peers::{AppliedCluster, PeerOptions, Peers, PeersDependencies};
 use crate::restore_guard::RestoreGuard;
@@ -68,6 +69,8 @@ pub struct ReplicaOptions {
 pub struct ReplicaDependencies {
     /// Carries calls to the cluster's other processes.
     pub transport: Arc<dyn Transport>,
+    /// What the transport reports about its connections.
+    pub link_activity: LinkActivity,
     /// The threads for parallel work.
     pub compute: Arc<dyn Compute>,
     /// The wall clock.
@@ -125,7 +128,7 @@ impl Replica {
     pub async fn start(options: ReplicaOptions, supplied: ReplicaDependencies) -> Result<Self, ReplicaFault> {
         let (kv, state) = integrity::open_state(&options, &supplied).await?;
         let state = Arc::new(state.with_flush_size(options.flush_size).with_protocol_newest(options.protocol_newest)?);
-        let ReplicaDependencies { transport: bare_transport, compute, clock, entropy, log, integrity } =
+        let ReplicaDependencies { transport: bare_transport, link_activity, compute, clock, entropy, log, integrity } =
             supplied.clone();
         let waiting = Arc::new(Waiting::default());
         let observer = Arc::clone(&waiting);
@@ -180,6 +183,7 @@ impl Replica {
             compute: Arc::clone(&compute),
             settings_lock: Arc::default(),
             round_trips: RoundTrips::default(),
+            deliveries: Deliveries::default(),
             restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
         };
         let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
@@ -215,6 +219,8 @@ impl Replica {
             key,
             preferred_leaders: options.preferred_leaders,
             transfer_history: TransferHistory::default(),
+            demotion: Demotion::default(),
+            link_activity,
             tasks,
         }));
         replica.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));

@@ -262,6 +262,7 @@ impl NodeHost {
         run.log = Arc::downgrade(&log);
         let dependencies = ReplicaDependencies {
             transport: Arc::new(transport.clone()),
+            link_activity: api.channels().activity.clone(),
             compute: Arc::clone(&self.compute),
             clock: Arc::clone(&self.clock),
             entropy: Arc::new(OsEntropy),

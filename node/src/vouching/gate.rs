@@ -50,7 +50,7 @@ impl Vouching {
         if !self.awaits_first_state().await {
             return Some(stream);
         }
-        let (offer, _) = StateOffer::of_append(&stream.incoming.recv().await?.ok()?)?;
+        let (offer, _) = StateOffer::of_append(&crate::network::next_message(&mut stream).await?.ok()?)?;
         if self.dependencies.sequencer.needs(&offer) {
             self.deferred.send_replace(Some(offer));
         }

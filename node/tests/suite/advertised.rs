@@ -1,6 +1,7 @@
 //! Nodes that advertise a new address while their old address still works.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use test_cluster::proxy::TcpProxy;
 use tokio::net::TcpListener;
@@ -82,4 +83,32 @@ async fn a_leader_does_not_confirm_its_own_unreachable_address() {
         drop(in_time(dead_end.accept()).await.unwrap());
     }
     assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
+}
+
+/// Behind NAT, a node reaches itself only at an address that its peers cannot use.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_does_not_move_to_an_address_that_only_it_has_reached() {
+    let mut cluster = TestCluster::start(3).await;
+    let public = TcpProxy::to(listening_address(&cluster, 1)).await;
+    restart(&mut cluster, 1, Some(public.address())).await;
+    eventually(|| async { is_listed_at(&cluster, 1, public.address()).then_some(()) }).await;
+    restart(&mut cluster, 1, None).await;
+    eventually(|| async {
+        cluster
+            .node(cluster.leader().await)
+            .replica()
+            .sequencer()
+            .transfer_leader(1, Duration::from_secs(10))
+            .await
+            .ok()
+            .filter(|leader| *leader == 1)
+    })
+    .await;
+    cluster.stop_node(2).await;
+    cluster.stop_node(3).await;
+    public.redirect(listening_address(&cluster, 2));
+    public.disconnect();
+    // Several checks of the address, which leave no trace.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert!(is_listed_at(&cluster, 1, public.address()));
 }

@@ -157,7 +157,7 @@ async fn a_stalled_server_keeps_a_connection_with_many_cancelled_calls() {
     let transport = GrpcTransport::default();
     let Duplex { outgoing, mut incoming } = transport.open(&address, Method::RaftAppend).await.unwrap();
     outgoing.send(Bytes::from_static(b"before")).await.unwrap();
-    assert_eq!(incoming.recv().await.unwrap().unwrap(), b"before".as_slice());
+    assert_eq!(next_message(&mut incoming).await.1, b"before".as_slice());
 
     let blocking = tokio::spawn({
         let (transport, address) = (transport.clone(), address.clone());
@@ -174,5 +174,62 @@ async fn a_stalled_server_keeps_a_connection_with_many_cancelled_calls() {
     release.send(()).unwrap();
     assert_eq!(blocking.await.unwrap(), Ok(Bytes::new()));
     outgoing.send(Bytes::from_static(b"after")).await.unwrap();
-    assert_eq!(incoming.recv().await.unwrap().unwrap(), b"after".as_slice());
+    assert_eq!(next_message(&mut incoming).await.1, b"after".as_slice());
+}
+
+/// The number of progress notices before the next message of a stream, and that message.
+async fn next_message(incoming: &mut tokio::sync::mpsc::Receiver<Result<Bytes, CallError>>) -> (usize, Bytes) {
+    let mut notices = 0;
+    loop {
+        let message = incoming.recv().await.unwrap().unwrap();
+        if !message.is_empty() {
+            return (notices, message);
+        }
+        notices += 1;
+    }
+}
+
+/// A proxy that carries about 40 kB/s on each connection, and nothing after `bytes_max` in one direction.
+async fn slow_link(to: Address, bytes_max: u64) -> Address {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+
+    let carry = move |input: OwnedReadHalf, mut output: OwnedWriteHalf| async move {
+        let (mut input, mut buffer) = (input.take(bytes_max), [0; 2_048]);
+        while let Ok(count @ 1..) = input.read(&mut buffer).await
+            && output.write_all(&buffer[..count]).await.is_ok()
+        {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        std::future::pending::<()>().await;
+    };
+    let listener = TcpListener::bind(any_port()).await.unwrap();
+    let address = Address::new(listener.local_addr().unwrap().to_string());
+    tokio::spawn(async move {
+        while let Ok((near, _)) = listener.accept().await {
+            let (near, far) =
+                (near.into_split(), tokio::net::TcpStream::connect(to.as_str()).await.unwrap().into_split());
+            tokio::spawn(futures::future::join(carry(near.0, far.1), carry(far.0, near.1)));
+        }
+    });
+    address
+}
+
+/// Each direction takes longer than the call's timeout, and longer than the connection's keep-alive.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_messages_time_out_only_if_they_stop_moving() {
+    let ((server, _release), body) = (serve_on_one_thread(), Bytes::from(vec![7; 220_000]));
+    let call = async |bytes_max| {
+        let address = slow_link(server.clone(), bytes_max).await;
+        GrpcTransport::default().call(&address, Method::RaftAppend, body.clone(), Duration::from_secs(4)).await
+    };
+    let stream = async {
+        let address = slow_link(server.clone(), u64::MAX).await;
+        let mut stream = GrpcTransport::default().open(&address, Method::RaftAppend).await.unwrap();
+        stream.outgoing.send(body.clone()).await.unwrap();
+        next_message(&mut stream.incoming).await
+    };
+    let (moving, stuck, (notices, echoed)) = tokio::join!(call(u64::MAX), call(50_000), stream);
+    assert_eq!([moving, stuck].map(|response| response.map(|it| it == body)), [Ok(true), Err(CallError::Timeout)]);
+    assert!(notices > 0 && echoed == body, "{notices} notices");
 }

@@ -9,6 +9,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
 use storage::{LogBatch, MetaKey, StorageFault};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::{LogStore, LogStoreInner, LogStoreReader, after, stopped};
 use crate::config::{LogId, Payload, RaftEntry, TypeConfig, Vote};
@@ -21,6 +22,7 @@ pub(super) struct PendingWrite {
     /// Once the write is durable, so is every entry before this index.
     entries_end: Option<u64>,
     done: WriteCallback,
+    queued: Instant,
 }
 
 /// The recipient of the report.
@@ -43,6 +45,7 @@ pub(super) async fn report(shared: Arc<LogStoreInner>, mut queue: mpsc::Receiver
             }
             return;
         }
+        shared.state().sync_times.record(pending.queued);
         if let Some(end) = pending.entries_end {
             let mut state = shared.state();
             state.durable_end = state.durable_end.max(end);
@@ -62,7 +65,7 @@ pub(super) async fn report(shared: Arc<LogStoreInner>, mut queue: mpsc::Receiver
 impl LogStore {
     async fn queue(&self, batch: LogBatch, entries_end: Option<u64>, done: WriteCallback) -> io::Result<()> {
         let durable = self.shared.engine.append(batch);
-        let pending = PendingWrite { durable, entries_end, done };
+        let pending = PendingWrite { durable, entries_end, done, queued: Instant::now() };
         self.pending.send(pending).await.map_err(|_closed| stopped())
     }
 
@@ -109,12 +112,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let batch = LogBatch::new().put_meta(MetaKey::Vote, encoding::encode(vote));
+        let began = Instant::now();
         if is_planted(Flaw::VoteBeforeSync) {
             self.queue(batch, None, WriteCallback::Nobody).await?;
         } else {
             self.write_through(batch).await?;
         }
         self.shared.state().vote = Some(*vote);
+        self.shared.election_pace.record_vote(vote.leader_id.term, began.elapsed());
         Ok(())
     }
 
@@ -124,6 +129,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut state = self.shared.state();
         state.committed = committed;
         state.committed_dirty = true;
+        if let Some(id) = committed {
+            self.shared.election_pace.record_commit(id.leader_id.term);
+            let known = if committed == state.last { state.written } else { state.written_committed };
+            state.written_committed = state.cache.get(id.index).map_or(known, |record| record.written);
+        }
         Ok(())
     }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::Stream;
+use flaws::{Flaw, is_planted};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{Stream, TryFutureExt};
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkV2, stream_append_sequential};
@@ -16,11 +17,13 @@ use openraft::raft::{
     VoteResponse,
 };
 use seams::{Address, CallError, Method, Transport};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Waiters, pipeline, rpc_error, unreadable};
 use crate::NodeId;
 use crate::config::{TypeConfig, Vote};
+use crate::contact::Contact;
+use crate::elections::ElectionPace;
 use crate::encoding::{self, AppendResponse, Ballot, EncodedForm};
 use crate::options::SequencerOptions;
 use crate::snapshot_transfer;
@@ -57,6 +60,27 @@ impl Reachability {
     }
 }
 
+/// How long a follower may show no progress with entries. Its disk reports none, so the timeout follows the time that it needs.
+#[derive(Debug)]
+pub(crate) struct AppendTimeout {
+    shortest: Duration,
+    pub(super) current: Duration,
+}
+
+impl AppendTimeout {
+    const GROWTH_MAX: u32 = 32;
+
+    pub(super) const fn new(shortest: Duration) -> Self {
+        Self { shortest, current: shortest }
+    }
+
+    /// Records a wait that has ended, with a response or with a timeout.
+    pub(super) fn record(&mut self, waited: Duration) {
+        // one sync acknowledges many messages at once, so a quick response shortens the timeout only a little
+        self.current = (waited * 2).max(self.current * 15 / 16).clamp(self.shortest, self.shortest * Self::GROWTH_MAX);
+    }
+}
+
 /// The connection to another node.
 pub(crate) struct PeerConnection {
     pub(crate) id: NodeId,
@@ -72,6 +96,9 @@ pub(crate) struct PeerConnection {
     pub(crate) reachability: Reachability,
     /// How many log probes were sent as single calls.
     pub(super) probes: u32,
+    pub(super) contact: Arc<Contact>,
+    pub(super) pace: Arc<ElectionPace>,
+    pub(super) append_timeout: AppendTimeout,
 }
 
 impl PeerConnection {
@@ -79,14 +106,33 @@ impl PeerConnection {
         self.transport.call_node(self.id, &self.address, method, body, timeout).await
     }
 
-    /// Sends an append as a single call.
+    /// Sends an append as a single call. With `patience`, it returns after that long, and a later response only counts as contact.
     pub(super) async fn append(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        timeout: Duration,
+        patience: Option<Duration>,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        let response: AppendResponse = self.ask(Method::RaftAppend, encoding::encode_append(request), timeout).await?;
-        response.into_result(request).map_err(|error| unreadable(&error))
+        self.contact.permit(request.vote).map_err(|error| rpc_error(&error))?;
+        let (node, contact, sent) = (self.id, Arc::clone(&self.contact), Instant::now());
+        let (body, time_limit) = (encoding::encode_append(request), self.election_call_timeout());
+        let call = self.transport.call_node(node, &self.address, Method::RaftAppend, body, time_limit);
+        let mut call = call.inspect_ok(move |_| contact.record_response(node, sent));
+        let response = match patience {
+            None => call.await,
+            Some(patience) => timeout(patience, &mut call).await.unwrap_or_else(|_elapsed| {
+                drop(seams::tasks::spawn(call));
+                Err(CallError::Timeout)
+            }),
+        };
+        let response = response.map_err(|error| rpc_error(&error))?;
+        encoding::decode::<AppendResponse>(&response)
+            .and_then(|response| response.into_result(request))
+            .map_err(|error| unreadable(&error))
+    }
+
+    /// The timeout of a call that may have to wait while its receiver stores a vote.
+    fn election_call_timeout(&self) -> Duration {
+        self.options.append_timeout.max(self.options.election_timeout_max) + self.pace.backoff()
     }
 
     async fn ask<A: EncodedForm>(
@@ -103,11 +149,16 @@ impl PeerConnection {
         &self,
         is_pre_vote: bool,
         request: VoteRequest<TypeConfig>,
-        option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let is_transfer = request.leadership_transfer_from.is_some();
         let body = encoding::encode(&Ballot { is_pre_vote, is_transfer, request });
-        self.ask(Method::RaftVote, body, option.hard_ttl()).await
+        // openraft counts a late vote as long as its election is still running
+        let time_limit = if is_planted(Flaw::ElectionsWithoutBackoff) {
+            self.options.vote_time()
+        } else {
+            self.election_call_timeout()
+        };
+        self.ask(Method::RaftVote, body, time_limit).await
     }
 }
 
@@ -119,7 +170,15 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.append(&request, option.hard_ttl()).await;
+        // openraft has one heartbeat in flight. A lost one must not delay the next for long, but only a response that is awaited
+        // renews the leader's lease.
+        let latency = self
+            .contact
+            .response(self.id)
+            .filter(|_| !is_planted(Flaw::HeartbeatTimeoutIsInterval))
+            .map(|it| it.latency);
+        let usable = latency.filter(|latency| *latency < self.options.election_timeout_max / 2).unwrap_or_default();
+        let answer = self.append(&request, Some(option.hard_ttl().max(usable * 5 / 4))).await;
         if !self.pipelined {
             self.reachability.record(self.id, "heartbeats", &answer);
         }
@@ -147,17 +206,23 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ballot(false, request, &option).await
+        self.ballot(false, request).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ballot(true, request, &option).await
+        let requested = Instant::now();
+        let mut response = self.ballot(true, request).await?;
+        // a voter that needs longer than the lease could not confirm this node as the leader
+        response.vote_granted = response.vote_granted
+            && requested.elapsed() < self.options.election_timeout_max / 2
+            && self.pace.accepts_grant(requested);
+        Ok(response)
     }
 
     async fn full_snapshot(

@@ -1,13 +1,13 @@
 //! A stream of entries to one follower. Messages are sent without waiting for the answers to earlier ones.
 //!
-//! Answers arrive in the order of the messages. The stream ends with an error if the connection breaks or an answer
-//! takes too long. openraft then opens a new one after the last answer.
+//! Answers arrive in the order of the messages. The stream ends with an error if the connection breaks or nothing
+//! moves for too long. openraft then opens a new one after the last answer. While the follower is still receiving, the transport
+//! delivers empty messages, which count as progress.
 //!
 //! A *commit notice* is a message without entries. Unless a follower waits for it, it is held back for a moment, because the next
 //! entries carry the commit too. That halves the messages under steady load. Entries that follow each other closely carry the commit
 //! only now and then, so that the follower applies several at once, which costs it much less than one at a time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,8 +20,8 @@ use seams::{CallError, Duplex, Method};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{PeerConnection, Waiters, probe, rpc_error, unreadable};
-use crate::config::{LogId, TypeConfig};
+use super::{PeerConnection, probe, rpc_error, unreadable};
+use crate::config::{LogId, TypeConfig, Vote};
 use crate::encoding;
 
 /// Most messages in flight: the bundles and commit notices of several gateways during a long round trip. The transport limits the bytes.
@@ -32,7 +32,9 @@ const NOTICE_DELAY: Duration = Duration::from_millis(5);
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type AppendReply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-struct AppendPipeline<S> {
+struct AppendPipeline<'a, S> {
+    peer: &'a mut PeerConnection,
+    vote: Vote,
     requests: S,
     first: Option<AppendRequest>,
     /// `None` once all requests have been sent.
@@ -49,10 +51,8 @@ struct AppendPipeline<S> {
     entries_sent_at: Instant,
     /// Since when a notice or a newer commit is held back.
     held_since: Option<Instant>,
-    waiters: Arc<Waiters>,
-    /// When the oldest unanswered message was sent, or the one before it was answered.
+    /// When the oldest unanswered message was sent, or the stream last made progress.
     waiting_since: Instant,
-    answer_timeout: Duration,
 }
 
 enum PipelineEvent {
@@ -74,11 +74,15 @@ where
     if let Some(answer) = probe::send(peer, &first).await? {
         return Ok(stream::iter([Ok(answer)]).boxed());
     }
-    let answer_timeout = peer.options.append_timeout;
-    let opening = timeout(answer_timeout, peer.transport.open_node(peer.id, &peer.address, Method::RaftAppend)).await;
+    peer.contact.permit(first.vote).map_err(|error| rpc_error(&error))?;
+    let opening =
+        timeout(peer.options.append_timeout, peer.transport.open_node(peer.id, &peer.address, Method::RaftAppend))
+            .await;
     let opened = opening.unwrap_or(Err(CallError::Timeout));
     let Duplex { outgoing, incoming } = opened.map_err(|error| rpc_error(&error))?;
     let pipeline = AppendPipeline {
+        peer,
+        vote: first.vote,
         requests,
         first: Some(first),
         outgoing: Some(outgoing),
@@ -89,23 +93,20 @@ where
         commit_sent: None,
         entries_sent_at: Instant::now(),
         held_since: None,
-        waiters: Arc::clone(&peer.waiters),
         waiting_since: Instant::now(),
-        answer_timeout,
     };
     // a member to which no stream can be opened does not answer heartbeats either, and is reported for those
-    let (node, reachability) = (peer.id, &mut peer.reachability);
-    Ok(stream::unfold(Some((pipeline, reachability)), move |pipeline| async move {
-        let (mut pipeline, reachability) = pipeline?;
+    Ok(stream::unfold(Some(pipeline), |pipeline| async move {
+        let mut pipeline = pipeline?;
         let answer = pipeline.next().await?;
-        reachability.record(node, "entries", &answer);
+        pipeline.peer.reachability.record(pipeline.peer.id, "entries", &answer);
         let continues = matches!(answer, Ok(Ok(_)));
-        Some((answer, continues.then_some((pipeline, reachability))))
+        Some((answer, continues.then_some(pipeline)))
     })
     .boxed())
 }
 
-impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
+impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     /// The next answer; `None` once all requests have been answered.
     async fn next(&mut self) -> Option<AppendReply> {
         loop {
@@ -113,15 +114,30 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
                 return None;
             }
             let is_first = self.first.is_some();
-            match self.event().await {
+            let event = self.event().await;
+            if matches!(event, PipelineEvent::Answer(Some(Ok(_)))) {
+                self.peer.contact.record_progress(self.peer.id);
+            }
+            // a quiet period may be short, so it does not discard the data that is in flight
+            let needs_permit =
+                matches!(event, PipelineEvent::Request(Some(_))) || self.peer.contact.has_resigned(self.vote);
+            if needs_permit && let Err(error) = self.peer.contact.permit(self.vote) {
+                return Some(Err(rpc_error(&error)));
+            }
+            match event {
+                PipelineEvent::Answer(Some(Ok(bytes))) if bytes.is_empty() => self.waiting_since = Instant::now(),
                 PipelineEvent::Answer(Some(Ok(bytes))) => {
+                    self.peer.append_timeout.record(self.waiting_since.elapsed());
                     self.waiting_since = Instant::now();
                     self.unanswered = self.unanswered.saturating_sub(1);
                     return Some(encoding::decode(&bytes).map_err(|error| unreadable(&error)));
                 }
                 PipelineEvent::Answer(Some(Err(error))) => return Some(Err(rpc_error(&error))),
                 PipelineEvent::Answer(None) | PipelineEvent::Permit(None) => return Some(Err(rpc_error(&lost()))),
-                PipelineEvent::TimedOut => return Some(Err(rpc_error(&CallError::Timeout))),
+                PipelineEvent::TimedOut => {
+                    self.peer.append_timeout.record(self.waiting_since.elapsed());
+                    return Some(Err(rpc_error(&CallError::Timeout)));
+                }
                 PipelineEvent::Permit(permit) => self.permit = permit,
                 PipelineEvent::Request(Some(request)) if is_first => self.send(&request),
                 PipelineEvent::Request(Some(request)) if request.entries.is_empty() => self.hold(request),
@@ -139,7 +155,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
     /// Waits for the next event. Cancelling the other branches loses nothing: a message stays in its channel, a
     /// request in its stream.
     async fn event(&mut self) -> PipelineEvent {
-        let deadline = self.waiting_since + self.answer_timeout;
+        let deadline = self.waiting_since + self.peer.append_timeout.current;
         let may_send = self.unanswered < UNANSWERED_MAX;
         let notice_due = self.held_since.map_or(deadline, |since| since + NOTICE_DELAY);
         tokio::select! {
@@ -156,7 +172,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         assert!(notice.entries.is_empty(), "only a message without entries may be delayed or replaced");
         self.notice = Some(notice);
         self.held_since.get_or_insert_with(Instant::now);
-        if self.waiters.has_followers() {
+        if self.peer.waiters.has_followers() {
             self.send_notice();
         }
     }
@@ -172,7 +188,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
         let is_held = is_new
             && request.leader_commit.map(|commit| commit.index) < last
             && is_steady
-            && !self.waiters.has_followers();
+            && !self.peer.waiters.has_followers();
         if is_held {
             request.leader_commit = self.commit_sent;
         }

@@ -25,8 +25,10 @@ pub(super) async fn send(
     if !follows_older_term || request.entries.is_empty() || peer.probes >= CALLS_MAX {
         return Ok(None);
     }
-    let mut result = peer.append(request, peer.options.append_timeout).await?;
-    peer.probes += 1;
+    let result = peer.append(request, None).await;
+    // a follower that is too slow for calls gets a stream, whose timeout adapts
+    peer.probes += u32::from(!matches!(result, Err(RPCError::Unreachable(_))));
+    let mut result = result?;
     if let Err(AppendError::Conflict { log_id, hint }) = &mut result
         && !is_planted(Flaw::WholeLogBisected)
     {

@@ -1,5 +1,7 @@
 //! The server side: passes messages of other nodes to openraft.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::StreamExt;
 use openraft::async_runtime::WatchReceiver;
@@ -7,6 +9,7 @@ use openraft::raft::TransferLeaderRequest;
 use seams::{CallError, Duplex};
 
 use crate::config::TypeConfig;
+use crate::elections::ElectionPace;
 use crate::encoding::{self, AppendResponse, Ballot, EncodedForm, Malformed};
 use crate::sequencer::Sequencer;
 use crate::state_machine::Raft;
@@ -58,12 +61,18 @@ pub(crate) async fn transfer_leader(sequencer: &Sequencer, body: Bytes) -> Resul
 }
 
 /// Serves a stream of entries until either side ends it.
-pub(crate) async fn stream(raft: Raft, duplex: Duplex) {
+pub(crate) async fn stream(raft: Raft, pace: Arc<ElectionPace>, duplex: Duplex) {
     let Duplex { outgoing, incoming } = duplex;
-    let requests = futures::stream::unfold(incoming, |mut incoming| async move {
-        match incoming.recv().await? {
+    let requests = futures::stream::unfold((incoming, pace), |(mut incoming, pace)| async move {
+        let mut message = incoming.recv().await?;
+        // the transport delivers empty messages while a large one is arriving
+        while message.as_ref().is_ok_and(Bytes::is_empty) {
+            pace.record_arrival();
+            message = incoming.recv().await?;
+        }
+        match message {
             Ok(bytes) => match encoding::decode_append(bytes) {
-                Ok(request) => Some((request, incoming)),
+                Ok(request) => Some((request, (incoming, pace))),
                 Err(error) => {
                     tracing::warn!(%error, "a stream of log entries was refused");
                     None

@@ -88,7 +88,7 @@ impl LiveNemesis<'_> {
     }
 
     /// Blocks all writes to the disks of these nodes for this long.
-    async fn stall(&self, positions: &[usize], duration: Duration) -> anyhow::Result<()> {
+    pub(super) async fn stall(&self, positions: &[usize], duration: Duration) -> anyhow::Result<()> {
         for position in positions {
             self.cluster.nodes[*position].disk.freeze()?;
         }

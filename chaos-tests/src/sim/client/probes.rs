@@ -20,7 +20,7 @@ const DIRECT_CLIENTS: usize = 2;
 impl SimClient {
     /// Starts the monitored clients at this client's address. Dropping the result stops them.
     pub(in crate::sim) fn start_probes(&self, market: WorkloadMarket, monitor: &AvailabilityMonitor) -> JoinSet<()> {
-        let (client, mut tasks) = (Self { market, ..self.clone() }, JoinSet::new());
+        let (client, mut tasks) = (self.on_market(market), JoinSet::new());
         for _ in 0..DIRECT_CLIENTS {
             tasks.spawn(client.clone().probe_directly(monitor.add_client(ClientRoute::Direct)));
         }
@@ -68,11 +68,54 @@ impl SimClient {
         }
     }
 
+    /// The same client on another market.
+    pub(in crate::sim) fn on_market(&self, market: WorkloadMarket) -> Self {
+        Self { market, ..self.clone() }
+    }
+
+    /// Submits to each of these nodes in turn, whether or not it is ready.
+    pub(in crate::sim) async fn probe_nodes(
+        self,
+        nodes: Vec<NodeId>,
+        allowance: Duration,
+        monitored: Option<MonitoredClient>,
+    ) {
+        let mut calls = JoinSet::new();
+        for node in nodes.into_iter().cycle() {
+            let (client, monitored) = (self.clone(), monitored.clone());
+            calls.spawn(async move {
+                let (submitted, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                client.attempt(node, ticket, &members, PROBE_DEADLINE + allowance).await;
+                monitored.inspect(|monitored| client.report_commit(ticket, submitted, monitored));
+            });
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// Submits one wide transaction to these nodes in turn. Returns whether one of them reported its commit.
+    pub(in crate::sim) async fn commits_wide_issue(
+        &self,
+        receivers: u16,
+        nodes: &[NodeId],
+        allowance: Duration,
+    ) -> bool {
+        let (ticket, members) = self.invoke_submission(&self.market.wide_issue(receivers));
+        for node in nodes {
+            if self.attempt(*node, ticket, &members, PROBE_DEADLINE + allowance).await {
+                break;
+            }
+        }
+        self.is_committed(ticket)
+    }
+
     fn report_commit(&self, ticket: Ticket, submitted: Instant, monitored: &MonitoredClient) {
-        if let Some(ClientCall::Submission { answers, .. }) = self.history.call(ticket)
-            && answers.iter().flatten().filter_map(ReportedOutcome::record).any(|it| it.outcome.is_committed())
-        {
+        if self.is_committed(ticket) {
             monitored.record_commit(submitted);
         }
+    }
+
+    fn is_committed(&self, ticket: Ticket) -> bool {
+        let Some(ClientCall::Submission { answers, .. }) = self.history.call(ticket) else { return false };
+        answers.iter().flatten().filter_map(ReportedOutcome::record).any(|it| it.outcome.is_committed())
     }
 }

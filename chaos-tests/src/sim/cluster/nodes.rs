@@ -69,6 +69,7 @@ impl SimCluster {
         let vote_before_repair = integrity.has_corrupt_tables().then(vote).flatten();
         let dependencies = ReplicaDependencies {
             transport: self.0.network.endpoint_of(self.identity_of(id), address.clone()),
+            link_activity: self.0.network.link_activity(id),
             compute: Arc::new(SimWorkers(self.0.world.branch())),
             clock: machine.clock.clone(),
             entropy: Arc::new(self.0.world.branch()),

@@ -82,6 +82,9 @@ pub(in crate::sim) struct WindowPlan {
 impl WindowPlan {
     /// The windows of a seed.
     pub(in crate::sim) fn draw(options: &SimulationOptions) -> Vec<Self> {
+        if options.impairments {
+            return Vec::new();
+        }
         let (dice, is_free) = (Dice::new(options.seed ^ DICE_MASK), options.kinds.is_empty());
         let kinds: Vec<_> = INJECTORS.into_iter().filter(|(kind, _)| is_free || options.kinds.contains(kind)).collect();
         let count = if is_free { usize::from(dice.chance(SEEDS_PER_MILLE)) } else { WINDOWS_OF_GIVEN_KINDS };
@@ -104,9 +107,7 @@ impl SimNemesis {
         client: &SimClient,
         market: &WorkloadMarket,
     ) {
-        let market = market.clone().with_clock(Arc::new(self.correct_clocks()));
-        sleep((ended + UNDO_DELAY_MAX).saturating_sub(self.world.now())).await;
-        self.await_syncs().await;
+        let market = self.await_calm(ended, market).await;
         let monitor = AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX);
         let probes = client.start_probes(market, &monitor);
         // The clients connect first, so that the fault hits established sessions.
@@ -127,6 +128,14 @@ impl SimNemesis {
         }
         drop(probes);
         self.repair().await;
+    }
+
+    /// Waits until the random faults, which ended at `ended`, have no more effect. Returns the market for the next window.
+    pub(super) async fn await_calm(&self, ended: Duration, market: &WorkloadMarket) -> WorkloadMarket {
+        let market = market.clone().with_clock(Arc::new(self.correct_clocks()));
+        sleep((ended + UNDO_DELAY_MAX).saturating_sub(self.world.now())).await;
+        self.await_syncs().await;
+        market
     }
 
     /// Waits until all logs are equally durable. A slow sync that is in flight outlasts the repair of its disk.

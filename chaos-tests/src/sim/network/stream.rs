@@ -6,11 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use node::network::TrafficClass;
 use seams::{Address, CallError, Duplex, Method, Wire, duplex};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::shaping::ShapedFlow;
 use super::{SimListener, SimNetwork};
+use crate::impairments::FlowDirection;
 use crate::sim::world::TraceEvent;
 
 /// Messages that one end can send before the network accepts them.
@@ -53,7 +57,9 @@ impl SimNetwork {
         };
         let Wire { outgoing: near_out, incoming: near_in } = near_wire;
         let Wire { outgoing: far_out, incoming: far_in } = far_wire;
+        let opener = near_in.downgrade();
         let lane = |from: &Address, to: &Address, messages, out| StreamDirection {
+            opener: opener.clone(),
             network: self.clone(),
             from: from.clone(),
             to: to.clone(),
@@ -83,6 +89,8 @@ struct StreamDirection {
     connection: SimStream,
     messages: mpsc::Receiver<Bytes>,
     out: mpsc::Sender<Result<Bytes, CallError>>,
+    /// Like the other end, it gets an empty message while a slow link moves data, as from the production transport.
+    opener: mpsc::WeakSender<Result<Bytes, CallError>>,
 }
 
 impl StreamDirection {
@@ -137,6 +145,13 @@ impl StreamDirection {
         self.network.site_arrival(&self.from, &self.to, message.len())
             + world.pause(&conditions.latency)
             + retransmission
+            + self.shaped().draw_delay()
+    }
+
+    fn shaped(&self) -> ShapedFlow<'_> {
+        let ends = self.connection.ends.each_ref();
+        let direction = if self.from == *ends[0] { FlowDirection::Requests } else { FlowDirection::Responses };
+        self.network.shaped(ends, TrafficClass::Replication, direction)
     }
 
     /// Delivers a message if the link is intact or is restored in time; otherwise the stream breaks.
@@ -144,7 +159,10 @@ impl StreamDirection {
         let world = &self.network.0.world;
         let (from, to, method) = (&self.from, &self.to, Some(self.method));
         let breaks = world.chance(self.network.conditions().breakage_per_mille);
-        if breaks || !self.is_restored_in_time().await {
+        if breaks
+            || !self.is_restored_in_time(message.len()).await
+            || !self.shaped().transmit(message.len(), || self.report_progress()).await
+        {
             world.record(&TraceEvent::Dropped { from, to, method });
             return false;
         }
@@ -152,18 +170,29 @@ impl StreamDirection {
         self.out.send(Ok(message)).await.is_ok()
     }
 
-    fn is_link_up(&self) -> bool {
-        let [opener, acceptor] = &self.connection.ends;
-        !self.network.is_cut(&self.from, &self.to) && !self.network.is_blocked(opener, acceptor)
+    /// Returns whether the opener still uses the stream.
+    fn report_progress(&self) -> bool {
+        let opener = self.opener.upgrade().filter(|opener| !opener.is_closed());
+        if let Some(opener) = opener.as_ref().filter(|_| !is_planted(Flaw::TimeoutIgnoresProgress)) {
+            [opener, &self.out].into_iter().for_each(|end| drop(end.try_send(Ok(Bytes::new()))));
+        }
+        opener.is_some()
     }
 
-    async fn is_restored_in_time(&self) -> bool {
+    fn is_link_up(&self, bytes: usize) -> bool {
+        let [opener, acceptor] = &self.connection.ends;
+        !self.network.is_cut(&self.from, &self.to)
+            && !self.network.is_blocked(opener, acceptor)
+            && self.shaped().properties().passes(bytes)
+    }
+
+    async fn is_restored_in_time(&self, bytes: usize) -> bool {
         let mut changes = self.network.0.changes.subscribe();
-        if self.is_link_up() {
+        if self.is_link_up(bytes) {
             return true;
         }
         let time_limit = self.network.0.world.pause(&(Duration::from_millis(500)..=Duration::from_secs(4)));
-        let is_intact = changes.wait_for(|_| self.is_link_up());
+        let is_intact = changes.wait_for(|_| self.is_link_up(bytes));
         timeout(time_limit, is_intact).await.is_ok_and(|waited| waited.is_ok())
     }
 }

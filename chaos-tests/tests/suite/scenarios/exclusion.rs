@@ -52,6 +52,7 @@ impl Scenario {
             listed.iter().map(|node| (*node, self.cluster.address(*node))).collect::<BTreeMap<_, _>>();
         let ((log, volume), group) = (disk.mount(), TaskGroup::new());
         let dependencies = ReplicaDependencies {
+            link_activity: Default::default(),
             transport: network.endpoint(address.clone()),
             compute: Arc::new(Inline),
             integrity: Integrity::load(id, volume, clock.clone()).unwrap(),

@@ -15,7 +15,7 @@ scenarios! {
     a_preferred_node_leads_only_while_its_disk_is_fast, SuccessorUnchecked => "election";
     a_preferred_node_that_can_connect_to_nobody_is_skipped;
     failed_transfers_back_off_under_every_leader, TransferWithoutBackoff => "attempts";
-    a_leader_with_a_slow_disk_hands_over, SlowLeaderStays => "still leads";
+    a_leader_with_a_slow_disk_hands_over, StalledLeaderStays => "still leads";
     a_leader_that_depends_on_a_slow_voter_hands_over_to_a_better_connected_one;
 }
 
@@ -23,7 +23,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(400);
 
 impl Scenario {
     /// A cluster with production timers, in which the first preferred node leads.
-    async fn preferring(seed: u64, nodes: u64, preferred: &[NodeId]) -> Self {
+    pub(super) async fn preferring(seed: u64, nodes: u64, preferred: &[NodeId]) -> Self {
         let scenario = Self::begin(seed, |options| {
             (options.nodes, options.rtt_max, options.preferred_leaders) =
                 (nodes, Some(SECOND / 10), preferred.to_vec());
@@ -34,7 +34,7 @@ impl Scenario {
         scenario
     }
 
-    fn set_sync_time(&self, node: NodeId, time: Duration) {
+    pub(super) fn set_sync_time(&self, node: NodeId, time: Duration) {
         self.cluster.disk(node).conditions().set_sync(time..=time);
     }
 

@@ -25,7 +25,6 @@ scenarios! {
     a_follower_relays_writes_and_reads_to_the_leader, NoRelayToLeader => "does not settle";
     a_relayed_read_reflects_every_acknowledged_write, ReadWithoutMajority => "stale read";
     another_relay_takes_over_among_five_nodes, NoRelayToLeader => "does not settle";
-    followers_that_reach_only_each_other_do_not_relay_and_are_not_ready;
     an_idle_node_that_can_connect_to_nobody_is_not_ready;
     a_node_without_validators_gets_certificates_from_peers, NoPeerCertificates => "does not settle";
     a_governed_ledger_settles_without_validators_and_over_a_relay, NoPeerCertificates => "does not settle";
@@ -68,11 +67,20 @@ impl Scenario {
     }
 
     /// Submits a new transaction through a node's API.
-    async fn write_at(&self, id: NodeId) -> Result<(), ProblemKind> {
+    pub(super) async fn write_at(&self, id: NodeId) -> Result<(), ProblemKind> {
+        self.submit_at(id, WorkloadMarket::issue, 5_000).await
+    }
+
+    pub(super) async fn submit_at(
+        &self,
+        id: NodeId,
+        build: fn(&WorkloadMarket) -> ledger::Transaction,
+        timeout_ms: u32,
+    ) -> Result<(), ProblemKind> {
         let (world, (group, api)) = (&self.parts.world, self.cluster.api(id).unwrap());
         let market = WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), self.cluster.identity());
-        let submission = wire::Submission { tag: 0, transactions: vec![market.issue().encode().into()] };
-        let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 5_000 };
+        let submission = wire::Submission { tag: 0, transactions: vec![build(&market).encode().into()] };
+        let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms };
         let results = group.spawn(async move { api.submit(None, request, &Arrival::default()).await }).await.unwrap();
         let answers = results.and_then(|mut results| results.remove(0).answers).map_err(|problem| problem.kind)?;
         matches!(answers[0].decision, Decision::Sequenced { .. }).then_some(()).ok_or(ProblemKind::OutcomeUnknown)
@@ -95,7 +103,7 @@ impl Scenario {
         self.no_violation()
     }
 
-    fn active_conditions(&self, id: NodeId) -> Vec<&'static str> {
+    pub(super) fn active_conditions(&self, id: NodeId) -> Vec<&'static str> {
         self.cluster.api(id).unwrap().1.health_monitor().report().active().map(|condition| condition.name).collect()
     }
 
@@ -183,17 +191,6 @@ async fn another_relay_takes_over_among_five_nodes(seed: u64) -> Verdict {
         scenario.settles_at(follower).await?;
         scenario.reports(&[follower, unfit], "leader_relayed").await?;
     }
-    scenario.recovers_from_path_faults().await
-}
-
-async fn followers_that_reach_only_each_other_do_not_relay_and_are_not_ready(seed: u64) -> Verdict {
-    let scenario = Scenario::begin(seed, |_| {}).await;
-    let [leader, followers @ ..] = scenario.roles;
-    followers.into_iter().for_each(|follower| scenario.block_dialling(follower, leader));
-    scenario.reports(&followers, "leader_unreachable").await?;
-    let is_refused = scenario.commit_marker(followers[0]).await.is_err();
-    require(is_refused && scenario.workarounds() == 0, "a call is relayed in vain")?;
-    scenario.settles_at(leader).await?;
     scenario.recovers_from_path_faults().await
 }
 

@@ -32,6 +32,8 @@ Examples:
   seriatim chaos run --nodes 5 --duration 10m --seed 7
   # measures the failover after a leader dies
   seriatim chaos run --faults kill-leader --usual-log --duration 5m
+  # generated link and disk faults
+  seriatim chaos run --faults impairments --usual-log --duration 5m
   seriatim chaos run --faults partition-leader,power-cut-all --workloads registers,groups
   # also kills, pauses and duplicates applications that use the Python SDK
   seriatim chaos run --driver 'python3 client/python/tests/driver.py'")]
@@ -62,7 +64,7 @@ pub(crate) struct RunArguments {
     /// Number of concurrent clients. Each waits for a response before it sends its next request
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
-    /// Faults to inject; all by default
+    /// Faults to inject; by default, all except impairments
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,…")]
     faults: Vec<Fault>,
     /// Client workloads to run; all by default
@@ -90,6 +92,11 @@ pub(super) fn or_all<T: ValueEnum>(named: Vec<T>) -> Vec<T> {
     if named.is_empty() { T::value_variants().to_vec() } else { named }
 }
 
+/// Impairments need a run of their own: each lasts long, and slow links cannot carry the frequent snapshots of a default run.
+fn default_faults() -> Vec<Fault> {
+    Fault::value_variants().iter().copied().filter(|fault| *fault != Fault::Impairments).collect()
+}
+
 pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
     telemetry::init(service::settings::LogFormat::Text);
     let seed = arguments.seed.unwrap_or_else(|| seriatim::cli::fresh_run() % 1_000_000);
@@ -107,7 +114,7 @@ pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
         command: replay_command(&arguments, seed),
         workloads: or_all(arguments.workloads),
         driver: arguments.driver,
-        faults: or_all(arguments.faults),
+        faults: if arguments.faults.is_empty() { default_faults() } else { arguments.faults },
         network: arguments.network,
         topology: arguments.topology,
         directory: directory.clone(),

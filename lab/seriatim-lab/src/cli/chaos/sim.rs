@@ -46,6 +46,8 @@ Examples:
   seriatim chaos sim --policies --count 500
   # pruning ledgers whose provers lose keys and disks, and whose archive fails
   seriatim chaos sim --archive --count 500
+  # generated link and disk faults, during which commits must continue
+  seriatim chaos sim --impairments --steps 1 --count 500
   # ledgers with governors, and attackers with one stolen key
   seriatim chaos sim --governors --count 500
   # the same attack without governors (expected to fail)
@@ -75,6 +77,9 @@ pub(crate) struct SimArguments {
     /// ReplaceProverKey, EraseProver and InterruptArchive
     #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "sdk", "policies", "private", "governors", "steal"])]
     archive: bool,
+    /// After the random faults, draw properties for each connection and disk, and check commits and elections while they last
+    #[arg(long, conflicts_with_all = ["desks", "day", "archive", "swaps", "sdk", "policies", "private", "governors", "steal", "calm"])]
+    impairments: bool,
     /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
     #[arg(long, conflicts_with_all = ["desks", "governors"])]
     swaps: bool,
@@ -163,14 +168,15 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
     if options(arguments, arguments.seed).desks
         && (arguments.governors
             || arguments.archive
+            || arguments.impairments
             || arguments.swaps
             || arguments.sdk
             || arguments.policies
             || !arguments.steal.is_empty())
     {
         eprintln!(
-            "error: the desk simulation does not support governors, stolen keys, --archive, --swaps, --sdk or --policies: \
-             remove the desk faults from --faults"
+            "error: the desk simulation does not support governors, stolen keys, --archive, --impairments, --swaps, --sdk or \
+             --policies: remove the desk faults from --faults"
         );
         return Ok(ExitCode::from(2));
     }
@@ -297,6 +303,7 @@ fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     let kinds: Vec<String> = options.kinds.iter().map(|kind| format!("{kind:?}")).collect();
     let kind = match (options.desks, options.governors) {
         _ if options.archive => "archive ",
+        _ if options.impairments => "impairments ",
         _ if options.sdk && options.private => "private sdk ",
         _ if options.sdk => "sdk ",
         _ if options.day && options.private => "private day ",
@@ -321,6 +328,7 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
         day: arguments.day,
         archive: arguments.archive,
+        impairments: arguments.impairments,
         swaps: arguments.swaps,
         sdk: arguments.sdk,
         policies: arguments.policies,

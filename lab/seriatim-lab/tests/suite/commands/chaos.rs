@@ -206,6 +206,23 @@ fn real_processes_under_faults_commit_without_their_leader_and_first_name_server
     assert!(page.contains("Availability during faults"));
 }
 
+#[test]
+#[ignore = "long; exclusive"]
+fn real_processes_commit_during_a_generated_impairment() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = "chaos run --seed 1 --duration 1s --faults impairments --usual-log --workloads bank --clients 2 --no-prover --json --out";
+    let output = seriatim(&options.split(' ').chain(directory.path().to_str()).collect::<Vec<_>>());
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    if let Some(fault) = skipped_faults(&report).iter().find(|line| line.starts_with("impairments")) {
+        return skipped(fault);
+    }
+    assert_passes_unless_too_slow(&output);
+    assert!(
+        report["availability_windows"][0]["fault"].as_str().unwrap().contains("connections from"),
+        "{report:#}"
+    );
+}
+
 /// Asserts that a short run has passed. On a busy machine, it may commit too little for a verdict on its coverage.
 fn assert_passes_unless_too_slow(output: &Output) {
     let errors = String::from_utf8_lossy(&output.stderr);

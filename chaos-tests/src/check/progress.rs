@@ -1,0 +1,95 @@
+//! Computes from [`Impairments`] whether a cluster must commit, how soon, and how many elections it may hold.
+//!
+//! The limits are those that docs/operating/multi-site.md states for the default timers.
+
+use std::time::Duration;
+
+use sequencer::NodeId;
+
+use super::availability::connected_majority;
+use super::{CheckResults, Property};
+use crate::impairments::{FlowProperties, Impairments, NodeProperties};
+
+const BYTES_PER_SECOND_MIN: u32 = 64_000;
+/// A leader lets a transfer at this rate finish, even if a majority has faster links.
+const AWAITED_BYTES_PER_SECOND_MIN: u32 = 16_000;
+const DELAY_MAX: Duration = Duration::from_millis(50);
+const LOSS_PER_MILLE_MAX: u32 = 10;
+const SYNC_MAX: Duration = Duration::from_secs(1);
+/// 70 % of the election timeout.
+const PAUSE_MAX: Duration = Duration::from_millis(455);
+/// An election and the first commit take seven syncs in sequence, and a fault may need two elections.
+const SYNCS_PER_RECOVERY: u32 = 14;
+/// A large submission crosses two links, and may have to do so again under a second leader.
+const TRANSFERS_PER_RECOVERY: u32 = 4;
+
+/// What a cluster must do while its impairments last.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequiredProgress {
+    /// A majority whose nodes and links are all within the limits. If there is one, work that it receives must commit.
+    pub working_majority: Option<Vec<NodeId>>,
+    /// The time that slow disks and links add to the usual bound.
+    pub allowance: Duration,
+    /// The most elections. There is no bound if heartbeats are late at random, which looks like a series of failures.
+    pub elections_max: Option<u64>,
+}
+
+impl RequiredProgress {
+    /// The requirements for a cluster that has this leader when the impairments begin, and submissions of up to this size.
+    #[must_use]
+    pub fn under(impairments: &Impairments, voters: &[NodeId], leader: NodeId, submission_bytes: usize) -> Self {
+        let majority = |node: &dyn Fn(NodeId) -> bool, flow: fn(FlowProperties) -> bool| {
+            let mut nodes: Vec<NodeId> = voters.iter().copied().filter(|id| node(*id)).collect();
+            nodes.sort_by_key(|id| *id != leader);
+            connected_majority(voters.len(), &nodes, &|from, to| impairments.flows(from, to).all(flow))
+        };
+        let is_fast = |id| is_working_node(impairments.node(id)) && impairments.node(id).sync.is_zero();
+        let healthy = majority(&is_fast, |flow| flow == FlowProperties::default());
+        let working =
+            healthy.clone().or_else(|| majority(&|id| is_working_node(impairments.node(id)), is_working_flow));
+
+        let members = || working.iter().flatten().copied();
+        let sync = members().map(|id| impairments.node(id).sync).max().unwrap_or_default();
+        let flows = members().flat_map(|from| members().flat_map(move |to| impairments.flows(from, to)));
+        let transfer = flows.map(|flow| flow.transmission_time(submission_bytes)).max().unwrap_or_default();
+
+        let is_awaited = |flow: &FlowProperties| {
+            flow.passes(submission_bytes) && flow.bytes_per_second >= Some(AWAITED_BYTES_PER_SECOND_MIN)
+        };
+        let awaited = impairments.rules.iter().map(|rule| rule.properties).filter(is_awaited);
+        let awaited = awaited.map(|flow| flow.transmission_time(submission_bytes)).max().unwrap_or_default();
+
+        let is_erratic = impairments.nodes.values().any(|node| node.pause > PAUSE_MAX)
+            || impairments.rules.iter().any(|rule| rule.properties.loss_per_mille > LOSS_PER_MILLE_MAX);
+        let elections_max = if healthy.is_some_and(|nodes| nodes.contains(&leader)) {
+            Some(0)
+        } else {
+            u64::try_from(voters.len() + 1).ok().filter(|_| working.is_some() || !is_erratic)
+        };
+        let allowance = sync * SYNCS_PER_RECOVERY + awaited.max(transfer * TRANSFERS_PER_RECOVERY);
+        Self { working_majority: working, allowance, elections_max }
+    }
+
+    /// Checks the number of Raft terms that began during a fault.
+    pub fn check_elections(&self, elections: u64, fault: &str, findings: &mut CheckResults) {
+        let Some(max) = self.elections_max else { return };
+        findings.count_checks(Property::Availability, 1);
+        if elections > max {
+            findings.violation(
+                Property::Availability,
+                format!("{elections} elections, but at most {max} are needed. Fault: {fault}"),
+            );
+        }
+    }
+}
+
+fn is_working_node(node: NodeProperties) -> bool {
+    !node.is_down && node.sync <= SYNC_MAX && node.pause <= PAUSE_MAX
+}
+
+fn is_working_flow(flow: FlowProperties) -> bool {
+    flow.passes(usize::MAX)
+        && flow.bytes_per_second.is_none_or(|rate| rate >= BYTES_PER_SECOND_MIN)
+        && flow.delay <= DELAY_MAX
+        && flow.loss_per_mille <= LOSS_PER_MILLE_MAX
+}

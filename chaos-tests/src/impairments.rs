@@ -1,0 +1,240 @@
+//! Link and disk faults that are generated from independent properties, for the simulator and for real processes.
+//!
+//! The generator knows no scenarios. It draws where a fault applies, and then each property by itself. The checker in
+//! [`crate::check::progress`] computes from the result what the cluster must still do.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use node::network::TrafficClass;
+use sequencer::NodeId;
+
+use crate::dice::Dice;
+
+/// The time for which a node runs between two pauses.
+pub const PAUSE_INTERVAL: Duration = Duration::from_secs(3);
+
+// Each list has values on both sides of the limits in `check::progress`.
+const MESSAGE_BYTES: [usize; 3] = [1_400, 8_192, 50_000];
+const BYTES_PER_SECOND: [u32; 5] = [2_000, 16_000, 64_000, 64_000, 1_000_000];
+const DELAYS_MS: [u64; 5] = [10, 45, 45, 150, 600];
+const LOSSES_PER_MILLE: [u32; 3] = [10, 100, 400];
+const SYNCS_MS: [u64; 6] = [50, 200, 200, 1_000, 3_000, 12_000];
+/// 455 ms is 70 % of the default election timeout.
+const PAUSES_MS: [u64; 4] = [100, 455, 455, 2_000];
+
+/// One direction of one connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Flow {
+    /// The node that opens the connection.
+    pub opener: NodeId,
+    /// The node that accepts it.
+    pub acceptor: NodeId,
+    /// Which of the connections between the two nodes.
+    pub class: TrafficClass,
+    /// The direction within the connection.
+    pub direction: FlowDirection,
+}
+
+/// A direction within a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FlowDirection {
+    /// From the node that opened the connection.
+    Requests,
+    /// To the node that opened the connection.
+    Responses,
+}
+
+impl FlowDirection {
+    /// Both directions.
+    pub const ALL: [Self; 2] = [Self::Requests, Self::Responses];
+}
+
+/// The properties of a [`Flow`]. The default has no fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct FlowProperties {
+    /// Whether nothing passes, so that the connection cannot be opened.
+    pub is_blocked: bool,
+    /// The largest message that passes.
+    pub message_bytes_max: Option<usize>,
+    /// The bandwidth.
+    pub bytes_per_second: Option<u32>,
+    /// The additional one-way delay.
+    pub delay: Duration,
+    /// The share of packets that are lost and sent again, in thousandths.
+    pub loss_per_mille: u32,
+}
+
+impl FlowProperties {
+    fn draw(dice: &Dice) -> Self {
+        Self {
+            is_blocked: dice.chance(200),
+            message_bytes_max: sometimes(dice, &MESSAGE_BYTES),
+            bytes_per_second: sometimes(dice, &BYTES_PER_SECOND),
+            delay: Duration::from_millis(sometimes(dice, &DELAYS_MS).unwrap_or(0)),
+            loss_per_mille: sometimes(dice, &LOSSES_PER_MILLE).unwrap_or(0),
+        }
+    }
+
+    /// Whether a message of this size arrives at all.
+    #[must_use]
+    pub fn passes(&self, bytes: usize) -> bool {
+        !self.is_blocked && self.message_bytes_max.is_none_or(|max| bytes <= max)
+    }
+
+    /// The time for which this many bytes occupy the flow.
+    #[must_use]
+    pub fn transmission_time(&self, bytes: usize) -> Duration {
+        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        self.bytes_per_second.map_or(Duration::ZERO, |rate| Duration::from_secs(bytes) / rate)
+    }
+
+    /// The delay of one packet. As in TCP, the first retransmission takes 200 ms, and each further one twice as long.
+    #[must_use]
+    pub fn draw_delay(&self, dice: &Dice) -> Duration {
+        let losses = (0..5).take_while(|_| self.loss_per_mille > 0 && dice.chance(self.loss_per_mille));
+        self.delay + losses.map(|number| Duration::from_millis(200 << number)).sum::<Duration>()
+    }
+}
+
+/// The properties of a node. The default has no fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct NodeProperties {
+    /// Whether the node does not run at all.
+    pub is_down: bool,
+    /// The time that each sync takes, or zero for the usual time.
+    pub sync: Duration,
+    /// The length of the pause that follows each [`PAUSE_INTERVAL`].
+    pub pause: Duration,
+}
+
+/// Gives properties to every flow that matches all four lists.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FlowRule {
+    /// The nodes that open the connections.
+    pub openers: Vec<NodeId>,
+    /// The nodes that accept them.
+    pub acceptors: Vec<NodeId>,
+    /// The connections between each pair.
+    pub classes: Vec<TrafficClass>,
+    /// The directions within each connection.
+    pub directions: Vec<FlowDirection>,
+    /// The properties of these flows.
+    pub properties: FlowProperties,
+}
+
+impl FlowRule {
+    /// A rule for both directions of all connections that some nodes open to others.
+    #[must_use]
+    pub fn between(openers: &[NodeId], acceptors: &[NodeId], properties: FlowProperties) -> Self {
+        let (classes, directions) = (TrafficClass::ALL.into(), FlowDirection::ALL.into());
+        Self { openers: openers.into(), acceptors: acceptors.into(), classes, directions, properties }
+    }
+
+    fn matches(&self, flow: Flow) -> bool {
+        flow.opener != flow.acceptor
+            && self.openers.contains(&flow.opener)
+            && self.acceptors.contains(&flow.acceptor)
+            && self.classes.contains(&flow.class)
+            && self.directions.contains(&flow.direction)
+    }
+}
+
+/// The properties of all flows and nodes of a cluster. The default has no fault.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Impairments {
+    /// The first rule that matches a flow applies.
+    pub rules: Vec<FlowRule>,
+    /// The nodes with a fault.
+    pub nodes: BTreeMap<NodeId, NodeProperties>,
+}
+
+impl Impairments {
+    /// Draws at least one fault. Faults favour the leader and the whole cluster, where they matter most.
+    #[must_use]
+    pub fn draw(dice: &Dice, voters: &[NodeId], leader: NodeId) -> Self {
+        let some_nodes = || match dice.between(0..=9) {
+            0..=2 => vec![leader],
+            3..=4 => dice.pick(voters).copied().into_iter().collect(),
+            5 => voters.iter().copied().filter(|_| dice.chance(500)).collect(),
+            _ => voters.to_vec(),
+        };
+        let mut drawn = Self::default();
+        while drawn == Self::default() {
+            for _ in 0..dice.between(0..=3) {
+                let rule = FlowRule {
+                    classes: one_or_all(dice, &TrafficClass::ALL),
+                    directions: one_or_all(dice, &FlowDirection::ALL),
+                    ..FlowRule::between(&some_nodes(), &some_nodes(), FlowProperties::draw(dice))
+                };
+                let has_pair = rule.openers.iter().any(|opener| rule.acceptors.iter().any(|it| it != opener));
+                drawn.rules.extend((has_pair && rule.properties != FlowProperties::default()).then_some(rule));
+            }
+            if let Some(sync) = sometimes(dice, &SYNCS_MS).map(Duration::from_millis) {
+                some_nodes().into_iter().for_each(|id| drawn.nodes.entry(id).or_default().sync = sync);
+            }
+            if let Some(pause) = sometimes(dice, &PAUSES_MS).map(Duration::from_millis) {
+                some_nodes().into_iter().for_each(|id| drawn.nodes.entry(id).or_default().pause = pause);
+            }
+        }
+        if let Some(id) = sometimes(dice, &some_nodes()) {
+            drawn.nodes.entry(id).or_default().is_down = true;
+        }
+        drawn
+    }
+
+    /// The properties of a flow.
+    #[must_use]
+    pub fn flow(&self, flow: Flow) -> FlowProperties {
+        self.rules.iter().find(|rule| rule.matches(flow)).map(|rule| rule.properties).unwrap_or_default()
+    }
+
+    /// The properties of all flows on the connections that one node opens to another.
+    pub fn flows(&self, opener: NodeId, acceptor: NodeId) -> impl Iterator<Item = FlowProperties> {
+        let both =
+            move |class| FlowDirection::ALL.map(|direction| self.flow(Flow { opener, acceptor, class, direction }));
+        TrafficClass::ALL.into_iter().flat_map(both)
+    }
+
+    /// The properties of a node.
+    #[must_use]
+    pub fn node(&self, id: NodeId) -> NodeProperties {
+        self.nodes.get(&id).copied().unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Impairments {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |parts: &[Option<String>]| parts.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
+        let rules = self.rules.iter().map(|FlowRule { openers, acceptors, classes, directions, properties }| {
+            let faults = list(&[
+                (*classes != TrafficClass::ALL).then(|| format!("only {classes:?}")),
+                (*directions != FlowDirection::ALL).then(|| format!("only {directions:?}")),
+                properties.is_blocked.then(|| "blocked".to_owned()),
+                properties.message_bytes_max.map(|max| format!("messages up to {max} bytes")),
+                properties.bytes_per_second.map(|rate| format!("{rate} bytes/s")),
+                (!properties.delay.is_zero()).then(|| format!("delay {:?}", properties.delay)),
+                (properties.loss_per_mille > 0).then(|| format!("{} in 1000 lost", properties.loss_per_mille)),
+            ]);
+            format!("connections from {openers:?} to {acceptors:?}: {faults}")
+        });
+        let nodes = self.nodes.iter().map(|(id, NodeProperties { is_down, sync, pause })| {
+            let faults = list(&[
+                is_down.then(|| "down".to_owned()),
+                (!sync.is_zero()).then(|| format!("syncs of {sync:?}")),
+                (!pause.is_zero()).then(|| format!("pauses of {pause:?}")),
+            ]);
+            format!("node {id}: {faults}")
+        });
+        out.write_str(&rules.chain(nodes).collect::<Vec<_>>().join("; "))
+    }
+}
+
+fn sometimes<T: Copy>(dice: &Dice, values: &[T]) -> Option<T> {
+    dice.pick(values).copied().filter(|_| dice.chance(250))
+}
+
+fn one_or_all<T: Copy>(dice: &Dice, values: &[T]) -> Vec<T> {
+    sometimes(dice, values).map_or_else(|| values.to_vec(), |one| vec![one])
+}

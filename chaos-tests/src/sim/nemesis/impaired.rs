@@ -1,0 +1,113 @@
+//! Generated impairments, which last until the progress check has a verdict.
+
+use std::time::Duration;
+
+use ledger::protocol::Protocol;
+use sequencer::NodeId;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::SimNemesis;
+use crate::check::availability::{AvailabilityMonitor, ClientRoute};
+use crate::check::progress::RequiredProgress;
+use crate::check::{CheckResults, Property};
+use crate::dice::Dice;
+use crate::impairments::{Impairments, PAUSE_INTERVAL};
+use crate::sim::client::SimClient;
+use crate::sim::cluster::SimCluster;
+use crate::sim::sites::RTT_MAX;
+use crate::workload::WorkloadMarket;
+
+/// Separates the random sequence of impairments from the seed's other sequences.
+const DICE_MASK: u64 = 0x494d_5041_4952_4544;
+/// Long enough for a series of elections to exceed its bound.
+const DURATION_MIN: Duration = Duration::from_secs(20);
+/// The receivers of a window's one wide transaction. At the minimum bandwidth, the widest outlasts the simulator's timeouts.
+const RECEIVERS: [u16; 3] = [64, 512, 2_048];
+/// The size of an output to a new party in bytes, and the same in a packed bundle.
+const OUTPUT_BYTES: usize = 87;
+const PACKED_OUTPUT_BYTES: usize = 41;
+
+impl SimNemesis {
+    /// Impairs the cluster, checks its progress, and repairs everything. The random faults ended at `ended`.
+    pub(in crate::sim) async fn impair(&self, seed: u64, ended: Duration, client: &SimClient, market: &WorkloadMarket) {
+        let (dice, client) = (Dice::new(seed ^ DICE_MASK), client.on_market(self.await_calm(ended, market).await));
+        let statuses = || self.cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status());
+        let term = || statuses().map(|status| status.term).max().unwrap_or_default();
+        let Some(before) = statuses().find(|it| it.term == term() && self.cluster.leaders().contains(&it.id)) else {
+            return self.world.violation(Property::Recovery, "there is no leader after the last fault");
+        };
+        let voters: Vec<NodeId> = before.members.voters.keys().copied().collect();
+        let impairments = Impairments::draw(&dice, &voters, before.id);
+        let receivers = dice.pick(&RECEIVERS).copied().unwrap_or(1);
+        let is_packed =
+            self.cluster.replicas().iter().any(|(_, it)| it.state().configuration().protocol >= Protocol::PACKED);
+        let bytes = usize::from(receivers) * if is_packed { PACKED_OUTPUT_BYTES } else { OUTPUT_BYTES };
+        let required = RequiredProgress::under(&impairments, &voters, before.id, bytes);
+        let fault = format!("node {} of {voters:?} leads; {impairments}", before.id);
+        self.world.count_fault(&fault);
+        let mut tasks = self.apply(&impairments, &dice);
+
+        let (mut findings, allowance) = (CheckResults::default(), required.allowance);
+        let majority = required.working_majority.clone().unwrap_or_default();
+        // Clients may be unable to reach the other nodes, so the cluster must not depend on work arriving there.
+        let others = voters.iter().copied().filter(|id| !majority.contains(id) && dice.chance(600));
+        tasks.spawn(client.clone().probe_nodes(others.collect(), allowance, None));
+        let wide_nodes: Vec<NodeId> = dice.pick(&voters).into_iter().chain(&majority).copied().collect();
+        let wide = async {
+            sleep(dice.pause(&(Duration::ZERO..=DURATION_MIN / 2))).await;
+            client.commits_wide_issue(receivers, &wide_nodes, allowance).await
+        };
+        if majority.is_empty() {
+            self.world.tally("impairments without a working majority");
+            tokio::join!(sleep(DURATION_MIN), wide);
+        } else {
+            self.world.tally("impairments with a working majority");
+            let monitor = AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX).allowing(allowance);
+            tasks.spawn(client.clone().probe_nodes(
+                majority.clone(),
+                allowance,
+                Some(monitor.add_client(ClientRoute::Direct)),
+            ));
+            if !tokio::join!(monitor.observe(&fault, DURATION_MIN, &mut findings), wide).1 {
+                let what = format!(
+                    "none of the nodes {majority:?} committed a transaction with {receivers} outputs. Fault: {fault}"
+                );
+                findings.violation(Property::Availability, what);
+            }
+        }
+        required.check_elections(term().saturating_sub(before.term), &fault, &mut findings);
+        self.world.add_findings(findings);
+        drop(tasks);
+        self.repair().await;
+    }
+
+    /// The pauses end when the result is dropped.
+    fn apply(&self, impairments: &Impairments, dice: &Dice) -> JoinSet<()> {
+        let addresses = self.cluster.nodes().into_iter().map(|id| (self.cluster.address(id), id));
+        self.network.impair(impairments.clone(), addresses.collect());
+        let mut tasks = JoinSet::new();
+        for (&id, node) in &impairments.nodes {
+            if !node.sync.is_zero() {
+                self.cluster.disk(id).conditions().set_sync(node.sync..=node.sync);
+            }
+            if node.is_down {
+                self.cluster.crash(id);
+            } else if !node.pause.is_zero() {
+                let first = dice.pause(&(Duration::ZERO..=PAUSE_INTERVAL));
+                tasks.spawn(pause_repeatedly(self.cluster.clone(), id, first, node.pause));
+            }
+        }
+        tasks
+    }
+}
+
+async fn pause_repeatedly(cluster: SimCluster, id: NodeId, first: Duration, pause: Duration) {
+    sleep(first).await;
+    loop {
+        cluster.suspend_after(id, 0);
+        sleep(pause).await;
+        cluster.resume(id);
+        sleep(PAUSE_INTERVAL).await;
+    }
+}

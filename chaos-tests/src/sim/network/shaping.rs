@@ -1,0 +1,103 @@
+//! Applies [`Impairments`] to the connections between nodes. Without any, it neither waits nor draws random numbers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use node::network::{LinkActivity, TrafficClass};
+use seams::Address;
+use sequencer::NodeId;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::SimNetwork;
+use crate::impairments::{Flow, FlowDirection, FlowProperties, Impairments};
+
+/// The messages of one connection share its bandwidth in pieces of this size, as HTTP/2 frames do.
+const PIECE_BYTES: usize = 4_096;
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Default)]
+pub(super) struct Shaping {
+    impairments: Impairments,
+    nodes: BTreeMap<Address, NodeId>,
+    busy_until: BTreeMap<Flow, Instant>,
+}
+
+impl SimNetwork {
+    /// Impairs the connections between the nodes at these addresses, until the network heals.
+    pub fn impair(&self, impairments: Impairments, nodes: BTreeMap<Address, NodeId>) {
+        self.state().shaping = Shaping { impairments, nodes, busy_until: BTreeMap::new() };
+    }
+
+    /// What a node's transport reports about its connections.
+    pub(in crate::sim) fn link_activity(&self, node: NodeId) -> LinkActivity {
+        self.state().link_activities.entry(node).or_default().clone()
+    }
+
+    /// One direction of a connection between two addresses.
+    pub(super) fn shaped(
+        &self,
+        [opener, acceptor]: [&Address; 2],
+        class: TrafficClass,
+        direction: FlowDirection,
+    ) -> ShapedFlow<'_> {
+        let nodes = &self.state().shaping.nodes;
+        let ends = nodes.get(opener).zip(nodes.get(acceptor));
+        ShapedFlow { network: self, flow: ends.map(|(&opener, &acceptor)| Flow { opener, acceptor, class, direction }) }
+    }
+}
+
+pub(super) struct ShapedFlow<'a> {
+    network: &'a SimNetwork,
+    /// `None` unless both ends are nodes of an impaired cluster.
+    flow: Option<Flow>,
+}
+
+impl ShapedFlow<'_> {
+    pub(super) fn properties(&self) -> FlowProperties {
+        self.flow.map(|flow| self.network.state().shaping.impairments.flow(flow)).unwrap_or_default()
+    }
+
+    pub(super) fn draw_delay(&self) -> Duration {
+        self.properties().draw_delay(&self.network.0.world)
+    }
+
+    /// Carries a message of a call. Returns whether it arrives.
+    pub(super) async fn carry(&self, bytes: usize, on_progress: impl Fn() -> bool) -> bool {
+        let has_left = self.properties().passes(bytes) && self.transmit(bytes, on_progress).await;
+        let delay = self.draw_delay();
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        has_left
+    }
+
+    /// Waits for the bandwidth that a message needs. `on_progress` is called periodically, and returns whether the sender
+    /// still wants to send the rest. Returns whether everything was sent.
+    pub(super) async fn transmit(&self, mut bytes: usize, on_progress: impl Fn() -> bool) -> bool {
+        let mut report_due = Instant::now() + REPORT_INTERVAL;
+        while let Some(flow) = self.flow.filter(|_| bytes > 0 && self.properties().bytes_per_second.is_some()) {
+            let piece = bytes.min(PIECE_BYTES);
+            let time = self.properties().transmission_time(piece);
+            let sent = {
+                let mut state = self.network.state();
+                let busy_until = state.shaping.busy_until.entry(flow).or_insert_with(Instant::now);
+                *busy_until = Instant::now().max(*busy_until) + time;
+                *busy_until
+            };
+            // the pieces of other messages are progress too, because the production transport observes whole connections
+            while report_due < sent {
+                sleep_until(report_due).await;
+                report_due += REPORT_INTERVAL;
+                if flow.class != TrafficClass::Control && flow.direction == FlowDirection::Requests {
+                    self.network.link_activity(flow.opener).record(u64::try_from(piece).unwrap_or_default(), time);
+                }
+                if !on_progress() {
+                    return false;
+                }
+            }
+            sleep_until(sent).await;
+            bytes -= piece;
+        }
+        true
+    }
+}

@@ -1,0 +1,88 @@
+//! Tracks bundles on their way into the log: those that no leader has accepted, and those that the leader is slow to commit.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ledger::BundleDigest;
+use sequencer::Status;
+use tokio::time::Instant;
+
+/// A bundle that expires undelivered passes its wait on to those that follow within this time, because clients with short
+/// deadlines retry.
+const RETRY_WINDOW: Duration = Duration::from_secs(1);
+
+/// The deliveries of one node. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Deliveries(Arc<Mutex<DeliveryState>>);
+
+#[derive(Debug, Default)]
+struct DeliveryState {
+    begun: u64,
+    /// Since when each undelivered bundle has waited, and its size.
+    undelivered: BTreeMap<u64, (Instant, usize)>,
+    /// The beginning and the end of the last bundle's wait, if it ended without a delivery.
+    expired: Option<(Instant, Instant)>,
+    /// On the leader: each slow bundle, with the term and the end of the log after its proposal.
+    pending: Vec<(BundleDigest, u64, u64)>,
+}
+
+impl Deliveries {
+    /// Counts a bundle as undelivered until the result is dropped.
+    pub(super) fn begin(&self, bytes: usize) -> Delivery<'_> {
+        let mut state = self.state();
+        let retried = state.expired.filter(|(_, ended)| ended.elapsed() < RETRY_WINDOW);
+        state.begun += 1;
+        let number = state.begun;
+        state.undelivered.insert(number, (retried.map_or_else(Instant::now, |(since, _)| since), bytes));
+        Delivery { deliveries: self, number, has_expired: false }
+    }
+
+    /// The longest wait of an undelivered bundle, and the size of all of them.
+    pub(crate) fn undelivered(&self) -> (Duration, usize) {
+        let add = |(longest, all): (Duration, usize), (since, bytes): &(Instant, usize)| {
+            (longest.max(since.elapsed()), all + bytes)
+        };
+        self.state().undelivered.values().fold((Duration::ZERO, 0), add)
+    }
+
+    /// On the leader: records a bundle that was proposed but is not applied yet. Returns the end of the log.
+    pub(super) fn record_pending(&self, bundle: BundleDigest, status: &Status) -> u64 {
+        let index = status.last_log.unwrap_or_default();
+        self.state().pending.push((bundle, status.term, index));
+        index
+    }
+
+    /// On the leader: the index by which an earlier proposal of this bundle will be applied.
+    pub(super) fn pending(&self, bundle: BundleDigest, status: &Status) -> Option<u64> {
+        let (mut state, committed) = (self.state(), status.committed.map(|id| id.index));
+        state.pending.retain(|(_, term, index)| *term == status.term && committed < Some(*index));
+        state.pending.iter().find(|(pending, ..)| *pending == bundle).map(|(.., index)| *index)
+    }
+
+    fn state(&self) -> MutexGuard<'_, DeliveryState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An undelivered bundle.
+pub(super) struct Delivery<'a> {
+    deliveries: &'a Deliveries,
+    number: u64,
+    has_expired: bool,
+}
+
+impl Delivery<'_> {
+    /// Ends the wait without a delivery.
+    pub(super) fn expire(mut self) {
+        self.has_expired = true;
+    }
+}
+
+impl Drop for Delivery<'_> {
+    fn drop(&mut self) {
+        let mut state = self.deliveries.state();
+        let waited = state.undelivered.remove(&self.number);
+        state.expired = waited.filter(|_| self.has_expired).map(|(since, _)| (since, Instant::now()));
+    }
+}

@@ -1,0 +1,268 @@
+//! Decides whether a leader gives way. The decision is a pure function of what the leader has observed, and knows no causes.
+//!
+//! A leader is *stalled* if work has waited too long anywhere in the cluster. That alone does not show that another node would do
+//! better, so all voters then run a [trial](super::trial). The leader gives way only to a voter that passed it.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flaws::{Flaw, is_planted};
+use sequencer::NodeId;
+
+use crate::network::{slowest_transfer, useful_transfer};
+
+/// A successor must be this many times as fast as the leader. A commit may wait for two syncs where a trial waits for one.
+const SPEED_UP_MIN: u32 = 4;
+/// The size of the largest trial, which is that of a full message of entries.
+pub(super) const TRIAL_BYTES_MAX: u32 = 1 << 20;
+/// On congested links, even a small message waits in deep queues, so the leader is this many times as patient.
+const CONGESTED_PATIENCE: u32 = 3;
+/// If only a minority waits, and the trial shows no fault, the leader is this many times as patient.
+const MINORITY_PATIENCE: u32 = 4;
+/// Each voter that has given way without a visible fault doubles the patience this often, because the fault is probably shared.
+const SHARED_FAULT_DOUBLINGS: u32 = 6;
+
+/// Work that has not completed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) struct Wait {
+    /// The age of the oldest item.
+    pub(super) time: Duration,
+    /// The data that has to move before that item completes.
+    pub(super) bytes: u32,
+}
+
+/// What the leader knows of another voter.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct FollowerObservation {
+    /// The bundles that the voter could not deliver to the leader.
+    pub(super) undelivered: Wait,
+    /// For how long the voter has failed to connect to the leader.
+    pub(super) disconnected: Duration,
+    /// The last entry that the voter has stored.
+    pub(super) replicated: Option<u64>,
+}
+
+/// The task of a trial: to store this much data on each peer within this time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct TrialPlan {
+    pub(super) bytes: u32,
+    pub(super) time_limit: Duration,
+}
+
+/// One voter's result in a trial.
+#[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct TrialResult {
+    /// The voters that stored its data in time, including itself.
+    pub(super) stored_by: BTreeSet<NodeId>,
+    /// Whether it has given way, and has not recovered since.
+    pub(super) is_demoted: bool,
+    /// Whether it has corrupt data.
+    pub(super) is_corrupt: bool,
+}
+
+/// The results of the voters that responded.
+#[derive(Debug, Clone, Default)]
+pub(super) struct TrialResults(pub(super) BTreeMap<NodeId, TrialResult>);
+
+impl TrialResults {
+    /// The number of voters that a node could serve as the leader, including itself. Data has to move in both directions. A
+    /// voter without a result is judged by one direction only.
+    pub(super) fn served_by(&self, node: NodeId) -> usize {
+        let reaches_node = |peer: &&NodeId| self.0.get(peer).is_none_or(|it| it.stored_by.contains(&node));
+        let result = self.0.get(&node).filter(|it| it.stored_by.contains(&node));
+        result.map_or(0, |it| it.stored_by.iter().filter(reaches_node).count())
+    }
+}
+
+/// What a leader has observed in its current term.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LeaderObservations {
+    pub(super) leader: NodeId,
+    pub(super) voters: usize,
+    pub(super) preferred: Vec<NodeId>,
+    /// How long work may wait.
+    pub(super) patience: Duration,
+    /// The longest wait at the leader itself.
+    pub(super) own: Wait,
+    /// Whether work waits for links that are moving data at a useful rate.
+    pub(super) is_congested: bool,
+    /// The time since the last commit.
+    pub(super) without_commit: Duration,
+    /// The other voters that respond.
+    pub(super) followers: BTreeMap<NodeId, FollowerObservation>,
+    /// The trial that has just ended.
+    pub(super) trial: Option<TrialResults>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeaderAction {
+    Stay,
+    RunTrial(TrialPlan),
+    GiveWay(NodeId),
+}
+
+pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
+    let (general, longest) = (observed.general_wait(), observed.longest_wait());
+    let Some(trial) = &observed.trial else {
+        // Data that is moving gets the time to arrive. A trial would compete with it for the links.
+        let patience = if observed.is_congested {
+            (observed.patience * CONGESTED_PATIENCE).max(useful_transfer(longest.bytes))
+        } else {
+            observed.patience
+        };
+        let is_stalled = longest.time >= patience && observed.voters > 1 && !is_planted(Flaw::StalledLeaderStays);
+        return if is_stalled { LeaderAction::RunTrial(plan(longest, observed.patience)) } else { LeaderAction::Stay };
+    };
+    let is_unchecked = is_planted(Flaw::SharedFaultDeposesLeader);
+    let passed = |node: NodeId| trial.served_by(node) * 2 > observed.voters || is_unchecked;
+    let others = || trial.0.iter().filter(|(node, _)| **node != observed.leader && passed(**node));
+    let rank = |node: NodeId| observed.preferred.iter().position(|it| *it == node).unwrap_or(usize::MAX);
+    let Some((&successor, result)) = others().min_by_key(|&(&node, result)| {
+        let replicated = observed.followers.get(&node).and_then(|it| it.replicated);
+        (
+            result.is_demoted,
+            result.is_corrupt,
+            Reverse(trial.served_by(node)),
+            rank(node),
+            Reverse(replicated),
+        )
+    }) else {
+        return LeaderAction::Stay;
+    };
+    let is_due = if passed(observed.leader) && !is_unchecked {
+        // A follower with a visible fault of its own is no reason to leave.
+        let is_sound = |node: NodeId| trial.served_by(node) >= trial.served_by(observed.leader);
+        let waits = observed.followers.iter().filter(|(node, _)| is_sound(**node)).map(|(_, it)| it.undelivered.time);
+        let minority = waits.max().unwrap_or_default().min(observed.without_commit);
+        let demoted = others().filter(|(_, result)| result.is_demoted);
+        let patience = demoted.fold(observed.patience, |time, _| time.saturating_mul(1 << SHARED_FAULT_DOUBLINGS));
+        general.max(minority / MINORITY_PATIENCE) >= patience
+    } else if result.is_demoted && !observed.own.time.is_zero() && !is_unchecked {
+        // The leader may have failed only because of its backlog, as its predecessor did.
+        longest.time >= observed.patience * SPEED_UP_MIN
+    } else {
+        // A slow leader's wait rises and falls. A stall that all nodes shared has ended with the trial.
+        longest.time >= observed.patience / 2
+    };
+    if is_due { LeaderAction::GiveWay(successor) } else { LeaderAction::Stay }
+}
+
+impl LeaderObservations {
+    /// The longest wait that the leader itself has, or that leaves it without a majority.
+    fn general_wait(&self) -> Duration {
+        let mut waits: Vec<_> = self.followers.values().map(|it| it.undelivered.time.max(it.disconnected)).collect();
+        waits.sort_unstable();
+        waits.into_iter().take(self.voters / 2).fold(self.own.time, Duration::max)
+    }
+
+    pub(super) fn longest_wait(&self) -> Wait {
+        let longest = self.followers.values().map(|it| it.undelivered).fold(self.own, Wait::max);
+        Wait { time: longest.time.max(self.general_wait()), ..longest }
+    }
+}
+
+fn plan(wait: Wait, patience: Duration) -> TrialPlan {
+    let bytes = wait.bytes.min(TRIAL_BYTES_MAX);
+    let share = wait.time * bytes.max(1) / wait.bytes.max(1);
+    TrialPlan { bytes, time_limit: (share / SPEED_UP_MIN).min(patience * 2 + slowest_transfer(bytes)) }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::LeaderAction::{GiveWay, RunTrial, Stay};
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Node 1 leads, with a patience of 2 s. Both texts have a word for each voter. A wait is in seconds, and `~` marks a follower
+    /// that has no work but cannot connect. A result lists the voters that stored the data, and `!` marks a demoted voter. `-`
+    /// stands for no response.
+    fn observed(waits: &str, trial: &str) -> LeaderObservations {
+        let words =
+            |text: &str| (1..).zip(text.split(' ').map(str::to_owned)).filter(|(_, it)| it != "-").collect::<Vec<_>>();
+        let follower = |word: &str| {
+            let time = SECOND * word.trim_end_matches('~').parse().unwrap();
+            let (time, disconnected) =
+                if word.ends_with('~') { (Duration::ZERO, time) } else { (time, Duration::ZERO) };
+            FollowerObservation { undelivered: Wait { time, bytes: 0 }, disconnected, replicated: None }
+        };
+        let result = |word: &str| TrialResult {
+            stored_by: word.chars().filter_map(|it| it.to_digit(10)).map(NodeId::from).collect(),
+            is_demoted: word.contains('!'),
+            is_corrupt: false,
+        };
+        let mut followers: BTreeMap<_, _> = words(waits).iter().map(|(node, word)| (*node, follower(word))).collect();
+        LeaderObservations {
+            leader: 1,
+            voters: waits.split(' ').count(),
+            preferred: vec![1, 3],
+            patience: SECOND * 2,
+            own: followers.remove(&1).unwrap().undelivered,
+            without_commit: Duration::MAX,
+            is_congested: false,
+            followers,
+            trial: (!trial.is_empty())
+                .then(|| TrialResults(words(trial).iter().map(|(node, word)| (*node, result(word))).collect())),
+        }
+    }
+
+    #[test]
+    fn a_leader_gives_way_only_to_a_voter_that_would_do_better() {
+        let trial = RunTrial(TrialPlan { bytes: 0, time_limit: SECOND });
+        for (situation, waits, results, expected) in [
+            ("idle", "0 0 0", "", Stay),
+            ("busy", "1 1 1", "", Stay),
+            ("the only voter", "9", "", Stay),
+            ("one follower cannot connect", "0 9~ 0", "", Stay),
+            ("no follower can connect", "0 4~ 9~", "", trial),
+            ("the running followers are too few", "0 0 4~ - -", "", trial),
+            ("work waits at the leader", "4 0 0", "", trial),
+            ("work waits at a follower", "0 4 0", "", trial),
+            ("nobody reaches the leader", "0 4~ 4~", "123 23 23", GiveWay(3)),
+            ("entries reach nobody", "4 0 0", "1 123 123", GiveWay(3)),
+            ("the leader's disk is slow", "4 0 0", "23 23 23", GiveWay(3)),
+            ("a voter reaches more peers", "4 0 - - 0", "12 1234 - - 1", GiveWay(2)),
+            ("the stall has ended", "0 0 0", "1 123 123", Stay),
+            ("all links are slow", "99 0 0", "1 2 3", Stay),
+            ("all disks are slow", "99 0 0", ". . .", Stay),
+            ("no other majority exists", "0 99 -", "12 2 -", Stay),
+            ("one follower is broken", "0 99 0", "123 2 123", Stay),
+            ("an invisible fault", "4 0 0", "123 123 123", GiveWay(3)),
+            ("it delays one follower", "0 4 0", "123 123 123", Stay),
+            ("it stops one follower", "0 8 0", "123 123 123", GiveWay(3)),
+            ("the last leader had it too", "99 0 0", "123 123 123!", Stay),
+            ("both have had it for minutes", "128 0 0", "123 123 123!", GiveWay(2)),
+            ("a demoted voter is the last choice", "4 0 0", "1 23 23!", GiveWay(2)),
+            ("only demoted voters remain", "4 0 0", "1 23! 23!", Stay),
+            ("and nobody reaches the leader", "0 2~ 2~", "123 23! 23!", GiveWay(3)),
+            ("they are better than no commits", "8 0 0", "1 23! 23!", GiveWay(3)),
+        ] {
+            assert_eq!(decide(&observed(waits, results)), expected, "{situation}");
+        }
+        let committing = LeaderObservations { without_commit: SECOND, ..observed("0 99 0", "123 123 123") };
+        assert_eq!(decide(&committing), Stay);
+    }
+
+    #[test]
+    fn moving_data_gets_the_time_to_arrive() {
+        let stays = [9, 10].map(|seconds| {
+            let own = Wait { time: SECOND * seconds, bytes: 160_000 };
+            decide(&LeaderObservations { is_congested: true, own, ..observed("0 0 0", "") }) == Stay
+        });
+        assert_eq!(stays, [true, false]);
+    }
+
+    #[test]
+    fn a_trial_requires_four_times_the_rate_of_the_leader() {
+        for (seconds, bytes, expected) in
+            [(4, 500, (500, 1_000)), (8, 4 << 20, (1 << 20, 500)), (600, 64_000, (64_000, 5_000))]
+        {
+            let plan = plan(Wait { time: SECOND * seconds, bytes }, SECOND * 2);
+            assert_eq!((plan.bytes, plan.time_limit.as_millis()), expected);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Keeps a node that has given way from leading while its fault lasts.
+//!
+//! A demoted node declines leadership offers, and campaigns only as a last resort. It recovers by passing the trial that it lost.
+//! A trial does not show every fault, so the time before that attempt grows with each demotion.
+
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::decision::TrialPlan;
+use super::trial;
+use crate::replica::Replica;
+
+/// The time before the first attempt to recover. It is four times as long after each further demotion, up to the maximum.
+const FIRST_WAIT: Duration = Duration::from_secs(5);
+const FIRST_WAIT_MAX: Duration = Duration::from_secs(1_280);
+/// The time between further attempts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// After this long without a demotion, the wait is short again.
+const CALM_PERIOD: Duration = Duration::from_secs(600);
+
+/// The trial that this node has to pass, while it is demoted.
+#[derive(Debug, Default)]
+pub(crate) struct Demotion(watch::Sender<Option<TrialPlan>>);
+
+impl Demotion {
+    pub(super) fn is_active(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
+    pub(super) fn set(&self, replica: &Replica, plan: Option<TrialPlan>) {
+        let plan = plan.filter(|_| !is_planted(Flaw::FailedLeaderReturns));
+        replica.sequencer().set_last_resort(plan.is_some());
+        self.0.send_replace(plan);
+    }
+
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.is_active().then(|| {
+            "this node gave up leadership because work did not commit, and avoids leading until it has recovered. Check its \
+             disk, and the connections between it and the other voters, including firewalls, bandwidth and MTU"
+                .to_owned()
+        })
+    }
+
+    /// Ends each demotion once the node has recovered. Never returns.
+    pub(super) async fn recover(&self, replica: &Replica) {
+        let (mut plans, mut wait, mut recovered) = (self.0.subscribe(), FIRST_WAIT, Instant::now());
+        while plans.wait_for(Option::is_some).await.is_ok() {
+            if recovered.elapsed() > CALM_PERIOD {
+                wait = FIRST_WAIT;
+            }
+            sleep(wait).await;
+            while self.has_recovered(replica).await != Some(true) {
+                sleep(RETRY_INTERVAL).await;
+            }
+            self.set(replica, None);
+            (wait, recovered) = (FIRST_WAIT_MAX.min(wait * 4), Instant::now());
+        }
+    }
+
+    async fn has_recovered(&self, replica: &Replica) -> Option<bool> {
+        let plan = (*self.0.borrow())?;
+        let results = trial::run(replica, plan).await;
+        let status = replica.sequencer().status();
+        // A successor that has committed nothing may share the fault.
+        let has_leader = replica.sequencer().is_led() && status.committed?.term == status.term;
+        Some(has_leader && results.served_by(status.id) * 2 > status.members.voters.len())
+    }
+}

@@ -1,0 +1,120 @@
+//! The messages with which a leader learns what waits at the voters, and which of them could commit it.
+//!
+//! In a *trial*, every voter does what a commit needs, without writing an entry. It sends data to each peer on the connection that
+//! carries entries, and the peer syncs its log before it responds. A node of release 0.4.0 only responds, and reports nothing.
+
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use futures::future::{join, join_all};
+use seams::{Method, Transport};
+use sequencer::NodeId;
+use tokio::time::timeout;
+
+use super::decision::{TRIAL_BYTES_MAX, TrialPlan, TrialResult, TrialResults};
+use crate::marked::Mark;
+use crate::replica::Replica;
+
+/// The mark of a [`ProgressRequest`] and of its response.
+pub(crate) const PROGRESS: Mark = Mark(b"\xffprogress\x01");
+/// The mark of a trial's data.
+pub(crate) const TRIAL_DATA: Mark = Mark(b"\xfftrial\xff\x01");
+/// Added to a trial's data, for the headers and certificates that accompany a bundle.
+const OVERHEAD_BYTES: usize = 512;
+
+#[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
+pub(crate) enum ProgressRequest {
+    /// Asks for a [`WaitReport`].
+    Waits { leader: NodeId },
+    /// Asks for a [`TrialResult`].
+    Trial { bytes: u32, time_limit_ms: u32 },
+}
+
+/// What a voter could not bring to the leader.
+#[derive(Debug, Clone, Copy, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct WaitReport {
+    pub(super) undelivered_ms: u32,
+    pub(super) undelivered_bytes: u32,
+    pub(super) disconnected_ms: u32,
+    /// Whether the voter is sending data at a useful rate.
+    pub(super) is_sending: bool,
+}
+
+impl WaitReport {
+    pub(super) fn of(replica: &Replica, leader: NodeId) -> Self {
+        let (time, bytes) = replica.gateway().deliveries().undelivered();
+        Self {
+            undelivered_ms: millis(time),
+            undelivered_bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+            disconnected_ms: millis(replica.paths().unreachable_for(leader)),
+            is_sending: replica.link_activity().has_moved_within(super::patience(replica)),
+        }
+    }
+
+    pub(super) async fn fetch(replica: &Replica, node: NodeId, time_limit: Duration) -> Option<Self> {
+        let request = PROGRESS.encode(&ProgressRequest::Waits { leader: replica.id() });
+        Some(PROGRESS.decode(&call(replica, node, request, time_limit).await?).unwrap_or_default())
+    }
+}
+
+/// The response to an unknown request is empty.
+pub(crate) async fn answer_progress(replica: &Replica, request: Option<ProgressRequest>) -> Bytes {
+    match request {
+        Some(ProgressRequest::Waits { leader }) => PROGRESS.encode(&WaitReport::of(replica, leader)),
+        Some(ProgressRequest::Trial { bytes, time_limit_ms }) => {
+            let plan = TrialPlan { bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
+            PROGRESS.encode(&take_part(replica, plan).await)
+        }
+        None => Bytes::new(),
+    }
+}
+
+/// Runs a trial on all voters at once.
+pub(super) async fn run(replica: &Replica, plan: TrialPlan) -> TrialResults {
+    let (sequencer, time_limit_ms) = (replica.sequencer(), millis(plan.time_limit));
+    let request = PROGRESS.encode(&ProgressRequest::Trial { bytes: plan.bytes, time_limit_ms });
+    // the links of this node may be the slow ones
+    let time_limit = plan.time_limit * 3 + sequencer.options().vote_time();
+    let ask = async |node: NodeId| {
+        if node == replica.id() {
+            return Some((node, take_part(replica, plan).await));
+        }
+        let response = call(replica, node, request.clone(), time_limit).await?;
+        Some((node, PROGRESS.decode(&response)?))
+    };
+    let members = sequencer.status().members;
+    let responding = members.voters.keys().copied().filter(|node| !sequencer.is_silent(*node));
+    TrialResults(join_all(responding.map(ask)).await.into_iter().flatten().collect())
+}
+
+async fn take_part(replica: &Replica, plan: TrialPlan) -> TrialResult {
+    let mut data = TRIAL_DATA.0.to_vec();
+    data.resize(usize::try_from(plan.bytes.min(TRIAL_BYTES_MAX)).unwrap_or_default() + OVERHEAD_BYTES, 0);
+    let data = Bytes::from(data);
+    let store = async |node: NodeId| {
+        if node == replica.id() {
+            return timeout(plan.time_limit, replica.sequencer().remember_applied()).await.ok().map(|()| node);
+        }
+        let send = |request| call(replica, node, request, plan.time_limit);
+        // the empty probe tests the connection of the heartbeats
+        let (stored, received) = join(send(data.clone()), send(Bytes::new())).await;
+        stored.and(received).map(|_| node)
+    };
+    let members = replica.sequencer().status().members;
+    TrialResult {
+        stored_by: join_all(members.voters.keys().copied().map(store)).await.into_iter().flatten().collect(),
+        is_demoted: replica.demotion().is_active(),
+        is_corrupt: replica.integrity().has_findings() || replica.difference().is_some(),
+    }
+}
+
+/// The time limit holds even while data moves.
+async fn call(replica: &Replica, node: NodeId, request: Bytes, time_limit: Duration) -> Option<Bytes> {
+    let at = replica.peers().address_of(node)?;
+    timeout(time_limit, replica.peers().call_node(node, &at, Method::Status, request, time_limit)).await.ok()?.ok()
+}
+
+fn millis(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+}

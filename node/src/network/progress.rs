@@ -1,0 +1,146 @@
+//! Timeouts that measure a lack of progress.
+//!
+//! A sender cannot see its data move, because sockets and proxies buffer megabytes. So while a stream or a large call is open,
+//! the receiver reports how much has arrived on the connection. The reports also keep either side from sending an HTTP/2 ping,
+//! which would wait behind the data and close the connection. A peer of release 0.4.0 sends none, and gets fixed timeouts.
+//!
+//! Both ends of a stream learn of its progress through empty messages, which are never sent over the network.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
+use proto::wire::ConnectionProgress;
+use proto::wire::internal_client::InternalClient;
+use seams::{CallError, Duplex};
+use service::connections::Caller;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use super::useful_transfer;
+
+/// Several reports fit into the shortest timeout, and into the interval after which the caller sends a ping.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// Shorter than the interval after which the server sends a ping.
+const CALLER_INTERVAL: Duration = Duration::from_secs(4);
+/// Fewer bytes than this in one report may be only the connection's own frames.
+const PROGRESS_BYTES_MIN: u64 = 256;
+
+/// Whether the connections that one node has opened are moving data at a useful rate. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct LinkActivity(TransferProgress);
+
+impl LinkActivity {
+    /// Records that a connection has carried this many bytes in this time.
+    pub fn record(&self, bytes: u64, time: Duration) {
+        if time <= useful_transfer(bytes) {
+            self.0.record();
+        }
+    }
+
+    pub(crate) fn has_moved_within(&self, time: Duration) -> bool {
+        self.0.latest().is_some_and(|at| at.elapsed() <= time)
+    }
+}
+
+/// When the data of a call last moved. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct TransferProgress(Arc<Mutex<Option<Instant>>>);
+
+impl TransferProgress {
+    /// Records that data has moved.
+    pub fn record(&self) {
+        if !is_planted(Flaw::TimeoutIgnoresProgress) {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
+    }
+
+    /// Waits for a call that began at `began`.
+    ///
+    /// # Errors
+    /// [`CallError::Timeout`] once nothing has moved for `time_limit`.
+    pub async fn wait<T>(
+        &self,
+        mut began: Instant,
+        time_limit: Duration,
+        call: impl Future<Output = T>,
+    ) -> Result<T, CallError> {
+        let mut call = pin!(call);
+        loop {
+            if let Ok(response) = timeout_at(began + time_limit, &mut call).await {
+                return Ok(response);
+            }
+            began = self.latest().filter(|moved| *moved > began).ok_or(CallError::Timeout)?;
+        }
+    }
+
+    fn latest(&self) -> Option<Instant> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Calls `on_progress` whenever the peer reports that it has received data. Poll it before the data is sent.
+pub(super) async fn follow_reports(channel: Channel, activity: LinkActivity, on_progress: impl Fn()) -> Infallible {
+    // the connection owns the stream of requests, which has to end when this future is dropped
+    let (_following, dropped) = oneshot::channel::<()>();
+    let requests = ticks(CALLER_INTERVAL).map(|()| ConnectionProgress::default()).take_until(dropped);
+    if let Ok(mut reports) = InternalClient::new(channel).progress(requests).await {
+        while let Ok(Some(report)) = reports.get_mut().message().await {
+            activity.record(report.bytes, REPORT_INTERVAL);
+            if report.bytes >= PROGRESS_BYTES_MIN {
+                on_progress();
+            }
+        }
+    }
+    std::future::pending().await
+}
+
+/// The reports for a caller, until it ends its requests.
+pub(super) fn reports(
+    caller: Caller,
+    mut requests: Streaming<ConnectionProgress>,
+) -> BoxStream<'static, Result<ConnectionProgress, Status>> {
+    let ended = async move { while let Ok(Some(_)) = requests.message().await {} };
+    received_bytes(caller).map(|bytes| Ok(ConnectionProgress { bytes })).take_until(ended).boxed()
+}
+
+/// Calls `on_progress` whenever data has arrived from a caller.
+pub(super) async fn follow_arrivals(caller: Option<Caller>, on_progress: impl Fn()) -> Infallible {
+    let mut arrivals = pin!(stream::iter(caller).flat_map(received_bytes));
+    while let Some(bytes) = arrivals.next().await {
+        if bytes >= PROGRESS_BYTES_MIN {
+            on_progress();
+        }
+    }
+    std::future::pending().await
+}
+
+/// The next message of a stream, without the empty ones that report progress.
+pub(crate) async fn next_message(stream: &mut Duplex) -> Option<Result<Bytes, CallError>> {
+    loop {
+        let message = stream.incoming.recv().await?;
+        if !message.as_ref().is_ok_and(Bytes::is_empty) {
+            return Some(message);
+        }
+    }
+}
+
+/// The bytes that arrive on a connection in each interval.
+fn received_bytes(caller: Caller) -> impl Stream<Item = u64> {
+    let mut counted = caller.received_bytes();
+    ticks(REPORT_INTERVAL).map(move |()| {
+        let received = caller.received_bytes();
+        u64::try_from(received.wrapping_sub(std::mem::replace(&mut counted, received))).unwrap_or(u64::MAX)
+    })
+}
+
+fn ticks(interval: Duration) -> impl Stream<Item = ()> {
+    stream::repeat(interval).then(sleep)
+}

@@ -1,0 +1,138 @@
+//! Adapts the pace of elections to the time that they take.
+//!
+//! openraft's timers are fixed, and start before a vote is synced. On slow disks, each election would be interrupted by the next.
+//! So after it has stored a vote, a node ignores the pre-votes that it is granted for a while. That wait doubles with each term
+//! that commits nothing, and ends with the first commit. Pre-votes change no state, so this cannot affect safety.
+//!
+//! A node also waits while it is receiving a large entry, because heartbeats are late or lost on a saturated link.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use tokio::time::Instant;
+
+use crate::SequencerOptions;
+
+/// With the default timers, this allows for syncs of about a minute.
+const DOUBLINGS_MAX: u32 = 8;
+/// The head start that a last-resort candidate gives the others, in election timeouts. A voter that has seen a longer log
+/// delays its own campaign by one.
+const HEAD_START_TIMEOUTS: u32 = 4;
+
+#[derive(Debug)]
+pub(crate) struct ElectionPace {
+    vote_time: Duration,
+    head_start: Duration,
+    receiving_time: Duration,
+    state: Mutex<PaceState>,
+}
+
+#[derive(Debug, Default)]
+struct PaceState {
+    term: u64,
+    /// The terms in which this node has stored a vote since the last commit.
+    attempts: u32,
+    /// When the last vote was stored, and the wait that follows it.
+    backoff: Option<(Instant, Duration)>,
+    /// When a part of a large entry last arrived.
+    received: Option<Instant>,
+    is_last_resort: bool,
+    /// The first and the latest of an unbroken series of granted pre-votes.
+    grants: Option<(Instant, Instant)>,
+}
+
+impl ElectionPace {
+    pub(crate) fn new(options: &SequencerOptions) -> Self {
+        let head_start = options.election_timeout_max * HEAD_START_TIMEOUTS;
+        Self {
+            vote_time: options.vote_time(),
+            head_start,
+            receiving_time: options.quiet_period(),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Records that a vote became durable after the time `sync`.
+    pub(crate) fn record_vote(&self, term: u64, sync: Duration) {
+        let mut state = self.state();
+        let is_new_term = std::mem::replace(&mut state.term, term) != term;
+        state.attempts = state.attempts.saturating_add(u32::from(is_new_term));
+        let doubled = self.vote_time * (1 << DOUBLINGS_MAX.min(state.attempts.saturating_sub(1)));
+        // The other disks are probably as slow as this one. The upper limit discounts a single long stall.
+        let wait = (sync * 3).clamp(doubled.saturating_sub(self.vote_time), doubled * 8);
+        state.backoff = (!is_planted(Flaw::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
+        state.grants = None;
+    }
+
+    /// Records the commit of an entry from this term.
+    pub(crate) fn record_commit(&self, term: u64) {
+        let mut state = self.state();
+        if term >= state.term {
+            (state.attempts, state.backoff) = (0, None);
+        }
+    }
+
+    /// The additional time that each step of the current election may take. Zero once its winner has committed.
+    pub(crate) fn backoff(&self) -> Duration {
+        self.state().backoff.map_or(Duration::ZERO, |(_, wait)| wait)
+    }
+
+    /// Records that a part of a large entry has arrived.
+    pub(crate) fn record_arrival(&self) {
+        self.state().received = Some(Instant::now());
+    }
+
+    pub(crate) fn set_last_resort(&self, is_last_resort: bool) {
+        self.state().is_last_resort = is_last_resort;
+    }
+
+    /// Whether a granted pre-vote that was requested at this time counts towards starting an election.
+    pub(crate) fn accepts_grant(&self, requested: Instant) -> bool {
+        let (mut state, now) = (self.state(), Instant::now());
+        let is_receiving = state.received.is_some_and(|at| now < at + self.receiving_time);
+        if is_receiving || state.backoff.is_some_and(|(stored, wait)| requested < stored + wait) {
+            return false;
+        }
+        let first = state.grants.filter(|(_, latest)| now < *latest + self.head_start).map_or(now, |(first, _)| first);
+        state.grants = Some((first, now));
+        !state.is_last_resort || now >= first + self.head_start
+    }
+
+    fn state(&self) -> MutexGuard<'_, PaceState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backoff_doubles_with_each_failed_term_and_ends_with_a_commit() {
+        for (sync_ms, expected) in [
+            (1, [3, 250, 750, 1_750, 3]),
+            (200, [600, 600, 750, 1_750, 600]),
+            (30_000, [2_000, 4_000, 8_000, 16_000, 2_000]),
+        ] {
+            let pace = ElectionPace::new(&SequencerOptions::new(1));
+            let waits = [(0, 1), (0, 2), (1, 3), (1, 4), (4, 5)].map(|(committed_term, term)| {
+                pace.record_commit(committed_term);
+                pace.record_vote(term, Duration::from_millis(sync_ms));
+                pace.backoff().as_millis()
+            });
+            assert_eq!(waits, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_last_resort_candidate_waits_anew_in_each_outage() {
+        let (pace, mut accepted) = (ElectionPace::new(&SequencerOptions::new(1)), Vec::new());
+        pace.set_last_resort(true);
+        for seconds in [0, 2, 2, 60, 2, 2] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            accepted.push(pace.accepts_grant(Instant::now()));
+        }
+        assert_eq!(accepted, [false, false, true, false, false, true]);
+    }
+}

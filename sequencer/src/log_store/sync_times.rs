@@ -1,0 +1,58 @@
+//! The time that recent writes to the log took to become durable.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The writes that are remembered. The fastest one counts, so a single stall has no effect.
+const SAMPLES: usize = 3;
+/// An idle node has no newer evidence, and forgets a slow disk after this long.
+const LIFETIME: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct SyncTimes {
+    /// The end and the length of the latest samples, newest first.
+    samples: VecDeque<(Instant, Duration)>,
+    last_durable: Option<Instant>,
+    /// The longest sync since the last sample.
+    longest: Duration,
+}
+
+impl SyncTimes {
+    /// Records a write that has just become durable.
+    pub(super) fn record(&mut self, queued: Instant) {
+        // the wait for the previous sync does not count
+        let began = self.last_durable.replace(Instant::now()).map_or(queued, |previous| previous.max(queued));
+        self.longest = self.longest.max(began.elapsed());
+        // an earlier write may have shared the sync of the previous sample
+        if self.samples.front().is_none_or(|(ended, _)| queued >= *ended) {
+            self.samples.truncate(SAMPLES - 1);
+            self.samples.push_front((Instant::now(), std::mem::take(&mut self.longest)));
+        }
+    }
+
+    pub(super) fn sustained(&self) -> Option<Duration> {
+        self.samples.front().filter(|(ended, _)| self.samples.len() == SAMPLES && ended.elapsed() < LIFETIME)?;
+        self.samples.iter().map(|(_, time)| *time).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_queueing_nor_shared_syncs_change_the_result() {
+        let (mut times, sync) = (SyncTimes::default(), Duration::from_millis(200));
+        let mut queued = Instant::now();
+        for _ in 0..10 {
+            // two writes arrive during each sync, and share the next one
+            let syncing = std::mem::replace(&mut queued, Instant::now() + sync / 4);
+            tokio::time::advance(sync).await;
+            times.record(syncing);
+            times.record(syncing);
+        }
+        assert_eq!(times.sustained(), Some(sync));
+    }
+}

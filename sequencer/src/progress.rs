@@ -1,0 +1,67 @@
+//! What the owner of a sequencer needs in order to replace a leader that makes no progress.
+
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
+use seams::{Method, compiled_once};
+use tokio::time::timeout;
+
+use crate::config::TypeConfig;
+use crate::{NodeId, Sequencer, encoding};
+
+/// The work that a leader has not completed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backlog {
+    /// The approximate size of the entries that are not committed.
+    pub bytes: u64,
+    /// Whether a majority has confirmed the leader within an election timeout. If not, it serves neither writes nor reads.
+    pub is_confirmed: bool,
+}
+
+impl Sequencer {
+    /// The backlog of this node, if it leads.
+    #[must_use]
+    pub fn backlog(&self) -> Backlog {
+        let confirmed = self.raft().metrics().borrow_watched().last_quorum_acked;
+        let is_confirmed =
+            confirmed.is_some_and(|at| openraft::Instant::elapsed(&*at) <= self.options().election_timeout_max);
+        Backlog { bytes: self.log().uncommitted_bytes(), is_confirmed }
+    }
+
+    /// The time that each of the latest writes to the log took at least. `None` if there are no recent writes.
+    #[must_use]
+    pub fn sync_time(&self) -> Option<Duration> {
+        self.log().sync_time()
+    }
+
+    /// While this is set, the node starts an election only if no other node has won for several election timeouts.
+    pub fn set_last_resort(&self, is_last_resort: bool) {
+        self.log().election_pace.set_last_resort(is_last_resort);
+    }
+
+    /// Ends this node's leadership in `term`, and asks a voter to campaign at once. Unlike [`Self::transfer_leader`], it does not
+    /// need the voter to have the whole log. Entries that are not committed may then be discarded, as after a crash.
+    #[compiled_once]
+    pub async fn resign(&self, term: u64, successor: NodeId) {
+        let vote = self.raft().metrics().borrow_watched().vote;
+        if (vote.leader_id.term, vote.leader_id.node_id) != (term, self.id()) {
+            return;
+        }
+        self.publish_transfer(successor);
+        // not awaited, because openraft may be waiting for the disk
+        let raft = self.raft().clone();
+        drop(seams::tasks::spawn(async move { raft.trigger().transfer_leader(successor).await }));
+        let mut statuses = self.watch();
+        if timeout(self.options().vote_time(), statuses.wait_for(|now| now.term != term)).await.is_ok() {
+            return;
+        }
+        self.contact().resign(term);
+        let Some(at) = self.status().members.address(successor).cloned() else { return };
+        // The request names no entry that the successor must have. The voters still compare their logs with the successor's.
+        let request = encoding::encode(&TransferLeaderRequest::<TypeConfig>::new(vote, successor, None));
+        let time_limit = self.options().election_timeout_max;
+        // if the request is lost, the followers' timeouts start the election
+        drop(self.transport().call_node(successor, &at, Method::RaftTransferLeader, request, time_limit).await);
+    }
+}
