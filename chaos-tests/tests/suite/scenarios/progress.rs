@@ -95,13 +95,15 @@ async fn one_follower_that_cannot_send_large_bundles_relays_them(seed: u64) -> V
 
 async fn a_large_entry_crosses_slow_links_once(seed: u64) -> Verdict {
     let scenario = Scenario::preferring(seed, 3, &[1]).await;
-    let (term, entries) = (scenario.term(), || scenario.replica(1).sequencer().status().last_log.unwrap());
+    let (term, log_bytes) = (scenario.term(), || scenario.replica(1).sequencer().metrics().log_bytes);
     for (node, bytes_per_second) in [(1, 7_000), (2, 7_000), (1, 16_000), (2, 16_000)] {
         scenario.limit_bandwidth(bytes_per_second);
-        let before = entries();
+        let before = log_bytes();
         scenario.write_large_at(node).await?;
         scenario.has_no_election_since(term)?;
-        require(entries() == before + 1, &format!("the log has {} copies", entries() - before))?;
+        // the log also gets small entries of the nodes themselves
+        let copies = (log_bytes() - before) / 16_000;
+        require(copies == 1, &format!("the log has {copies} copies"))?;
     }
     Ok(())
 }
