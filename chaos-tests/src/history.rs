@@ -110,6 +110,11 @@ impl ReportedOutcome {
             Self::Refused(_) | Self::NotTaken => None,
         }
     }
+
+    /// Whether both report the same outcome. The limit that `ValidityTooLong` quotes advances with log time.
+    fn agrees_with(&self, other: &Self) -> bool {
+        self == other || [self, other].iter().all(|it| matches!(it, Self::Refused(Rejection::ValidityTooLong { .. })))
+    }
 }
 
 /// Identifies a call in a journal.
@@ -187,7 +192,7 @@ impl Journal {
         for ((known, id), reported) in answers.iter_mut().zip(ids.iter()).zip(reported) {
             match (&known, reported) {
                 (_, None) => {}
-                (Some(first), Some(second)) if first != second => {
+                (Some(first), Some(second)) if !first.agrees_with(second) => {
                     let (first, second) = (Box::new(first.clone()), Box::new(second.clone()));
                     contradiction = Some(Contradiction { id: *id, first, second });
                 }
