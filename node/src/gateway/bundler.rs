@@ -309,6 +309,9 @@ async fn order(
                     let bytes = layout.members().get(member).and_then(|range| bytes.get(range.clone()));
                     answers.decide(member, sequenced(&dependencies.state, bytes.unwrap_or_default(), result, batch));
                 }
+                for submission in layout.submissions() {
+                    share_validity_rejection(answers.members.get_mut(submission.members.clone()).unwrap_or_default());
+                }
                 for (member, decision) in refused(gateway, bytes, &layout, results, refusals).await {
                     answers.decide(member, Some(decision));
                 }
@@ -357,6 +360,17 @@ fn valid_for_too_long(member: &[u8], latest: LogTime) -> Option<Decision> {
     } else {
         unknown("the transaction's valid_until is still slightly too far in the future: submit it again")
     })
+}
+
+/// A group is atomic, so one member that is valid for far too long also decides those whose own validity is acceptable.
+fn share_validity_rejection(group: &mut [Option<Decision>]) {
+    let is_final = |decision: &&Decision| matches!(decision, Decision::Rejected(Rejection::ValidityTooLong { .. }));
+    let Some(rejection) = group.iter().flatten().find(is_final).cloned() else { return };
+    for decision in group.iter_mut().flatten() {
+        if matches!(decision, Decision::Unknown(problem) if problem.kind == ProblemKind::OutcomeUnknown) {
+            *decision = rejection.clone();
+        }
+    }
 }
 
 /// The answer for a member that was not decided in time.
@@ -484,6 +498,16 @@ mod tests {
     use futures::poll;
 
     use super::*;
+
+    #[test]
+    fn a_member_that_is_valid_for_too_long_decides_its_whole_group() {
+        let rejected = Some(Decision::Rejected(Rejection::ValidityTooLong { latest: LogTime::ZERO }));
+        for other in [rejected, Some(unknown("retry"))] {
+            let mut group = [Some(unknown("retry")), other.clone()];
+            share_validity_rejection(&mut group);
+            assert_eq!(group, [other.clone(), other]);
+        }
+    }
 
     /// The number of bundles that may be in flight if validators have capacity for `at_once`.
     async fn sent(options: &GatewayOptions, at_once: usize) -> usize {
