@@ -4,7 +4,8 @@
 //! So after it has stored a vote, a node ignores the pre-votes that it is granted for a while. That wait doubles with each term
 //! that commits nothing, and ends with the first commit. Pre-votes change no state, so this cannot affect safety.
 //!
-//! A node also waits while it is receiving a large entry, because heartbeats are late or lost on a saturated link.
+//! While a node is receiving a large entry, it neither campaigns nor grants pre-votes, because heartbeats are late or lost on a
+//! saturated link.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -83,14 +84,19 @@ impl ElectionPace {
         self.state().received = Some(Instant::now());
     }
 
+    /// Whether a large entry is arriving, which shows that the leader is running.
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.state().received.is_some_and(|at| at.elapsed() < self.receiving_time)
+    }
+
     pub(crate) fn set_last_resort(&self, is_last_resort: bool) {
         self.state().is_last_resort = is_last_resort;
     }
 
     /// Whether a granted pre-vote that was requested at this time counts towards starting an election.
     pub(crate) fn accepts_grant(&self, requested: Instant) -> bool {
+        let is_receiving = self.is_receiving();
         let (mut state, now) = (self.state(), Instant::now());
-        let is_receiving = state.received.is_some_and(|at| now < at + self.receiving_time);
         if is_receiving || state.backoff.is_some_and(|(stored, wait)| requested < stored + wait) {
             return false;
         }
@@ -123,6 +129,16 @@ mod tests {
             });
             assert_eq!(waits, expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_arriving_entry_delays_elections_only_while_it_moves() {
+        let options = SequencerOptions::new(1);
+        let pace = ElectionPace::new(&options);
+        pace.record_arrival();
+        assert!(pace.is_receiving() && !pace.accepts_grant(Instant::now()));
+        tokio::time::advance(options.quiet_period()).await;
+        assert!(!pace.is_receiving() && pace.accepts_grant(Instant::now()));
     }
 
     #[tokio::test(start_paused = true)]

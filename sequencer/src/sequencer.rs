@@ -421,7 +421,7 @@ impl Sequencer {
         let raft = &self.0.raft;
         match method {
             Method::RaftAppend => serve::append(raft, body).await,
-            Method::RaftVote => serve::vote(raft, body).await,
+            Method::RaftVote => serve::vote(raft, &self.0.log.election_pace, body).await,
             Method::RaftTransferLeader => serve::transfer_leader(self, body).await,
             Method::RaftSnapshotChunk => self.0.receiver.step(body).await,
             Method::ReadIndex => {

@@ -258,12 +258,7 @@ const SWAPPED: [(Flaw, &[Property], &str); 2] = [
 ];
 
 fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
-    let simulate = Box::new(move |seed| {
-        flaws::plant(Some(flaw));
-        let report = simulate(&crate::swaps::with_swaps(seed));
-        flaws::plant(None);
-        report
-    });
+    let simulate = with_flaw(flaw, crate::swaps::with_swaps);
     let (name, sentence) = (flaw.to_string(), flaw.sentence());
     BugSearch { name, sentence, layer: "swaps", found_by, words, stopped_by: &[], seeds: 20, simulate }
 }
@@ -278,12 +273,7 @@ const SDK: [(Flaw, &[Property], &str); 5] = [
 ];
 
 fn sdk((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
-    let simulate = Box::new(move |seed| {
-        flaws::plant(Some(flaw));
-        let report = simulate(&crate::sdk::with_sdk(seed));
-        flaws::plant(None);
-        report
-    });
+    let simulate = with_flaw(flaw, crate::sdk::with_sdk);
     let (name, sentence) = (flaw.to_string(), flaw.sentence());
     BugSearch { name, sentence, layer: "applications", found_by, words, stopped_by: &[], seeds: 40, simulate }
 }
@@ -298,12 +288,7 @@ const PRIVATE: [(Flaw, &str, bool); 5] = [
 ];
 
 fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
-    let simulate = Box::new(move |seed| {
-        flaws::plant(Some(flaw));
-        let report = simulate(&SimulationOptions { desks, ..crate::privacy::private(seed) });
-        flaws::plant(None);
-        report
-    });
+    let simulate = with_flaw(flaw, move |seed| SimulationOptions { desks, ..crate::privacy::private(seed) });
     let (name, sentence, found_by) = (flaw.to_string(), flaw.sentence(), &[Property::Privacy]);
     BugSearch { name, sentence, layer: "private ledgers", found_by, words, stopped_by: &[], seeds: 100, simulate }
 }
@@ -338,23 +323,13 @@ const KEPT: [(Flaw, &[Property], &str); 25] = [
 ];
 
 fn kept((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
-    let simulate = Box::new(move |seed| {
-        flaws::plant(Some(flaw));
-        let report = simulate(&crate::day::day(seed));
-        flaws::plant(None);
-        report
-    });
+    let simulate = with_flaw(flaw, crate::day::day);
     let (name, sentence) = (flaw.to_string(), flaw.sentence());
     BugSearch { name, sentence, layer: "settlement days", found_by, words, stopped_by: &[], seeds: 100, simulate }
 }
 
 fn stolen((flaw, key, found_by, words): (Flaw, StolenKey, &'static [Property], &'static str)) -> BugSearch {
-    let simulate = Box::new(move |seed| {
-        flaws::plant(Some(flaw));
-        let report = simulate(&crate::governors::calm(seed, true, &[key]));
-        flaws::plant(None);
-        report
-    });
+    let simulate = with_flaw(flaw, move |seed| crate::governors::calm(seed, true, &[key]));
     let (name, sentence) = (flaw.to_string(), flaw.sentence());
     BugSearch { name, sentence, layer: "thief", found_by, words, stopped_by: &[], seeds: 20, simulate }
 }
@@ -367,18 +342,25 @@ fn every_bug_of_governance_is_found_by_a_thief_with_one_key() {
     }
 }
 
-fn simulate_with(flaw: Flaw, kinds: &'static [SimFault], desks: bool) -> impl Fn(u64) -> SeedReport + Sync {
-    move |seed| {
+fn with_flaw(
+    flaw: Flaw,
+    options: impl Fn(u64) -> SimulationOptions + Sync + 'static,
+) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
+    Box::new(move |seed| {
         flaws::plant(Some(flaw));
-        let report = simulate(&SimulationOptions { kinds: kinds.to_vec(), desks, ..SimulationOptions::new(seed) });
+        let report = simulate(&options(seed));
         flaws::plant(None);
         report
-    }
+    })
+}
+
+fn simulate_with(flaw: Flaw, kinds: &'static [SimFault], desks: bool) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
+    with_flaw(flaw, move |seed| SimulationOptions { kinds: kinds.to_vec(), desks, ..SimulationOptions::new(seed) })
 }
 
 fn simulated(flaw: Flaw) -> Option<BugSearch> {
     let ExpectedDetection { found_by, stopped_by, seeds, kinds, desks } = expected_detection(flaw)?;
-    let simulate = Box::new(simulate_with(flaw, kinds, desks));
+    let simulate = simulate_with(flaw, kinds, desks);
     let (name, sentence, layer, words) =
         (flaw.to_string(), flaw.sentence(), if desks { "desks" } else { "simulation" }, "");
     Some(BugSearch { name, sentence, layer, found_by, words, stopped_by, seeds, simulate })
@@ -387,16 +369,7 @@ fn simulated(flaw: Flaw) -> Option<BugSearch> {
 fn proved((flaw, seeds): (Flaw, u64)) -> BugSearch {
     let (name, sentence, layer, words) = (flaw.to_string(), flaw.sentence(), "prover", "raises an alarm over batch");
     let (found_by, stopped_by): (&[Property], &[&str]) = (&[Attestations], &[]);
-    BugSearch {
-        name,
-        sentence,
-        layer,
-        found_by,
-        words,
-        stopped_by,
-        seeds,
-        simulate: Box::new(simulate_with(flaw, &[], false)),
-    }
+    BugSearch { name, sentence, layer, found_by, words, stopped_by, seeds, simulate: simulate_with(flaw, &[], false) }
 }
 
 #[test]
@@ -420,12 +393,7 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
 #[test]
 fn generated_impairments_find_bugs_in_the_rules_about_progress() {
     let search = |(flaw, words): (Flaw, &'static str)| {
-        let simulate = Box::new(move |seed| {
-            flaws::plant(Some(flaw));
-            let report = simulate(&crate::availability::impaired(seed));
-            flaws::plant(None);
-            report
-        });
+        let simulate = with_flaw(flaw, crate::availability::impaired);
         let (name, sentence) = (flaw.to_string(), flaw.sentence());
         BugSearch {
             name,

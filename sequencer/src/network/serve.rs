@@ -42,7 +42,7 @@ pub(crate) async fn append(raft: &Raft, body: Bytes) -> Result<Bytes, CallError>
     Ok(encoding::encode(&AppendResponse::new(&result, last)))
 }
 
-pub(crate) async fn vote(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
+pub(crate) async fn vote(raft: &Raft, pace: &ElectionPace, body: Bytes) -> Result<Bytes, CallError> {
     let Ballot { is_pre_vote, is_transfer, mut request } = read(&body)?;
     // a successor campaigns in the term after that of the leader that chose it
     let current = raft.metrics().borrow_watched().vote;
@@ -50,7 +50,10 @@ pub(crate) async fn vote(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
         request.leadership_transfer_from = Some(current);
     }
     let answer = if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
-    Ok(encoding::encode(&answer.map_err(stopped)?))
+    let mut answer = answer.map_err(stopped)?;
+    // the candidate's heartbeats may be queued behind the entry that this node is receiving
+    answer.vote_granted &= !(is_pre_vote && pace.is_receiving());
+    Ok(encoding::encode(&answer))
 }
 
 pub(crate) async fn transfer_leader(sequencer: &Sequencer, body: Bytes) -> Result<Bytes, CallError> {
