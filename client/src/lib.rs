@@ -17,91 +17,67 @@
 //! Deliberately absent: storage and Raft. Time comes from `tokio::time` and [`seams::Clock`], randomness from
 //! [`seams::Entropy`], and nodes are behind [`LedgerApi`], so the same client runs in the simulator.
 
-mod key;
-mod signer;
-mod policy;
-mod amount;
-mod total;
-mod text;
-mod address_book;
-mod context;
-mod build_fault;
-mod builder;
-mod prepared;
-mod outcome;
-mod outputs;
-mod swap;
-mod netted;
-mod legs;
-mod api;
-mod route;
-mod grpc;
-mod access;
-mod retry;
-mod endpoint_table;
-mod client;
-mod submitter;
-pub mod party_file;
-pub mod holdings;
-mod wallet;
-pub mod idempotency;
-mod account;
-mod receipts;
-mod heads;
-pub mod continuity;
-mod proof;
-pub mod verdict;
-mod audit;
-#[doc(hidden)]
-pub mod archive;
-pub mod trust;
-pub mod strategy;
-pub mod settle;
+// Each layer imports only the layers before it.
+mod transaction;
+mod connection;
+mod verification;
+mod funding;
 pub mod testkit;
+pub mod settle;
 #[doc(hidden)]
 pub mod example;
 
-pub use access::Access;
-pub use account::{Account, AccountFault};
-pub use address_book::{AddressBook, AddressBookFault, NameFault};
-pub use amount::{AmountFault, DecimalAmount, with_decimals};
-pub use api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
-pub use audit::{
-    Audit, AuditFault, AuditOptions, AuditReport, AuditStart, DismissedProvers, NodeLie, ProverRemoval, Replayed,
-    UnprovedVerdict, compare, replay_batch,
-};
-pub use build_fault::{BuildFault, RejectionError};
-pub use builder::TransactionBuilder;
-pub use client::{
+pub use connection::access::Access;
+pub use connection::api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
+#[doc(hidden)]
+pub use connection::archive;
+pub use connection::client::{
     Client, ClientBuilder, ConsistencyProof, NodeProbe, Numbered, SecondOpinion, ServedBatch, Watch, Witnesses, node_at,
 };
-pub use context::Context;
-pub use heads::{HeadFault, HeadTracker, TrustedNodes, TrustedNodesSyntax};
-pub use key::Key;
-pub use ledger::memory::{ForgottenReferences, ReferenceStatus};
-pub use legs::{allocations_to_settle, refundable_prefix};
-pub use netted::{NettedTrade, as_netted_payment, check_netting};
-pub use outcome::{Outcome, Unresolved};
-pub use outputs::{allocations_of, outputs_of};
-pub use policy::{
+pub use connection::policy::{
     ChangeOutcome, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, SigningContent, sign_policy_change,
 };
-pub use prepared::{Prepared, SignatureFault, SignedTransaction, expected_outputs, group};
-pub use proof::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof};
+#[doc(hidden)]
+pub use connection::rebuild::Rebuilds;
+pub use connection::retry::RetryPolicy;
+pub use connection::route::ConfigurationFault;
+pub use connection::signer::Signer;
+pub use connection::submitter::{PendingOutcomes, Submitter, SubmitterOptions};
+pub use connection::{continuity, holdings, idempotency, party_file};
+pub use funding::account::Account;
+pub use funding::legs::{allocations_to_settle, refundable_prefix};
+pub use funding::strategy;
+pub use funding::wallet::{Balance, Claim, Wallet, WalletOptions};
+pub use ledger::memory::{ForgottenReferences, ReferenceStatus};
 pub use proto::addressee::{Addressee, LedgerMismatch};
 pub use proto::convert::{AssetStatus, UndescribedUse};
 pub use proto::convert::{
     BatchEvents, Cluster, Consistency, Consumed, Holdings, Member, Proposal, TermsStatus, TransactionStatus, Update,
 };
 pub use proto::{Problem, ProblemKind};
-pub use receipts::{ReceiptStore, ReceiptStoreFault};
-pub use retry::RetryPolicy;
-pub use route::ConfigurationFault;
 pub use seams::traces::turn_on as turn_on_traces;
-pub use signer::Signer;
-pub use submitter::{PendingOutcomes, Submitter, SubmitterOptions};
-pub use swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare};
-pub use text::{ReferenceFault, ReferenceForms, look_alike, plain_text, quoted_text, visible_text};
 pub use tls::{Files as TlsFiles, Identity as TlsIdentity, KeyFault, OwnFiles as TlsOwnFiles, TlsFault};
-pub use total::Total;
-pub use wallet::{Balance, Claim, Shortage, Wallet, WalletOptions};
+pub use transaction::address_book::{AddressBook, AddressBookFault, NameFault};
+pub use transaction::amount::{AmountFault, DecimalAmount, with_decimals};
+pub use transaction::build_fault::{BuildFault, RejectionError};
+pub use transaction::builder::TransactionBuilder;
+pub use transaction::context::Context;
+pub use transaction::faults::{AccountFault, Shortage};
+pub use transaction::key::Key;
+pub use transaction::netted::{NettedTrade, as_netted_payment, check_netting};
+pub use transaction::outcome::{Outcome, Unresolved};
+pub use transaction::outputs::{allocations_of, outputs_of};
+pub use transaction::prepared::{Prepared, SignatureFault, SignedTransaction, expected_outputs, group};
+pub use transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare};
+pub use transaction::text::{ReferenceFault, ReferenceForms, look_alike, plain_text, quoted_text, visible_text};
+pub use transaction::total::Total;
+#[doc(hidden)]
+pub use verification::audit::{ArchiveAudit, AuditProgress};
+pub use verification::audit::{
+    Audit, AuditFault, AuditOptions, AuditReport, AuditStart, DismissedProvers, NodeLie, ProverRemoval, Replayed,
+    UnprovedVerdict, compare, replay_batch,
+};
+pub use verification::heads::{HeadFault, HeadTracker, TrustedNodes, TrustedNodesSyntax};
+pub use verification::proof::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof};
+pub use verification::receipts::{ReceiptStore, ReceiptStoreFault};
+pub use verification::{trust, verdict};

@@ -33,10 +33,10 @@ use seams::Clock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::client::{Client, ClientBuilder};
-use crate::heads::TrustedNodes;
+use crate::connection::client::{Client, ClientBuilder};
+use crate::verification::heads::TrustedNodes;
 
-use crate::strategy::{Cost, CostModel, WorkClock};
+use crate::funding::strategy::{Cost, CostModel, WorkClock};
 
 use state::LocalLedgerState;
 

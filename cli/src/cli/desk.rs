@@ -218,7 +218,10 @@ impl DeskArgs {
         role::observe("desk", config.log_format);
         let stopping = super::signals::asked_to_stop(self.role.attached);
         let tls = identity(config.tls.as_ref(), Role::Desk, config.http_listen)?;
-        let mut client = Access { addresses: config.endpoints, tls: tls.clone() }.client().contact(CONTACT_TIMEOUT);
+        let mut client = Access { addresses: config.endpoints, tls: tls.clone() }
+            .client()
+            .contact(CONTACT_TIMEOUT)
+            .sign_observed_head(true);
         if let Some(name) = &config.cluster {
             client = client.ledger(ClusterId::of_name(name.trim()));
         }

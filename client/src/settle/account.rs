@@ -13,7 +13,7 @@ use super::signing::CheckedSigner;
 use super::swaps::OpenSwaps;
 use super::turns::Turns;
 use super::{Error, Ledger, lock, millis};
-use crate::strategy::{self, AssetScope, OpenFault, StrategyOptions, StrategyOwner, Swapper};
+use crate::funding::strategy::{self, AssetScope, OpenFault, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};
 
 /// A party with a signer. Clones share their state, and any number of calls can run concurrently.

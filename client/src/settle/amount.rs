@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ledger::{AssetDescription, AssetType, Leg, Party, Quantity};
 
 use super::{Error, ErrorKind};
-use crate::strategy::Unsettled;
+use crate::funding::strategy::Unsettled;
 use crate::{AmountFault, DecimalAmount, Shortage, Total, with_decimals};
 
 /// An issuer's symbol, with its name and decimals. Displays as `SYMBOL@ISSUER`, which [`super::Ledger::asset`] accepts.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::account::AccountState;
 use super::settlement::system_time;
 use super::{Account, Asset, Error, ErrorKind, lock};
-use crate::strategy::StrategyConfig;
+use crate::funding::strategy::StrategyConfig;
 use crate::testkit::LocalLedger;
 use crate::{
     Client, ClientBuilder, LedgerMismatch, Signer, Submitter, SubmitterOptions, TlsFiles, TlsIdentity, holdings,

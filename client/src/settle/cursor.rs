@@ -10,7 +10,7 @@ use proto::convert::Consistency;
 use seams::compiled_once;
 
 use super::{Error, Ledger};
-use crate::continuity::contains_log;
+use crate::connection::continuity::contains_log;
 
 /// Names the format: hexadecimal Borsh bytes of a [`Position`], then the start of their BLAKE3 hash.
 const PREFIX: &str = "cursor1-";

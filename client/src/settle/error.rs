@@ -9,10 +9,10 @@ use proto::{Problem, ProblemKind};
 use tls::KeyFault;
 
 use super::{Settlement, signing};
-use crate::outcome::lost_input;
-use crate::policy::has_retired_keys;
-use crate::strategy::Unsettled;
-use crate::text::quoted_text;
+use crate::connection::policy::has_retired_keys;
+use crate::funding::strategy::Unsettled;
+use crate::transaction::outcome::lost_input;
+use crate::transaction::text::quoted_text;
 use crate::{Shortage, SwapFault};
 
 const SIGNATURE_INVALID: (u16, &str) = (126, "SignatureInvalid");

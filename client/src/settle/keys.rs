@@ -14,8 +14,8 @@ use tokio::time::{sleep, timeout};
 
 use super::connection::no_result;
 use super::{Account, Error, ErrorKind, Ledger, Settlement};
-use crate::party_file::{KeySource, PartyFile, PartyFileFault};
-use crate::policy::retired_keys;
+use crate::connection::party_file::{KeySource, PartyFile, PartyFileFault};
+use crate::connection::policy::retired_keys;
 use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, Signer, sign_policy_change};
 
 /// How often [`Account::wait_for_recovery`] reads the policy: the shortest recovery delay.

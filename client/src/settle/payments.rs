@@ -7,9 +7,9 @@ use seams::compiled_once;
 
 use super::write::{Call, Committed, Write};
 use super::{Account, Amount, Asset, Error, ErrorKind, Settlement, Transfer};
-use crate::idempotency::has_content;
+use crate::connection::idempotency::has_content;
+use crate::funding::strategy::Request;
 use crate::quoted_text;
-use crate::strategy::Request;
 
 impl Account {
     /// Pays another party. Repeating the call returns the original payment.

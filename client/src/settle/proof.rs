@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::reads::poll_intervals;
 use super::write::parse_reference;
 use super::{Account, Asset, Error, ErrorKind, Ledger, Settlement, State, Transfer};
-use crate::verdict::{self, KeySource, ProofVerdict};
+use crate::verification::verdict::{self, KeySource, ProofVerdict};
 
 /// Verifies a proof offline, and returns the settlement that it proves. **Compare the result's transfers and references with
 /// the ones that you expect**, because the sender chooses which settlement to prove.

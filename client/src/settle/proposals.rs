@@ -10,9 +10,9 @@ use seams::compiled_once;
 use super::trade::Side;
 use super::write::{Call, Write};
 use super::{Account, Error, ErrorKind, Settlement, State, Trade, Transfer, millis};
-use crate::idempotency::{self, has_content, same_legs};
-use crate::legs::refundable_prefix;
-use crate::strategy::Request;
+use crate::connection::idempotency::{self, has_content, same_legs};
+use crate::funding::legs::refundable_prefix;
+use crate::funding::strategy::Request;
 use crate::{ReferenceForms, quoted_text};
 
 const EXPIRY: Duration = Duration::from_secs(600);

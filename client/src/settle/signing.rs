@@ -12,7 +12,7 @@ use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 
 use super::lock;
-use crate::policy::has_retired_keys;
+use crate::connection::policy::has_retired_keys;
 use crate::{Client, KeySigner, PolicySigner, Prepared, Signer};
 
 const RESOURCE: &str = "signer";

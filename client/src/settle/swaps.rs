@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use super::trade::Side;
 use super::write::{Call, Write};
 use super::{Account, Error, ErrorKind, Settlement, Trade, lock};
-use crate::idempotency::{has_content, same_legs};
-use crate::strategy::{OpenOffer, SwapOptions, Swapper};
+use crate::connection::idempotency::{has_content, same_legs};
+use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
 use crate::{SwapAcceptance, SwapFault, SwapOffer, look_alike};
 
 /// How long [`Account::wait`] can still report why a countersigned swap failed.
@@ -262,13 +262,13 @@ impl Write for Countersign {
 impl Countersign {
     fn check(&self) -> Result<(), SwapFault> {
         let Self(Side { trade, legs, theirs }, offer) = self;
-        crate::swap::require(
+        crate::transaction::swap::require(
             same_legs(&offer.terms().legs, legs),
             "the offer's parties or amounts differ from the trade",
         )?;
         let is_named = offer.references().iter().any(|given| look_alike(given.as_str(), theirs.plain().as_str()));
         let is_anonymous = offer.references().is_empty() && trade.their_reference.is_none();
-        crate::swap::require(
+        crate::transaction::swap::require(
             is_named || is_anonymous,
             "the offer has another reference: if that is expected, set `their_reference`",
         )

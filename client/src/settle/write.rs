@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::{REATTEMPT_MIN, RESTORE_CHECK_INTERVAL, no_result};
 use super::turns::Turn;
 use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
-use crate::strategy::{self, Request, RequestGuard};
-use crate::{Outcome, Prepared, ReferenceForms, TransactionBuilder, idempotency};
+use crate::funding::strategy::{self, Request, RequestGuard};
+use crate::{Outcome, Prepared, Rebuilds, ReferenceForms, TransactionBuilder, idempotency};
 
 /// How far ahead `not_after` may be: 30 days. This bounds how early an attempt can have committed, and so shows whether its
 /// reference can have been pruned.
@@ -256,8 +256,9 @@ impl Call {
         let mut outcome = self.account.ledger().0.submitter.submit(signed.clone()).await;
         outcome = client.reauthorize(&signed, signers, outcome).await;
         loop {
-            client.learn_time(&outcome);
-            let (is_outdated, is_unauthorised) = (outcome.needs_rebuild(), outcome.is_unauthorised());
+            // the call's deadline limits the attempts
+            let is_outdated = Rebuilds::default().should_rebuild(client, &outcome);
+            let is_unauthorised = outcome.is_unauthorised();
             match outcome {
                 Outcome::Committed { record, batch } => return Ok((record.transaction, batch)),
                 Outcome::Rejected { rejection, .. } => return Err(Error::rejection(&rejection)),

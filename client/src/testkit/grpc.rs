@@ -15,7 +15,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::{BatchStream, LedgerApi};
+use crate::connection::api::{BatchStream, LedgerApi};
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 

@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::LocalLedgerInner;
 use super::state::LocalLedgerState;
-use crate::api::{BatchStream, EventStream, LedgerApi, UpdateStream};
+use crate::connection::api::{BatchStream, EventStream, LedgerApi, UpdateStream};
 
 /// How many messages a pipeline queues in each direction.
 const PIPELINE_MESSAGES: usize = 4;

@@ -31,7 +31,7 @@ use ledger::{
 use proto::convert::{Answer, AssetStatus, BatchEvents, Consumed, Decision, Proposal, Update};
 use proto::{Problem, ProblemKind};
 
-use crate::outputs::allocations_of;
+use crate::transaction::outputs::allocations_of;
 
 /// The complete state of the ledger.
 #[derive(Debug, Clone)]

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use checker::{Attestation, Replay};
-use client::archive::{ArchiveAudit, AuditProgress, LogArchive};
+use client::archive::LogArchive;
+use client::{ArchiveAudit, AuditProgress};
 use client::{AuditFault, AuditOptions, AuditReport, TrustedNodes};
 use futures::future::{FutureExt, LocalBoxFuture};
 use ledger::Party;

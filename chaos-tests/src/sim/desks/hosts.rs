@@ -150,7 +150,7 @@ impl DeskHost {
     /// A new client on this machine.
     pub(super) fn client(&self) -> Client {
         let DeskHostInner { world, venue, address, clock, .. } = &*self.0;
-        let client = Client::builder().clock(clock.clone()).entropy(Arc::new(world.branch()));
+        let client = Client::builder().clock(clock.clone()).sign_observed_head(true).entropy(Arc::new(world.branch()));
         let endpoints = (0..ENDPOINTS).map(|place| VenueEndpoint::new(venue, address, place));
         endpoints.fold(client, |client, endpoint| client.node(Arc::new(endpoint))).connect().expect("it has endpoints")
     }

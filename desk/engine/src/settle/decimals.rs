@@ -22,7 +22,7 @@ use crate::history::view::Presenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
-use crate::settle::direct::{REBUILDS_MAX, committed};
+use crate::settle::direct::committed;
 use crate::settle::resolver::{Commitment, DeskOperation, Resolution, Resolver, is_recorded_as};
 use crate::settle::swap::swap_signers;
 
@@ -151,7 +151,7 @@ impl DecimalsGuard {
     async fn use_once(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
         let lock = self.first_uses.of(*asset.issuer.as_bytes());
         let _guard = lock.lock().await;
-        let mut rebuilds = 0;
+        let mut rebuilds = client::Rebuilds::default();
         while self.assets.is_blank(&asset).await? {
             let (mut granting, mut revoking) = (self.client.begin().await?, self.client.begin().await?);
             let granted = granting.grant(asset, asset.issuer).prepare()?;
@@ -161,10 +161,9 @@ impl DecimalsGuard {
                 members.push(self.client.sign_with(&**issuer, member).await?.finish()?);
             }
             let outcomes = self.client.submit_group(&members).await;
-            if rebuilds == REBUILDS_MAX || !outcomes.iter().any(client::Outcome::is_valid_for_too_long) {
+            if !outcomes.iter().any(|outcome| rebuilds.should_rebuild(&self.client, outcome)) {
                 return outcomes.into_iter().try_for_each(|outcome| committed(outcome).map(drop));
             }
-            rebuilds += 1;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use client::strategy::Outbox;
-use client::{Client, Consistency, Outcome, Signer, TransactionBuilder};
+use client::{Client, Consistency, Outcome, Rebuilds, Signer, TransactionBuilder};
 use ledger::{AssetDescription, Body, Leg, OutcomeRecord, Rejection, SettlementEvent, SettlementReference};
 
 use crate::base::error::{EngineError, disk_failed, outcome_unknown};
@@ -11,9 +11,6 @@ use crate::history::assets::Assets;
 use crate::history::follower::Follower;
 use crate::history::names::Names;
 use crate::model::record::EventTime;
-
-/// How often a transaction that is valid for too long is built again. Once is enough, unless a node that is behind tells the old limit.
-pub(crate) const REBUILDS_MAX: u32 = 3;
 
 /// Signs and sends single transactions, by way of the outbox.
 #[derive(Debug)]
@@ -48,15 +45,14 @@ impl DirectSender {
         signer: &Arc<dyn Signer>,
         mut transaction: TransactionBuilder,
     ) -> Result<Vec<(SettlementEvent, EventTime)>, EngineError> {
-        let mut rebuilds = 0;
+        let mut rebuilds = Rebuilds::default();
         loop {
             let (outcome, body) = self.send_once(signer, &transaction).await?;
-            if rebuilds == REBUILDS_MAX || !outcome.is_valid_for_too_long() {
+            if !rebuilds.should_rebuild(&self.client, &outcome) {
                 let (record, batch) = committed(outcome)?;
                 return Ok(events(&record, batch, &body));
             }
-            rebuilds += 1;
-            transaction.renew(self.client.context().await?);
+            Rebuilds::renew(&self.client, &mut transaction).await?;
         }
     }
 

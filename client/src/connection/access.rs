@@ -1,0 +1,71 @@
+//! The addresses of a ledger's nodes, and the certificates for connecting to them.
+
+use std::time::Duration;
+
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+use tls::{Identity, timeout_excluding_lookup};
+use tonic::transport::{Channel, Endpoint};
+
+use crate::connection::client::{Client, ClientBuilder};
+use crate::connection::route::{Route, unconnected, unreachable};
+
+/// Nodes at addresses (`host:port` or URIs), and how to secure the connections.
+#[derive(Debug, Clone, Default)]
+pub struct Access {
+    /// The nodes' addresses.
+    pub addresses: Vec<String>,
+    /// The CA to trust and this side's certificate; `None` for connections that are not secured.
+    pub tls: Option<Identity>,
+}
+
+impl Access {
+    /// Nodes that are reached without TLS.
+    pub fn plain<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
+        Self { addresses: addresses.into_iter().map(Into::into).collect(), tls: None }
+    }
+
+    /// The same access to a single node of the same ledger.
+    #[must_use]
+    pub fn only(&self, address: &str) -> Self {
+        Self { addresses: vec![address.to_owned()], tls: self.tls.clone() }
+    }
+
+    /// Each node by itself.
+    pub fn each(&self) -> impl Iterator<Item = Self> {
+        self.addresses.iter().map(|address| self.only(address))
+    }
+
+    /// Starts the configuration of a client for these nodes.
+    #[must_use]
+    pub fn client(&self) -> ClientBuilder {
+        let builder = Client::builder().endpoints(self.addresses.iter().cloned());
+        match &self.tls {
+            Some(identity) => builder.tls(identity.clone()),
+            None => builder,
+        }
+    }
+
+    /// Connects to one address within `connect_timeout`, not counting the first lookup of its name. `settings` adjusts the
+    /// HTTP/2 settings of the endpoint.
+    ///
+    /// # Errors
+    /// If nothing answers there, or a certificate is not accepted.
+    #[compiled_once]
+    pub async fn channel(
+        &self,
+        address: &str,
+        connect_timeout: Duration,
+        settings: fn(Endpoint) -> Endpoint,
+    ) -> Result<Channel, Problem> {
+        let route = Route::to(address, self.tls.as_ref())
+            .map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
+        let connect_timeout = crate::connection::retry::bounded(connect_timeout);
+        let (dialler, endpoint) = (route.dialler(connect_timeout), settings(route.endpoint));
+        match timeout_excluding_lookup(address, connect_timeout * 2, dialler.channel(&endpoint)).await {
+            Ok(Ok(channel)) => Ok(channel),
+            Ok(Err(fault)) => Err(unconnected(address, &fault)),
+            Err(_elapsed) => Err(unreachable(address, "the connection attempt timed out")),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The archive of a ledger's log, as provers and auditors read it. The crate `backup` implements it.
+//!
+//! An archive is no more trusted than a node: its batches are replayed, and its hashes are checked against signed heads.
+//!
+//! This module is internal to the workspace, and is not covered by the compatibility promise.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use futures::future::BoxFuture;
+use ledger::batch::BatchRecord;
+use ledger::coverage::{BatchSet, Coverage};
+use ledger::merkle::assembly::{ProofPlan, Subtree, SubtreeHashes};
+use ledger::{Hash, Sequence};
+use proto::{Problem, ProblemKind};
+
+use crate::connection::client::{Client, ConsistencyProof, Numbered};
+
+/// The result of reading from an archive.
+pub type ArchiveRead<'a, T> = BoxFuture<'a, Result<T, Problem>>;
+
+/// The stored batches and attestations of a ledger.
+pub trait LogArchive: Debug + Send + Sync {
+    /// What the archive holds now. The other methods see at least that much.
+    fn contents(&self) -> ArchiveRead<'_, ArchiveContents>;
+    /// Some megabytes of consecutive batches from this one on, or none if the archive does not have it.
+    fn batches(&self, first: u64) -> ArchiveRead<'_, Vec<BatchRecord>>;
+    /// The attestations that cover any of these batches.
+    fn attestations(&self, first: u64, last: u64) -> ArchiveRead<'_, Vec<Numbered>>;
+    /// The roots of those subtrees that the archive can compute.
+    fn subtrees(&self, wanted: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes>;
+}
+
+/// A summary of an archive.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ArchiveContents {
+    /// The stored batches.
+    pub batches: BatchSet,
+    /// The number of the last stored attestation.
+    pub last_attestation: u64,
+    /// The incarnation of the cluster that writes the archive; empty if it is unknown.
+    pub incarnation: Vec<u8>,
+    /// The restores in the archived history, oldest first.
+    pub restores: Vec<ArchivedRestore>,
+}
+
+/// A restore from a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ArchivedRestore {
+    /// The last batch that the restored ledger kept.
+    pub restored_batch: u64,
+    /// The last batch that the old cluster archived. It may have committed later ones.
+    pub previous_last_batch: u64,
+}
+
+impl ArchivedRestore {
+    /// The archived batches that the restore discarded.
+    #[must_use]
+    pub fn discarded(&self) -> BatchSet {
+        (self.restored_batch.saturating_add(1)..=self.previous_last_batch).into()
+    }
+}
+
+impl ArchiveContents {
+    /// The part that belongs to a cluster's history. The archive of an earlier incarnation counts only up to the restore.
+    #[must_use]
+    pub fn in_history_of(mut self, cluster: &Coverage) -> Self {
+        if self.incarnation.is_empty() || cluster.incarnation.is_empty() || self.incarnation == cluster.incarnation {
+            return self;
+        }
+        let restored_batch = cluster.incarnation_first_batch.saturating_sub(1);
+        self.restores.retain(|restore| restore.restored_batch <= restored_batch);
+        self.restores.push(ArchivedRestore { restored_batch, previous_last_batch: self.batches.last().unwrap_or(0) });
+        Self { batches: self.batches.intersection(&(1..=restored_batch).into()), last_attestation: 0, ..self }
+    }
+}
+
+/// Assembles a Merkle proof from what the nodes retain and what the archive has. The caller verifies it.
+///
+/// # Errors
+/// If a source fails, or with `PositionUnavailable` if neither has a needed subtree.
+pub async fn assemble(
+    plan: Option<ProofPlan>,
+    archive: &dyn LogArchive,
+    nodes: Option<&Client>,
+) -> Result<Vec<Hash>, Problem> {
+    let unavailable = || {
+        let why = "the proof needs batches that are not in the archive. `seriatim backups list` shows which it has";
+        Problem::new(ProblemKind::PositionUnavailable, why)
+    };
+    let plan = plan.ok_or_else(unavailable)?;
+    let mut wanted = plan.subtrees();
+    let mut hashes = match nodes {
+        Some(nodes) => nodes.subtrees(&wanted).await?,
+        None => SubtreeHashes::new(),
+    };
+    wanted.retain(|subtree| !hashes.contains_key(subtree));
+    hashes.extend(archive.subtrees(wanted).await?);
+    plan.assemble(&hashes).ok_or_else(unavailable)
+}
+
+/// Like [`Client::consistency`], for sizes that the nodes may have pruned.
+///
+/// # Errors
+/// As [`assemble`].
+pub async fn consistency(
+    (old_size, new_size): (Sequence, Sequence),
+    archive: &dyn LogArchive,
+    nodes: Option<&Client>,
+) -> Result<ConsistencyProof, Problem> {
+    let hashes = assemble(ProofPlan::consistency(old_size.get(), new_size.get()), archive, nodes).await?;
+    let (hashes, &[old_root, new_root]) =
+        hashes.split_last_chunk().ok_or_else(|| Problem::new(ProblemKind::Internal, "a proof has no roots"))?;
+    Ok(ConsistencyProof { hashes: hashes.to_vec(), old_root, new_root })
+}

@@ -1,0 +1,626 @@
+//! The client: one set of calls over several endpoints. Each call has a deadline, and is retried where that is safe.
+
+mod attempts;
+mod cluster;
+mod cosigned;
+mod events;
+mod fastest;
+mod observed;
+mod passes;
+mod policies;
+mod probes;
+mod proofs;
+mod reads;
+mod reauthorize;
+mod references;
+mod repeats;
+mod governance;
+mod signing;
+mod submit;
+mod witnesses;
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ledger::{ClusterId, Command, Party, Rejection, SettlementReference};
+use proto::convert::{Cluster, ConversionFault};
+use proto::{Problem, ProblemKind};
+use seams::{Clock, Entropy, OsEntropy, SystemClock, next_u64};
+use tls::Identity;
+use tokio::time::Instant;
+
+use crate::connection::api::LedgerApi;
+use crate::connection::endpoint_table::{EndpointTable, SILENCE_TIMEOUT};
+use crate::connection::grpc::{GrpcNode, KEEP_ALIVE_INTERVAL};
+use crate::connection::retry::{Budget, RetryPolicy, bounded};
+use crate::connection::route::ConfigurationFault;
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::builder::TransactionBuilder;
+use crate::transaction::context::{Context, ObservedHead};
+use crate::transaction::faults::AccountFault;
+use crate::transaction::outcome::Outcome;
+use crate::transaction::prepared::Prepared;
+
+use cluster::ClusterCache;
+use fastest::BackgroundSearch;
+pub(crate) use fastest::{FasterEndpoint, SEARCH_INTERVAL};
+use observed::ObservedHeads;
+use passes::Passes;
+use policies::PolicyCache;
+pub use probes::NodeProbe;
+pub use proofs::Numbered;
+pub use reads::{ConsistencyProof, Watch};
+pub(crate) use repeats::OperationKeys;
+pub(crate) use submit::{definite, millis, only};
+pub use witnesses::{SecondOpinion, ServedBatch, Witnesses};
+
+/// The default deadline of a call.
+const DEADLINE: Duration = Duration::from_secs(30);
+/// The default validity of a transaction: longer than a call takes, and short enough that an unknown outcome becomes
+/// known while somebody still waits for it.
+const VALIDITY: Duration = Duration::from_secs(120);
+/// Every attempt gets at least this much time, unless the deadline comes first.
+const ATTEMPT_MIN: Duration = Duration::from_secs(1);
+/// The bounds of [`ClientBuilder::patience`].
+const SILENCE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
+const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+
+/// A connection to a ledger through one or more of its nodes. Clones share everything.
+#[derive(Debug, Clone)]
+pub struct Client {
+    shared: Arc<ClientInner>,
+    /// The parties whose passes it shows, if not all.
+    readers: Option<Arc<[Party]>>,
+    /// The source of consistency proofs that the nodes have pruned.
+    archive: Option<Arc<dyn crate::connection::archive::LogArchive>>,
+}
+
+/// How far the ledger's clock may be ahead of this one, in milliseconds, before the client stops believing it. The bound
+/// keeps a node that lies about the time from making a client build transactions that no node accepts.
+const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
+
+#[derive(Debug)]
+struct ClientInner {
+    endpoint_table: Arc<EndpointTable>,
+    /// The endpoints of the endpoint table that this client calls: all, or one.
+    endpoints: Range<usize>,
+    /// How many of them were given. The others are fallbacks.
+    given: usize,
+    /// The endpoint in use, modulo their number.
+    current: AtomicUsize,
+    prefers_leader: bool,
+    search: Mutex<BackgroundSearch>,
+    policy: RetryPolicy,
+    budget: Budget,
+    deadline: Duration,
+    validity: Duration,
+    signer_timeout: Option<Duration>,
+    cluster: Arc<ClusterCache>,
+    passes: Arc<Passes>,
+    policies: Arc<PolicyCache>,
+    /// Present if the client signs the heads that it observes.
+    heads: Option<Arc<ObservedHeads>>,
+    /// How long calls keep trying while no node has ever answered.
+    contact: Duration,
+    was_answered: AtomicBool,
+    clock: Arc<dyn Clock>,
+    /// The latest log time seen in an outcome, in milliseconds.
+    log_time: AtomicU64,
+    /// How far the ledger's clock is known to be ahead of this one, in milliseconds.
+    clock_skew_ms: AtomicU64,
+    confirms_time: bool,
+    entropy: Arc<dyn Entropy>,
+}
+
+/// Configures and makes a [`Client`].
+#[derive(Debug)]
+pub struct ClientBuilder {
+    addresses: Vec<String>,
+    fallbacks: Vec<String>,
+    nodes: Vec<Arc<dyn LedgerApi>>,
+    tls: Option<Identity>,
+    policy: RetryPolicy,
+    deadline: Duration,
+    validity: Duration,
+    signer_timeout: Option<Duration>,
+    contact: Duration,
+    ping_interval: Duration,
+    silence_timeout: Duration,
+    prefers_leader: bool,
+    signs_observed_head: bool,
+    confirms_time: bool,
+    expected: Option<ClusterId>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+}
+
+/// A node at `host:port` or a URI. The connection is secured if there is an identity or the URI starts with `https://`.
+/// Connects on first use; must be called on a tokio runtime.
+///
+/// # Errors
+/// If the text is not a valid address, or starts with `https://` without an identity.
+pub fn node_at(address: &str, tls: Option<&Identity>) -> Result<Arc<dyn LedgerApi>, ConfigurationFault> {
+    Ok(Arc::new(GrpcNode::new(address, tls, KEEP_ALIVE_INTERVAL, SILENCE_TIMEOUT)?))
+}
+
+impl ClientBuilder {
+    /// Adds a node at `host:port` or a URI.
+    #[must_use]
+    pub fn endpoint(mut self, address: impl Into<String>) -> Self {
+        self.addresses.push(address.into());
+        self
+    }
+
+    /// Adds several nodes.
+    #[must_use]
+    pub fn endpoints<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
+        self.addresses.extend(addresses.into_iter().map(Into::into));
+        self
+    }
+
+    /// Adds nodes for failover. The client makes its first call to one of the other endpoints. Invalid addresses are ignored, so the
+    /// member list that a node reports can be passed unchecked.
+    #[must_use]
+    pub fn fallback_endpoints<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
+        self.fallbacks.extend(addresses.into_iter().map(Into::into));
+        self
+    }
+
+    /// Secures connections with this identity: the CA to trust, and optionally a client certificate. Endpoints without a
+    /// scheme are then `https://`.
+    #[must_use]
+    pub fn tls(mut self, identity: Identity) -> Self {
+        self.tls = Some(identity);
+        self
+    }
+
+    /// Adds a node that is not reached over gRPC, but in the same process or in a simulation.
+    #[must_use]
+    pub fn node(mut self, node: Arc<dyn LedgerApi>) -> Self {
+        self.nodes.push(node);
+        self
+    }
+
+    /// How long a call may take, including all its attempts. Values above a year count as a year. Default: 30 s.
+    #[must_use]
+    pub const fn deadline(mut self, deadline: Duration) -> Self {
+        self.deadline = deadline;
+        self
+    }
+
+    /// How long a call keeps trying while no endpoint can be reached and none has ever answered. A person waits for seconds;
+    /// a service that starts together with its cluster waits as long as the cluster takes. The first lookup of a host name does not
+    /// count. Default: until the call's deadline.
+    #[must_use]
+    pub const fn contact(mut self, timeout: Duration) -> Self {
+        self.contact = timeout;
+        self
+    }
+
+    /// How long transactions built by this client stay valid.
+    #[must_use]
+    pub const fn validity(mut self, validity: Duration) -> Self {
+        self.validity = validity;
+        self
+    }
+
+    /// How long a [`crate::Signer`] or co-signer may take for one signature. After that, the operation fails with error 317, and its
+    /// transaction is not sent.
+    ///
+    /// By default, a signer has until the transaction [expires](Self::validity), and at least the [deadline](Self::deadline). For a
+    /// read credential, the default is [`RetryPolicy::attempt_max`], after which the signer is asked again.
+    #[must_use]
+    pub fn signer_timeout(mut self, timeout: Duration) -> Self {
+        self.signer_timeout = Some(bounded(timeout));
+        self
+    }
+
+    /// How long a connection with open calls may be silent before it is pinged, to notice a node that is gone. Default: five
+    /// seconds. A proxy that answers `too_many_pings` needs more, usually five minutes.
+    #[must_use]
+    pub const fn ping_interval(mut self, interval: Duration) -> Self {
+        self.ping_interval = interval;
+        self
+    }
+
+    /// How soon a frozen node is left. A node that owes an answer and is silent for this long is asked for a sign of life, by an
+    /// ordinary call. It is left if it gives none for as long again, while another endpoint does. A node with an open stream is
+    /// asked after two and a half times this. Default: 400 ms.
+    #[must_use]
+    pub fn patience(mut self, timeout: Duration) -> Self {
+        self.silence_timeout = timeout.clamp(SILENCE_TIMEOUT_MIN, SILENCE_TIMEOUT_MAX);
+        self
+    }
+
+    /// Whether the client moves to the endpoint that commits fastest. It leaves a follower in another region for a nearby node, or else
+    /// for the leader. Within a region, it moves to the leader while a [`crate::Submitter`] of it has few submissions open. Default: true.
+    #[must_use]
+    pub const fn prefer_leader(mut self, prefer: bool) -> Self {
+        self.prefers_leader = prefer;
+        self
+    }
+
+    /// Whether the client signs the latest head that it has observed into each transaction with one signer. That head covers every
+    /// outcome that the client had received, so provers and auditors can check real-time order without trusting the nodes. Heads
+    /// arrive with responses, so this costs no extra round trip. Default: false.
+    ///
+    /// The option applies to accounts, strategies, [`Client::begin`] and [`Client::prepare_command`]. Accounts and strategies rebuild a
+    /// transaction whose head was pruned. If the ledger has lost an observed head, they all fail with
+    /// [`crate::LedgerMismatch::OtherIncarnation`].
+    #[must_use]
+    pub const fn sign_observed_head(mut self, sign: bool) -> Self {
+        self.signs_observed_head = sign;
+        self
+    }
+
+    /// How calls are retried.
+    #[must_use]
+    pub const fn retries(mut self, policy: RetryPolicy) -> Self {
+        self.policy = policy;
+        self
+    }
+
+    /// The ledger to use: endpoints of any other are skipped. Without it, the client uses the ledger that its endpoints serve, and
+    /// refuses if they serve several.
+    #[must_use]
+    pub const fn ledger(mut self, expected: ClusterId) -> Self {
+        self.expected = Some(expected);
+        self
+    }
+
+    /// The clock for the time of day.
+    #[must_use]
+    pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
+        self.clock = clock;
+        self
+    }
+
+    /// Accepts a time that is far ahead of the local clock only if two endpoints report it.
+    pub(crate) const fn confirm_time(mut self) -> Self {
+        self.confirms_time = true;
+        self
+    }
+
+    /// The source of randomness for nonces and jitter.
+    #[must_use]
+    pub fn entropy(mut self, entropy: Arc<dyn Entropy>) -> Self {
+        self.entropy = entropy;
+        self
+    }
+
+    /// Makes the client, which connects on first use. Must be called on a tokio runtime if endpoints were given by address.
+    ///
+    /// # Errors
+    /// If there is no endpoint, an address is invalid, or one starts with `https://` without [`Self::tls`].
+    pub fn connect(mut self) -> Result<Client, ConfigurationFault> {
+        for wait in
+            [&mut self.deadline, &mut self.ping_interval, &mut self.policy.attempt_max, &mut self.policy.pause_max]
+        {
+            *wait = bounded(*wait);
+        }
+        let mut endpoints = self.nodes;
+        for address in self.addresses {
+            endpoints.push(Arc::new(GrpcNode::new(
+                &address,
+                self.tls.as_ref(),
+                self.ping_interval,
+                self.silence_timeout,
+            )?));
+        }
+        if endpoints.is_empty() {
+            return Err(ConfigurationFault::NoEndpoints);
+        }
+        // spread clients that have the same list over its nodes
+        let start = usize::try_from(next_u64(&*self.entropy) >> 32).unwrap_or_default() % endpoints.len();
+        let given = endpoints.len();
+        for address in self.fallbacks {
+            if let Ok(node) = GrpcNode::new(&address, self.tls.as_ref(), self.ping_interval, self.silence_timeout) {
+                endpoints.push(Arc::new(node));
+            }
+        }
+        let shared = ClientInner {
+            endpoints: 0..endpoints.len(),
+            given,
+            endpoint_table: Arc::new(EndpointTable::new(endpoints, self.expected, self.silence_timeout)),
+            current: AtomicUsize::new(start),
+            budget: Budget::new(&self.policy),
+            prefers_leader: self.prefers_leader,
+            search: Mutex::default(),
+            policy: self.policy,
+            deadline: self.deadline,
+            validity: self.validity,
+            signer_timeout: self.signer_timeout,
+            contact: self.contact,
+            was_answered: AtomicBool::new(false),
+            cluster: Arc::default(),
+            passes: Arc::default(),
+            policies: Arc::default(),
+            heads: self.signs_observed_head.then(Arc::default),
+            clock: self.clock,
+            log_time: AtomicU64::new(0),
+            clock_skew_ms: AtomicU64::new(0),
+            confirms_time: self.confirms_time,
+            entropy: self.entropy,
+        };
+        Ok(Client { shared: Arc::new(shared), readers: None, archive: None })
+    }
+}
+
+impl Client {
+    /// Starts the configuration of a client.
+    #[must_use]
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder {
+            addresses: Vec::new(),
+            fallbacks: Vec::new(),
+            nodes: Vec::new(),
+            tls: None,
+            policy: RetryPolicy::default(),
+            deadline: DEADLINE,
+            validity: VALIDITY,
+            signer_timeout: None,
+            contact: Duration::MAX,
+            ping_interval: KEEP_ALIVE_INTERVAL,
+            silence_timeout: SILENCE_TIMEOUT,
+            prefers_leader: true,
+            signs_observed_head: false,
+            confirms_time: false,
+            expected: None,
+            clock: Arc::new(SystemClock),
+            entropy: Arc::new(OsEntropy),
+        }
+    }
+
+    /// A client for each endpoint alone, in their order, whose calls have this deadline. All of them use the same ledger as this
+    /// one. Their calls and streams fail as soon as their node is found frozen.
+    #[must_use]
+    pub fn each(&self, deadline: Duration) -> Vec<Self> {
+        let alone = |endpoint: usize| self.derived(endpoint..endpoint + 1, deadline);
+        let client = |endpoint| Self { shared: Arc::new(alone(endpoint)), ..self.clone() };
+        self.shared.endpoints.clone().map(client).collect()
+    }
+
+    /// A client with the same connections and policies. It holds no signers, so a signer can own it without a reference cycle.
+    pub(crate) fn without_signers(&self) -> Self {
+        let shared = ClientInner {
+            given: self.shared.given,
+            current: AtomicUsize::new(self.endpoint()),
+            was_answered: AtomicBool::new(self.shared.was_answered.load(Ordering::Relaxed)),
+            passes: Arc::default(),
+            ..self.derived(self.shared.endpoints.clone(), self.shared.deadline)
+        };
+        Self { shared: Arc::new(shared), readers: None, archive: None }
+    }
+
+    fn derived(&self, endpoints: Range<usize>, deadline: Duration) -> ClientInner {
+        let all = &*self.shared;
+        ClientInner {
+            endpoint_table: Arc::clone(&all.endpoint_table),
+            endpoints,
+            given: 1,
+            current: AtomicUsize::new(0),
+            prefers_leader: false,
+            search: Mutex::default(),
+            policy: all.policy,
+            budget: Budget::new(&all.policy),
+            deadline: bounded(deadline),
+            validity: all.validity,
+            signer_timeout: all.signer_timeout,
+            cluster: Arc::default(),
+            passes: Arc::clone(&all.passes),
+            policies: Arc::clone(&all.policies),
+            heads: all.heads.clone(),
+            contact: all.contact,
+            was_answered: AtomicBool::new(false),
+            clock: Arc::clone(&all.clock),
+            log_time: AtomicU64::new(0),
+            clock_skew_ms: AtomicU64::new(0),
+            confirms_time: false,
+            entropy: Arc::clone(&all.entropy),
+        }
+    }
+
+    /// The envelope of a new transaction: this ledger, a fresh nonce, and the end of its validity.
+    ///
+    /// # Errors
+    /// If the ledger is not known yet and no node responds before the client's deadline.
+    pub async fn context(&self) -> Result<Context, Problem> {
+        self.cluster().await.map(|cluster| self.context_in(&cluster))
+    }
+
+    fn context_in(&self, cluster: &Cluster) -> Context {
+        let now = self.now();
+        let validity = u64::try_from(self.shared.validity.as_millis()).unwrap_or(u64::MAX);
+        // half of the ledger's maximum, which leaves the other half for clocks that differ
+        let validity = validity.min(cluster.limits.validity_ms_max / 2);
+        Context {
+            identity: cluster.identity,
+            limits: cluster.limits,
+            valid_until: now.plus_millis(validity),
+            nonce: next_u64(&*self.shared.entropy),
+        }
+    }
+
+    /// Starts a transaction. With [`ClientBuilder::sign_observed_head`], this call chooses its head.
+    ///
+    /// # Errors
+    /// If the client needs the ledger's identity or a head and no node responds in time, or the ledger has lost an observed head.
+    pub async fn begin(&self) -> Result<TransactionBuilder, Problem> {
+        let (context, head) = self.context_and_head().await?;
+        Ok(TransactionBuilder::observing(context, head))
+    }
+
+    /// Prepares a command, optionally with a reference of one of its payers. Unlike [`Prepared::command_as`], this applies
+    /// [`ClientBuilder::sign_observed_head`].
+    ///
+    /// # Errors
+    /// As [`Self::begin`], or if the command breaks a rule.
+    pub async fn prepare_command(
+        &self,
+        command: Command,
+        reference: Option<(Party, SettlementReference)>,
+    ) -> Result<Prepared, AccountFault> {
+        let (context, head) = self.context_and_head().await?;
+        Ok(Prepared::command_observing(&context, head, command, reference).map_err(BuildFault::from)?)
+    }
+
+    pub(crate) async fn context_and_head(&self) -> Result<(Context, ObservedHead), Problem> {
+        let cluster = self.cluster().await?;
+        // waiting for a head must not use up the transaction's validity
+        let head = self.head_to_sign(&cluster.limits).await?;
+        Ok((self.context_in(&cluster), ObservedHead(head)))
+    }
+
+    pub(crate) fn retry_policy(&self) -> &RetryPolicy {
+        &self.shared.policy
+    }
+
+    /// A fresh random number, for nonces.
+    #[must_use]
+    pub fn nonce(&self) -> u64 {
+        next_u64(&*self.shared.entropy)
+    }
+
+    /// The time from which to compute expiries: this clock, corrected if the ledger's is known to be ahead. The ledger itself
+    /// decides by its log time.
+    #[must_use]
+    pub fn now(&self) -> ledger::LogTime {
+        let clock_skew_ms = self.shared.clock_skew_ms.load(Ordering::Relaxed);
+        ledger::LogTime::from_unix_millis(self.shared.clock.unix_millis().saturating_add(clock_skew_ms))
+    }
+
+    /// How far this clock is behind the ledger's, in milliseconds, if the ledger's shows `log_time_ms`.
+    fn clock_skew(&self, log_time_ms: u64) -> u64 {
+        log_time_ms.saturating_sub(self.shared.clock.unix_millis()).min(CLOCK_SKEW_MS_MAX)
+    }
+
+    /// A time that has certainly passed: the earlier of this clock and the latest log time seen in an outcome. So neither a
+    /// wrong clock nor a lying node alone makes a client refuse what the ledger would accept.
+    pub(crate) fn time_lower_bound(&self) -> ledger::LogTime {
+        ledger::LogTime::from_unix_millis(
+            self.shared.log_time.load(Ordering::Relaxed).min(self.shared.clock.unix_millis()),
+        )
+    }
+
+    /// Learns the ledger's time from an outcome. Otherwise, a client whose clock is behind would build expired transactions.
+    pub(crate) fn learn_time(&self, outcome: &Outcome) {
+        let log_time = match outcome {
+            Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => record.log_time,
+            Outcome::Rejected { rejection: Rejection::Expired { log_time }, .. } => *log_time,
+            // this clock was corrected since, so the difference to the ledger's no longer applies
+            Outcome::Rejected { rejection: Rejection::ValidityTooLong { .. }, .. } => {
+                return self.shared.clock_skew_ms.store(0, Ordering::Relaxed);
+            }
+            Outcome::Rejected { .. } | Outcome::Refused { .. } | Outcome::Unknown { .. } => return,
+        };
+        self.shared.log_time.fetch_max(log_time.unix_millis(), Ordering::Relaxed);
+        self.shared.clock_skew_ms.fetch_max(self.clock_skew(log_time.unix_millis()), Ordering::Relaxed);
+    }
+
+    /// The deadline of a call that starts now.
+    pub(crate) fn deadline(&self) -> Instant {
+        Instant::now() + self.shared.deadline
+    }
+
+    /// The position of the endpoint in use, which [`Self::leave_endpoint`] takes if it fails.
+    pub(crate) fn endpoint(&self) -> usize {
+        self.shared.current.load(Ordering::Relaxed)
+    }
+
+    /// The endpoint table's number for the endpoint at a position.
+    fn table_index(&self, position: usize) -> usize {
+        self.shared.endpoints.start + position % self.shared.endpoints.len()
+    }
+
+    /// Which endpoint new calls go to, counted from 0. It changes when a node fails, and when the client finds a faster one.
+    #[must_use]
+    pub fn endpoint_in_use(&self) -> usize {
+        self.endpoint() % self.shared.endpoints.len()
+    }
+
+    /// The name of the endpoint in use, for messages.
+    pub(crate) fn endpoint_name(&self) -> String {
+        self.shared.endpoint_table.name(self.table_index(self.endpoint()))
+    }
+
+    /// The number of endpoints.
+    pub(crate) fn endpoints(&self) -> u32 {
+        u32::try_from(self.shared.endpoints.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Switches to the next endpoint, unless another call has done so already.
+    pub(crate) fn leave_endpoint(&self, position: usize) {
+        self.move_from(position, position.wrapping_add(1));
+    }
+
+    fn move_from(&self, position: usize, next: usize) {
+        let count = self.shared.endpoints.len();
+        let from_there = |current: usize| (current % count == position % count).then_some(next);
+        // if this fails, another call has switched already
+        let _moved = self.shared.current.fetch_update(Ordering::Relaxed, Ordering::Relaxed, from_there);
+    }
+
+    /// How long to wait after the failure of attempt `attempt` (from 1) with `problem`. Takes from the retry budget.
+    pub(crate) fn pause(&self, attempt: u32, problem: &Problem) -> Duration {
+        self.backoff(attempt, problem).max(self.shared.budget.take())
+    }
+
+    /// As [`Self::pause`], for callers that bound their retries themselves: leaves the retry budget alone.
+    pub(crate) fn backoff(&self, attempt: u32, problem: &Problem) -> Duration {
+        let rounds = attempt.saturating_sub(1).checked_div(self.endpoints()).unwrap_or_default();
+        let pause = self.shared.policy.pause(rounds, &*self.shared.entropy);
+        pause.max(bounded(problem.retry_after.unwrap_or_default()))
+    }
+
+    /// A pause with jitter that grows with the number of earlier rounds.
+    pub(crate) fn jittered_pause(&self, rounds: u32) -> Duration {
+        self.shared.policy.pause(rounds, &*self.shared.entropy)
+    }
+
+    /// The source of randomness.
+    pub(crate) fn entropy(&self) -> &dyn Entropy {
+        &*self.shared.entropy
+    }
+
+    /// How long an attempt that starts now may take: at most half of the remaining time, so that another node can be tried.
+    pub(crate) fn attempt_time(&self, deadline: Instant) -> Duration {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        (remaining / 2).max(ATTEMPT_MIN).min(remaining).min(self.shared.policy.attempt_max)
+    }
+
+    /// How long a node may stay silent while an answer is due: short enough to try other nodes before the deadline.
+    pub(crate) fn silence_max(&self) -> Duration {
+        (self.shared.deadline / 4).max(ATTEMPT_MIN).min(self.shared.policy.attempt_max)
+    }
+}
+
+/// The problem for an answer that cannot be converted.
+pub(crate) fn invalid_answer(fault: &ConversionFault) -> Problem {
+    Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use ledger::{LogTime, Quantity};
+
+    use super::*;
+    use crate::testkit::LocalLedger;
+    use crate::{Account, Key};
+
+    #[tokio::test]
+    async fn a_node_that_lies_about_the_time_does_not_stop_a_client() {
+        let local = LocalLedger::new("liar");
+        let client = local.client();
+        let rejection = Rejection::Expired { log_time: LogTime::from_unix_millis(u64::MAX) };
+        client.learn_time(&Outcome::Rejected { rejection, record: None });
+        let bank = Account::open(&client, Key::from_seed([1; 32])).await.unwrap();
+        let issued = bank.issue("USD".parse().unwrap(), bank.party(), Quantity::new(5)).await.unwrap();
+        assert!(issued.is_committed(), "{issued:?}");
+        // nor does the client refuse transactions that are still valid
+        assert_eq!(client.time_lower_bound().unix_millis(), local.clock().unix_millis());
+    }
+}

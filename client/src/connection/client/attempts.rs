@@ -1,0 +1,308 @@
+//! The attempts of a call, and streams: each goes only to a node of the client's ledger, and ends when that node freezes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
+use ledger::Party;
+use proto::addressee::LedgerMismatch;
+use proto::privacy::{PassRefusal, blocked_party};
+use proto::problem::{Effect, Retry};
+use proto::{Problem, ProblemKind};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::Client;
+use crate::connection::api::{BatchStream, LedgerApi};
+use crate::connection::endpoint_table::{AttemptFailure, mismatch_among};
+
+/// While it is certain that nothing was executed, no attempt starts with less time than this left: the deadline would cut
+/// it off and make the outcome unknown.
+const REATTEMPT_MIN: Duration = Duration::from_millis(100);
+/// How long a call waits for nodes that cannot be reached, if all the others serve another ledger: enough for one to restart.
+const MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+type Messages<T> = BoxStream<'static, Result<T, Problem>>;
+
+/// The attempts of a call that have failed.
+struct Attempts {
+    started: Instant,
+    deadline: Instant,
+    count: u32,
+    may_have_happened: bool,
+    /// How many were refused for their passes.
+    refused_passes: u32,
+    /// The parties that a restore hold has refused.
+    blocked: BTreeSet<Party>,
+    /// The endpoints at which no node of the ledger was reached.
+    unreached: BTreeMap<usize, Problem>,
+}
+
+impl Client {
+    /// Makes a call with the client's deadline.
+    pub(crate) async fn call<T, F>(&self, attempt: impl Fn(Arc<dyn LedgerApi>) -> F) -> Result<T, Problem>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        let result = self.call_with_endpoint(self.deadline(), attempt).await;
+        result.map(|(_, response)| response).map_err(|(problem, _)| problem)
+    }
+
+    /// As [`Self::call`], for a request that changes state. If an attempt may have been executed and no node has given a final
+    /// response since, the problem reports an unknown outcome.
+    pub(super) async fn write<T, F>(&self, attempt: impl Fn(Arc<dyn LedgerApi>) -> F) -> Result<T, Problem>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        match self.call_with_endpoint(self.deadline(), attempt).await {
+            Ok((_, response)) => Ok(response),
+            Err((problem, true)) if problem.retry() != Retry::Never => Err(problem.with_unknown_outcome()),
+            Err((problem, _)) => Err(problem),
+        }
+    }
+
+    /// Opens a stream with the client's deadline. Also returns the position of its endpoint.
+    pub(crate) async fn open<T: Send + 'static, F>(
+        &self,
+        attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
+    ) -> Result<(usize, Messages<T>), Problem>
+    where
+        F: Future<Output = Result<Messages<T>, Problem>>,
+    {
+        let (position, stream) =
+            self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
+        Ok((position, self.watched(position, stream)))
+    }
+
+    /// One attempt to open a pipeline at an endpoint.
+    pub(crate) async fn open_pipeline(&self, position: usize) -> Result<BatchStream, Problem> {
+        let end = Instant::now() + self.silence_max();
+        let opening = async {
+            let node = self.reach(position, end).await?;
+            tokio::select! {
+                biased;
+                opened = node.submit_batches() => Ok(opened?),
+                // nothing has been sent yet, so the outcome is certain
+                AttemptFailure { problem, answering } = self.attempt_timeout(position, end) => {
+                    let problem = Problem::new(ProblemKind::Unreachable, format!("cannot open a stream: {}", problem.message));
+                    Err(AttemptFailure { problem, answering })
+                }
+            }
+        };
+        let BatchStream { outgoing, incoming } =
+            opening.await.map_err(|failure| self.record_failure(position, failure))?;
+        Ok(BatchStream { outgoing, incoming: self.watched(position, incoming) })
+    }
+
+    /// Retries a call until it succeeds, fails permanently or reaches the deadline. Returns the response with the position of its
+    /// endpoint. A failure comes with a flag that says whether any attempt may have been executed.
+    pub(super) async fn call_with_endpoint<T, F>(
+        &self,
+        deadline: Instant,
+        attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
+    ) -> Result<(usize, T), (Problem, bool)>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        let (started, unreached) = (Instant::now(), BTreeMap::new());
+        let mut failed = Attempts {
+            started,
+            deadline,
+            count: 0,
+            may_have_happened: false,
+            refused_passes: 0,
+            blocked: BTreeSet::new(),
+            unreached,
+        };
+        // attempts at nodes that were left as silent, whose answers still count
+        let mut overdue = FuturesUnordered::new();
+        loop {
+            let position = self.next_endpoint(&failed);
+            let end = Instant::now() + self.attempt_time(deadline);
+            let answered = match self.reach(position, end).await {
+                Ok(node) => {
+                    let mut running = Box::pin(attempt(node).map(move |answer| answer.map(|it| (position, it))));
+                    let answered = loop {
+                        // the attempts live outside, so cancelling loses nothing
+                        tokio::select! {
+                            biased;
+                            answer = &mut running => break answer.map_err(AttemptFailure::from),
+                            Some(late) = overdue.next() => if let Ok(answer) = late { break Ok(answer) },
+                            failure = self.attempt_timeout(position, end) => break Err(failure),
+                        }
+                    };
+                    if answered.as_ref().is_err_and(|failure| failure.answering.is_some()) {
+                        overdue.push(running);
+                    }
+                    answered
+                }
+                Err(failure) => Err(failure),
+            };
+            let failure = match answered {
+                Ok((position, answer)) => {
+                    self.shared.was_answered.store(true, Ordering::Relaxed);
+                    self.shared.endpoint_table.record_answer(self.table_index(position));
+                    return Ok((position, answer));
+                }
+                Err(failure) => failure,
+            };
+            let pause = self.retry_after(&mut failed, position, failure);
+            sleep(pause.map_err(|problem| (problem, failed.may_have_happened))?).await;
+        }
+    }
+
+    /// The endpoint in use, unless another call has moved on to one that this call could not reach, and there are others.
+    fn next_endpoint(&self, failed: &Attempts) -> usize {
+        let current = self.endpoint();
+        let mut positions = (0..self.shared.endpoints.len()).map(|step| current.wrapping_add(step));
+        let next = positions.find(|it| !failed.unreached.contains_key(&self.table_index(*it))).unwrap_or(current);
+        if next != current {
+            self.move_from(current, next);
+        }
+        next
+    }
+
+    /// The node at a position, once it has shown that it serves the client's ledger.
+    pub(super) async fn reach(&self, position: usize, end: Instant) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
+        let (endpoint_table, endpoint) = (&self.shared.endpoint_table, self.table_index(position));
+        if let Some(node) = endpoint_table.admitted(endpoint) {
+            return Ok(node);
+        }
+        let admitted = timeout_at(end, endpoint_table.admit(endpoint).boxed()).await;
+        admitted.unwrap_or_else(|_elapsed| Err(endpoint_table.unanswered(endpoint).into()))
+    }
+
+    /// Waits until an attempt is not worth waiting for any more.
+    fn attempt_timeout(&self, position: usize, end: Instant) -> BoxFuture<'_, AttemptFailure> {
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                // cancelling either loses nothing
+                () = sleep_until(end) => Problem::new(ProblemKind::Timeout, "the node did not respond in time").into(),
+                failure = self.shared.endpoint_table.watch_call(self.table_index(position)) => failure,
+            }
+        })
+    }
+
+    /// The pause before the next attempt, or the problem with which the call ends.
+    fn retry_after(
+        &self,
+        failed: &mut Attempts,
+        position: usize,
+        failure: AttemptFailure,
+    ) -> Result<Duration, Problem> {
+        let is_silent = failure.answering.is_some();
+        let problem = self.record_failure(position, failure);
+        failed.count = failed.count.saturating_add(1);
+        tracing::debug!(%problem, attempt = failed.count, "a call to a node failed");
+        if LedgerMismatch::of(&problem) == Some(LedgerMismatch::SeveralLedgers) {
+            return Err(problem);
+        }
+        failed.may_have_happened |= problem.effect() == Effect::Unknown;
+        match problem.kind == ProblemKind::Unreachable && !is_silent {
+            true => failed.unreached.insert(self.table_index(position), problem.clone()),
+            false => failed.unreached.remove(&self.table_index(position)),
+        };
+        if blocked_party(&problem).is_some_and(|it| self.shared.passes.note_blocked(&it) && failed.blocked.insert(it)) {
+            // the next attempt omits that credential, unless the call needs it
+            return Ok(Duration::ZERO);
+        }
+        let refusal = PassRefusal::of(&problem).filter(|refusal| self.shared.passes.note_refusal(*refusal));
+        failed.refused_passes += u32::from(refusal.is_some());
+        // a policy can change again while a credential is being renewed
+        let refusals_max = self.endpoints() + if self.shared.policies.is_empty() { 0 } else { 2 };
+        match problem.retry() {
+            // the client has just learned that the ledger is private
+            _ if refusal == Some(PassRefusal::Needed) && failed.refused_passes == 1 => return Ok(Duration::ZERO),
+            // that node's clock may be wrong, or this one
+            _ if refusal == Some(PassRefusal::Invalid) && failed.refused_passes <= refusals_max => {
+                self.doubt_limits();
+                self.leave_endpoint(position);
+            }
+            Retry::Never => return Err(problem),
+            // every endpoint had its turn, and none supports this call: waiting does not change that
+            _ if problem.kind == ProblemKind::Unsupported && failed.count >= self.endpoints() => return Err(problem),
+            // this client is one of `Client::each`, whose caller has other nodes
+            _ if is_silent && self.endpoints() == 1 => return Err(problem),
+            // a node that has yet to join may wait for hours, while the others serve
+            Retry::Later if problem.kind == ProblemKind::NotInitialized => self.leave_endpoint(position),
+            Retry::Later => {}
+            Retry::Elsewhere => self.leave_endpoint(position),
+        }
+        let all_unreachable =
+            (failed.unreached.len() == self.shared.endpoints.len()).then(|| all_unreachable(&failed.unreached));
+        if let Some(all_unreachable) =
+            all_unreachable.as_ref().filter(|all_unreachable| self.should_fail_early(failed, all_unreachable))
+        {
+            return Err(all_unreachable.clone());
+        }
+        let pause = self.pause(failed.count, &problem);
+        let needed = if failed.may_have_happened { Duration::ZERO } else { REATTEMPT_MIN };
+        if Instant::now() + pause + needed >= failed.deadline {
+            return Err(all_unreachable.unwrap_or(problem));
+        }
+        Ok(pause)
+    }
+
+    /// Whether a call that has reached no node of the ledger should end before its deadline.
+    fn should_fail_early(&self, failed: &Attempts, all_unreachable: &Problem) -> bool {
+        let (waited, mismatch) = (failed.started.elapsed(), LedgerMismatch::of(all_unreachable));
+        let nodes = &self.shared.endpoint_table.nodes()[self.shared.endpoints.clone()];
+        let lookup = nodes.iter().filter_map(|node| Some(tls::lookup_delay(node.address()?, waited))).max();
+        let contact = self.shared.contact.saturating_add(lookup.unwrap_or_default());
+        failed.unreached.values().all(|problem| LedgerMismatch::of(problem).is_some())
+            || (mismatch == Some(LedgerMismatch::OtherIncarnation) && waited >= MISMATCH_TIMEOUT)
+            || (!self.shared.was_answered.load(Ordering::Relaxed) && waited >= contact)
+    }
+
+    /// Records a failure, and moves from a silent node to one that answers.
+    fn record_failure(&self, position: usize, failure: AttemptFailure) -> Problem {
+        self.shared.endpoint_table.record_failure(self.table_index(position), &failure.problem);
+        self.observe_failure(&failure.problem);
+        if let Some(answering) = failure.answering {
+            self.move_from(position, answering);
+        }
+        failure.problem
+    }
+
+    /// The same messages, which end with a problem if their node freezes.
+    fn watched<T: Send + 'static>(&self, position: usize, messages: Messages<T>) -> Messages<T> {
+        let (client, endpoint_table, endpoint) =
+            (self.clone(), Arc::clone(&self.shared.endpoint_table), self.table_index(position));
+        let mut open = Some((messages, async move { endpoint_table.watch_stream(endpoint).await }.boxed()));
+        let watched = stream::poll_fn(move |context| {
+            let Some((messages, failure)) = &mut open else { return Poll::Ready(None) };
+            let failure = match messages.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(message))) => {
+                    client.shared.endpoint_table.record_answer(endpoint);
+                    return Poll::Ready(Some(Ok(message)));
+                }
+                Poll::Ready(Some(Err(problem))) => Some(problem.into()),
+                Poll::Ready(None) => None,
+                Poll::Pending => Some(ready!(failure.poll_unpin(context))),
+            };
+            open = None;
+            if failure.is_none() {
+                client.record_failure(
+                    position,
+                    Problem::new(ProblemKind::ShuttingDown, "the node ended the stream").into(),
+                );
+            }
+            Poll::Ready(failure.map(|failure| Err(client.record_failure(position, failure))))
+        });
+        watched.boxed()
+    }
+}
+
+/// No endpoint leads to the ledger. Lists the reason for each.
+fn all_unreachable(unreached: &BTreeMap<usize, Problem>) -> Problem {
+    mismatch_among(unreached.values()).unwrap_or_else(|| {
+        let each: Vec<&str> = unreached.values().map(|problem| problem.message.as_str()).collect();
+        Problem::new(ProblemKind::Unreachable, each.join("; "))
+    })
+}

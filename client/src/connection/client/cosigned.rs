@@ -1,0 +1,96 @@
+//! The outcome of a transaction that this party has signed, and that another party may sign and submit.
+
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use ledger::view::{LiveOutput, Place};
+use ledger::{
+    Allocation, AssetType, Contract, LogTime, Origin, Party, Quantity, Rejection, Sequence, TermsId, TransactionId,
+};
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+use tokio::time::{Instant, sleep_until};
+
+use super::Client;
+use crate::transaction::builder::TransactionBuilder;
+use crate::transaction::context::Context;
+use crate::transaction::outcome::{Outcome, SignedSubmission, Unresolved};
+use crate::transaction::prepared::SignedTransaction;
+
+/// The first pause between two look-ups: about what the other party needs on an idle ledger. Each next one is half as long again.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+impl Client {
+    /// Makes a batch, which brings log time up to date on an idle ledger. The batch holds one rejected transaction without signers.
+    ///
+    /// # Errors
+    /// If no node confirms the batch before the client's deadline.
+    #[compiled_once]
+    pub async fn advance_log_time(&self) -> Result<(), Problem> {
+        let unbuildable =
+            || Problem::new(ProblemKind::DoubtfulAnswer, "the node reports limits that allow no transaction");
+        let outcome = self.submit(&probe(self.context().await?).ok_or_else(unbuildable)?).await;
+        self.learn_time(&outcome);
+        match outcome {
+            Outcome::Committed { .. } | Outcome::Rejected { .. } => Ok(()),
+            Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => Err(problem),
+        }
+    }
+
+    /// Looks the transaction up until it has an outcome, or until the deadline. It lacks a current signature, so it is not sent:
+    /// its rejection would say nothing about a copy that has all of them.
+    pub(super) async fn await_other_signer(&self, token: &Unresolved, deadline: Instant) -> Outcome {
+        let mut pause = PAUSE_MIN;
+        loop {
+            if let Some(outcome) = self.look_up(token, deadline).await {
+                return outcome;
+            }
+            if is_planted(Flaw::AcceptanceGivenUp) {
+                return Outcome::Rejected { rejection: Rejection::Expired { log_time: self.now() }, record: None };
+            }
+            if self.now() >= token.valid_until()
+                && self.reach_log_time(token.valid_until(), deadline).await
+                && let Some(outcome) = self.look_up(token, deadline).await
+            {
+                return outcome;
+            }
+            if Instant::now() + 2 * pause >= deadline {
+                let message = format!("the other party can still submit it until {}", token.valid_until());
+                sleep_until(deadline).await;
+                let problem = Problem::new(ProblemKind::OutcomeUnknown, message);
+                return Outcome::unknown(token.clone(), problem);
+            }
+            sleep_until(Instant::now() + pause).await;
+            pause = (pause * 3 / 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Log time stands still on an idle ledger. This has a transaction ordered that can only be rejected, and returns whether log
+    /// time has reached `time` by that.
+    pub(crate) async fn reach_log_time(&self, time: LogTime, deadline: Instant) -> bool {
+        let Ok(context) = self.context().await else { return false };
+        let Some(probe) = probe(Context { valid_until: time, ..context }) else { return false };
+        let outcomes = self.submit_until(&SignedSubmission::of(&[probe]), deadline).await;
+        matches!(outcomes.first().and_then(Outcome::rejection), Some(Rejection::Expired { .. }))
+    }
+}
+
+/// Returns an allocation that never existed, which needs no signature.
+fn probe(context: Context) -> Option<SignedTransaction> {
+    let nobody = Party::from_bytes([0; 32]);
+    let contract = Contract::Allocation(Allocation {
+        terms: TermsId::from_bytes([0; 32]),
+        leg: 0,
+        asset: AssetType { issuer: nobody, symbol: "TIME".parse().ok()? },
+        quantity: Quantity::new(1),
+        payer: nobody,
+        return_to: nobody,
+        expires_at: context.valid_until,
+    });
+    let origin = Origin { transaction: TransactionId::from_bytes([0; 32]), index: 0 };
+    let place = Place { sequence: Sequence::default(), index: 0 };
+    let mut transaction = TransactionBuilder::new(context);
+    transaction.expire(&LiveOutput { id: origin.output_id(&contract), origin, place, contract });
+    transaction.into_prepared().ok()?.finish().ok()
+}

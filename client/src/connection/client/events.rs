@@ -1,0 +1,184 @@
+//! Reads that need protocol version 5: events, references, descriptions of assets.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use ledger::description::SignedDescription;
+use ledger::{AssetDescription, AssetType, Head, Party, SettlementEvent, SettlementReference};
+use proto::convert::{self, AssetStatus, BatchEvents, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+
+use super::passes::Readers;
+use super::{Client, invalid_answer};
+use crate::connection::api::{EventStream, LedgerApi};
+
+impl Client {
+    /// Streams the events that concern these parties, or all that the client may see. `from_batch` counts from 1; 0 starts with the next
+    /// batch. The stream ends with the first problem: watch again from the batch after the last one received.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the first batch was pruned.
+    #[compiled_once]
+    pub async fn events(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+    ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
+        self.watch_events(from_batch, parties, false).await
+    }
+
+    /// As [`Self::events`], with every withdrawal and expiry whose proposal is pruned. A node no longer knows the counterparties
+    /// of such a proposal, so [`Self::events`] reports its end only to its payer. Ignore those whose terms you do not know.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the first batch was pruned.
+    #[compiled_once]
+    pub async fn events_with_unattributed(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+    ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
+        self.watch_events(from_batch, parties, true).await
+    }
+
+    async fn watch_events(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+        with_unattributed: bool,
+    ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
+        let parties: Arc<[Party]> = parties.into();
+        let open = move |client: Self, from_batch| {
+            let parties = Arc::clone(&parties);
+            async move { client.open_events(from_batch, &parties, with_unattributed).await }.boxed()
+        };
+        let stream = self.renewing(open(self.clone(), from_batch).await?, open);
+        let convert = |message: Result<wire::BatchEvents, Problem>| {
+            message.and_then(|batch| BatchEvents::try_from(&batch).map_err(|fault| invalid_answer(&fault)))
+        };
+        let cache = Arc::clone(&self.shared.cluster);
+        let note_head =
+            move |batch: &Result<BatchEvents, Problem>| batch.iter().for_each(|it| cache.note_head(&it.head));
+        Ok(stream.map(convert).inspect(note_head).boxed())
+    }
+
+    async fn open_events(
+        &self,
+        from_batch: u64,
+        parties: &[Party],
+        with_unattributed: bool,
+    ) -> Result<EventStream, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let passes = self.passes(Readers::Named(parties)).await?;
+            let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
+            node.watch_events(wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes }).await
+        };
+        let (position, events) = self.open(attempt).await?;
+        Ok(self.observing(position, events, |batch| &batch.head))
+    }
+
+    /// The event to which a party has given this reference, and the head after its batch. `None` if the party has not used the
+    /// reference, or the ledger has forgotten it: [`Self::reference_status`] says whether that can be. On a private ledger, also
+    /// if the event concerns none of the client's parties.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn find_reference(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        consistency: Consistency,
+    ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
+        let request = wire::FindReferenceRequest {
+            party: Bytes::copy_from_slice(party.as_bytes()),
+            reference: reference.to_string(),
+            consistency: Some(consistency.into()),
+            ..Default::default()
+        };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let request = request.clone();
+            async move {
+                let passes = self.passes(Readers::OrCounterparties(party)).await?;
+                let answer = node.find_reference(wire::FindReferenceRequest { passes, ..request });
+                let Some(found) = answer.await?.found else { return Ok(None) };
+                let BatchEvents { head, events } =
+                    BatchEvents::try_from(&found).map_err(|fault| invalid_answer(&fault))?;
+                let event = events.into_iter().find(|event| event.has_reference(party, reference));
+                let other = || Problem::new(ProblemKind::DoubtfulAnswer, "the event has a different reference");
+                Ok(Some((event.ok_or_else(other)?, head)))
+            }
+        };
+        let (position, found) =
+            self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
+        Ok(found.inspect(|(_, head)| self.observe_head(position, head)))
+    }
+
+    /// What the issuer says about its asset, and whether the asset was used before that.
+    ///
+    /// # Errors
+    /// If no node answers in time, or all are too old to know ([`ProblemKind::Unsupported`]).
+    #[compiled_once]
+    pub async fn asset_status(&self, asset: &AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
+        let request =
+            wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency: Some(consistency.into()) };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let answer = node.get_asset_status(request.clone());
+            async move { AssetStatus::from_wire(*asset, &answer.await?).map_err(|fault| invalid_answer(&fault)) }
+        };
+        self.call(attempt).await
+    }
+
+    /// An asset's first description with the nodes' signatures, which are not verified here; `None` if it has none.
+    ///
+    /// # Errors
+    /// If no node answers in time, or all are too old to sign ([`ProblemKind::Unsupported`]).
+    #[compiled_once]
+    pub async fn signed_description(&self, asset: &AssetType) -> Result<Option<SignedDescription>, Problem> {
+        // a description never changes, so only its absence needs the leader's confirmation
+        match self.signed_description_as_of(asset, Consistency::Local).await? {
+            Some(found) => Ok(Some(found)),
+            None => self.signed_description_as_of(asset, Consistency::Linearizable).await,
+        }
+    }
+
+    async fn signed_description_as_of(
+        &self,
+        asset: &AssetType,
+        consistency: Consistency,
+    ) -> Result<Option<SignedDescription>, Problem> {
+        let consistency = Some(consistency.into());
+        let request = wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let answer = node.get_signed_description(request.clone());
+            async move {
+                let bytes = answer.await?.description;
+                let found = (!bytes.is_empty()).then(|| convert::canonical("description", &bytes));
+                found.transpose().map_err(|fault| invalid_answer(&fault))
+            }
+        };
+        self.call(attempt).await
+    }
+
+    /// What the issuer says about its asset; `None` if it has not described it. A description never changes.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn description(
+        &self,
+        asset: &AssetType,
+        consistency: Consistency,
+    ) -> Result<Option<AssetDescription>, Problem> {
+        let request =
+            wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency: Some(consistency.into()) };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let answer = node.get_asset(request.clone());
+            async move { convert::description(*asset, &answer.await?).map_err(|fault| invalid_answer(&fault)) }
+        };
+        self.call(attempt).await
+    }
+}

@@ -1,0 +1,76 @@
+//! A ledger's settings, and the changes that its governors sign.
+
+use ledger::governance::{GovernanceStatus, SignedChange};
+use ledger::identifier::canonical_bytes;
+use proto::convert::{self, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+
+use super::{Client, invalid_answer};
+
+impl Client {
+    /// The ledger's settings according to one node. Nothing is verified.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline. Programs that do not know protocol 8 answer [`ProblemKind::Unsupported`].
+    #[compiled_once]
+    pub async fn governance(&self, consistency: Consistency) -> Result<GovernanceStatus, Problem> {
+        Ok(self.governance_page(None, consistency).await?.0)
+    }
+
+    /// The same, and all signed changes that have led there from number `first` on. The first of a ledger has number 1. Nothing
+    /// is verified.
+    ///
+    /// # Errors
+    /// As [`Self::governance`].
+    #[compiled_once]
+    pub async fn signed_changes(
+        &self,
+        first: u64,
+        consistency: Consistency,
+    ) -> Result<(GovernanceStatus, Vec<SignedChange>), Problem> {
+        let (mut next, mut changes) = (first.max(1), Vec::new());
+        loop {
+            let (status, page) = self.governance_page(Some(next), consistency).await?;
+            let is_empty = page.is_empty();
+            next = next.saturating_add(u64::try_from(page.len()).unwrap_or(u64::MAX));
+            changes.extend(page);
+            if next > status.changes {
+                return Ok((status, changes));
+            }
+            if is_empty || changes.len() > CHANGES_MAX {
+                return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the node's list of signed changes has no end"));
+            }
+        }
+    }
+
+    async fn governance_page(
+        &self,
+        first_change: Option<u64>,
+        consistency: Consistency,
+    ) -> Result<(GovernanceStatus, Vec<SignedChange>), Problem> {
+        let request = wire::GetGovernanceRequest { first_change, consistency: Some(consistency.into()) };
+        let attempt = |node: std::sync::Arc<dyn crate::connection::api::LedgerApi>| async move {
+            let answer = node.get_governance(request).await?;
+            let changes = answer.changes.iter().map(|change| convert::canonical("changes", change));
+            let read = convert::canonical("status", &answer.status)
+                .and_then(|status| Ok((status, changes.collect::<Result<_, _>>()?)));
+            read.map_err(|fault| invalid_answer(&fault))
+        };
+        self.call(attempt).await
+    }
+
+    /// Has a change ordered that enough governors have signed, and returns what happened, in words. Safe to repeat. The first
+    /// governors are appointed through the administration instead.
+    ///
+    /// # Errors
+    /// If the change would have no effect, or no node confirms it in time.
+    #[compiled_once]
+    pub async fn submit_change(&self, signed: &SignedChange) -> Result<String, Problem> {
+        let request = wire::SubmitChangeRequest { change: canonical_bytes(signed).into() };
+        Ok(self.write(|node| node.submit_change(request.clone())).await?.message)
+    }
+}
+
+/// Most signed changes that one call collects: ten a day for decades. A lying node could send them for ever.
+const CHANGES_MAX: usize = 100_000;

@@ -1,0 +1,244 @@
+//! Chooses the head that a client signs into its transactions ([`super::ClientBuilder::sign_observed_head`]).
+//!
+//! Heads arrive with responses, so a busy client never requests one. They are not verified on arrival, because the ledger rejects a
+//! transaction with a false head. After such a rejection or a lost connection, the client checks its heads against the nodes
+//! before it signs another one.
+//!
+//! Invariants:
+//! 1. A chosen head covers every outcome that the client had received when it was requested.
+//! 2. The client discards a head that the ledger does not contain only by returning an error.
+
+mod check;
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use borsh::BorshDeserialize;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::transaction::SeenHead;
+use ledger::{ClusterId, Head, Limits, LogTime, Sequence};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+use tokio::time::{Instant, timeout};
+
+use super::Client;
+use crate::connection::api::LedgerApi;
+use crate::transaction::outcome::Outcome;
+
+/// How many of the most recently chosen heads are remembered. An older one needs no check, because newer ones have been submitted since.
+const CHOSEN_MAX: usize = 1_024;
+
+#[derive(Debug, Default)]
+pub(super) struct ObservedHeads {
+    state: Mutex<HeadState>,
+    /// Held while nodes are queried, so that one query serves all callers.
+    querying: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Observation {
+    head: SeenHead,
+    /// The endpoint that reported the head, as an index into the endpoint table.
+    source: usize,
+    at: Instant,
+}
+
+#[derive(Debug, Default)]
+struct HeadState {
+    latest: Option<Observation>,
+    /// The log size that covers every outcome received.
+    acknowledged: Sequence,
+    /// Distinguishes the client's own choices from heads that an application or a counterparty put into a transaction.
+    chosen: VecDeque<Observation>,
+    /// The largest head in a committed transaction. The ledger has verified it, so it is not one node's invention.
+    confirmed: Option<SeenHead>,
+    /// A chosen head that the ledger rejected, until it is checked.
+    rejected: Option<Observation>,
+    /// The latest head before a gap in the observations, until it is checked.
+    unchecked: Option<Observation>,
+    /// The source of a false head, and until when its heads are ignored.
+    distrusted: Option<(usize, Instant)>,
+    /// The number of failed queries and the last failure, for the callers that waited for it.
+    failures: u64,
+    last_failure: Option<Problem>,
+}
+
+impl ObservedHeads {
+    fn lock(&self) -> MutexGuard<'_, HeadState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl HeadState {
+    fn observe(&mut self, head: SeenHead, source: usize) {
+        if self.distrusted_source() == Some(source) || self.latest.is_some_and(|latest| latest.head.size > head.size) {
+            return;
+        }
+        if self.latest.is_some_and(|latest| latest.head.size == head.size && latest.head != head) {
+            self.require_check();
+        }
+        self.latest = Some(Observation { head, source, at: Instant::now() });
+    }
+
+    fn distrusted_source(&self) -> Option<usize> {
+        self.distrusted.filter(|(_, until)| Instant::now() < *until).map(|(source, _)| source)
+    }
+
+    fn require_check(&mut self) {
+        self.unchecked = self.unchecked.or(self.latest);
+    }
+
+    const fn needs_check(&self) -> bool {
+        self.rejected.is_some() || self.unchecked.is_some()
+    }
+
+    /// The latest head, if it has at least this size and can be signed without a query.
+    fn choose(&mut self, size_min: Sequence) -> Option<SeenHead> {
+        let latest = self.latest.filter(|latest| latest.head.size >= size_min && !self.needs_check())?;
+        if self.chosen.back().is_none_or(|last| last.head != latest.head) {
+            if self.chosen.len() == CHOSEN_MAX {
+                self.chosen.pop_front();
+            }
+            self.chosen.push_back(latest);
+        }
+        Some(latest.head)
+    }
+}
+
+impl Client {
+    /// The head for a new transaction, or `None` if the client does not sign heads.
+    pub(crate) async fn head_to_sign(&self, limits: &Limits) -> Result<Option<SeenHead>, Problem> {
+        let Some(heads) = &self.shared.heads else { return Ok(None) };
+        let (size_min, failures) = {
+            let mut state = heads.lock();
+            // History is retained for at least the validity limit, and a transaction is valid for up to half of it.
+            let age_max = Duration::from_millis(limits.validity_ms_max / 2);
+            if state.latest.is_some_and(|latest| latest.at.elapsed() > age_max) {
+                state.require_check();
+            }
+            let size_min = state.acknowledged;
+            if let Some(head) = state.choose(size_min) {
+                return Ok(Some(head));
+            }
+            (size_min, state.failures)
+        };
+        self.await_head(heads, size_min, failures).await.map(Some)
+    }
+
+    #[compiled_once]
+    async fn await_head(&self, heads: &ObservedHeads, size_min: Sequence, failures: u64) -> Result<SeenHead, Problem> {
+        let deadline = self.deadline();
+        let _querying = heads.querying.lock().await;
+        let mut is_first_query = true;
+        loop {
+            let (needs_check, acknowledged) = {
+                let mut state = heads.lock();
+                if let Some(problem) = state.last_failure.as_ref().filter(|_| state.failures > failures) {
+                    return Err(problem.clone());
+                }
+                if let Some(head) = state.choose(size_min) {
+                    return Ok(head);
+                }
+                (state.needs_check(), state.acknowledged)
+            };
+            if std::mem::take(&mut is_first_query) && !needs_check {
+                // The client is new, or its node returns no heads with outcomes. If this read fails, the check queries all nodes.
+                let is_new = acknowledged == Sequence::default();
+                let consistency = if is_new { Consistency::Linearizable } else { Consistency::AtLeast(acknowledged) };
+                drop(timeout(self.silence_max(), self.head(consistency)).await);
+            } else if let Err(problem) = self.check_heads(heads, deadline).await {
+                let mut state = heads.lock();
+                state.failures += 1;
+                state.last_failure = Some(problem);
+            }
+        }
+    }
+
+    /// Records a head from the endpoint at this position.
+    pub(super) fn observe_head(&self, position: usize, head: &Head) {
+        if let Some(heads) = &self.shared.heads {
+            heads.lock().observe(SeenHead { size: head.size, log_root: head.log_root }, self.table_index(position));
+        }
+    }
+
+    /// Records the head that came with outcomes. If it is missing or malformed, the client requests one when it needs it.
+    pub(crate) fn observe_response_head(&self, position: usize, bytes: &[u8]) {
+        if let Some(heads) = &self.shared.heads
+            && let Ok(head) = borsh::from_slice(bytes)
+        {
+            heads.lock().observe(head, self.table_index(position));
+        }
+    }
+
+    /// Records the outcome of an encoded transaction. Must be called before the application can see the outcome.
+    pub(crate) fn observe_outcome(&self, transaction: &[u8], outcome: &Outcome) {
+        let Some(heads) = &self.shared.heads else { return };
+        let (Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. }) = outcome else {
+            return;
+        };
+        let signed = head_in(transaction);
+        let mut state = heads.lock();
+        state.acknowledged = state.acknowledged.max(Sequence::new(record.sequence.get().saturating_add(1)));
+        if outcome.is_committed() {
+            state.confirmed = signed.into_iter().chain(state.confirmed).max_by_key(|head| head.size);
+        } else if outcome.has_unknown_head() && state.rejected.is_none() {
+            state.rejected = state.chosen.iter().rev().find(|chosen| Some(chosen.head) == signed).copied();
+        }
+    }
+
+    /// The ledger may be restored while the client is disconnected. A larger head of the new history must not conceal that.
+    pub(super) fn observe_failure(&self, problem: &Problem) {
+        use ProblemKind::{OutcomeUnknown, ShuttingDown, Unreachable};
+        if let Some(heads) = &self.shared.heads
+            && matches!(problem.kind, Unreachable | ShuttingDown | OutcomeUnknown)
+        {
+            heads.lock().require_check();
+        }
+    }
+
+    /// As [`Self::call`], for a response that contains a head.
+    pub(super) async fn call_observing<T, F>(
+        &self,
+        attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
+        head_of: fn(&T) -> &Head,
+    ) -> Result<T, Problem>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        let (position, response) =
+            self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
+        self.observe_head(position, head_of(&response));
+        Ok(response)
+    }
+
+    /// Records the encoded head of each message from the endpoint at this position.
+    pub(super) fn observing<T: Send + 'static>(
+        &self,
+        position: usize,
+        messages: BoxStream<'static, Result<T, Problem>>,
+        head_of: fn(&T) -> &Bytes,
+    ) -> BoxStream<'static, Result<T, Problem>> {
+        if self.shared.heads.is_none() {
+            return messages;
+        }
+        let client = self.clone();
+        let observe = move |message: &Result<T, Problem>| {
+            if let Ok(Ok(head)) = message.as_ref().map(|message| borsh::from_slice(head_of(message))) {
+                client.observe_head(position, &head);
+            }
+        };
+        messages.inspect(observe).boxed()
+    }
+}
+
+/// The head in an encoded transaction. Only the first fields of [`ledger::Body`] are decoded, because this runs for every outcome.
+fn head_in(mut transaction: &[u8]) -> Option<SeenHead> {
+    let (_cluster, _group, _valid_until, _nonce, head) =
+        <(ClusterId, u16, LogTime, u64, Option<SeenHead>)>::deserialize(&mut transaction).ok()?;
+    head
+}

@@ -1,0 +1,198 @@
+//! Checks observed heads against the nodes, to distinguish pruning from a restore and from a faulty node.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use ledger::merkle::verify_consistency;
+use ledger::transaction::SeenHead;
+use ledger::{Sequence, SignedHead};
+use proto::addressee::LedgerMismatch;
+use proto::convert::{self, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{HeadState, Observation, ObservedHeads};
+use crate::connection::api::LedgerApi;
+use crate::connection::client::Client;
+use crate::connection::client::reads::read_consistency;
+
+/// How long heads from the source of a false head are ignored. Submissions to that node cost a second request meanwhile.
+const DISTRUSTED_FOR: Duration = Duration::from_secs(600);
+
+/// The fields of [`HeadState`] that a node's log is compared with, as they were before the node was queried.
+struct Expected {
+    acknowledged: Sequence,
+    confirmed: Option<SeenHead>,
+    rejected: Option<Observation>,
+    unchecked: Option<Observation>,
+    distrusted: Option<usize>,
+}
+
+/// How a node's log compares with the client's observations.
+enum Comparison {
+    /// The log contains them all, or has pruned them.
+    Consistent,
+    /// The log lacks a head or an outcome that only one node reported. `source` is that node, if it is known.
+    LacksReported { size: Sequence, source: Option<usize> },
+    /// The log lacks a head that the ledger had accepted in a committed transaction.
+    LacksConfirmed { size: Sequence },
+}
+
+struct NodeLog {
+    latest: Observation,
+    comparison: Comparison,
+}
+
+impl Client {
+    /// Replaces the latest head by a current one, unless the ledger has lost a confirmed head.
+    pub(super) async fn check_heads(&self, heads: &ObservedHeads, deadline: Instant) -> Result<(), Problem> {
+        let expected = {
+            let state = heads.lock();
+            let HeadState { acknowledged, confirmed, rejected, unchecked, .. } = *state;
+            Expected { acknowledged, confirmed, rejected, unchecked, distrusted: state.distrusted_source() }
+        };
+        let NodeLog { latest, comparison } = self.await_credible_log(&expected, deadline).await?;
+        let mut state = heads.lock();
+        let message = match comparison {
+            Comparison::Consistent => {
+                state.accept(&expected, latest);
+                return Ok(());
+            }
+            // The state is unchanged, so the next transaction repeats the check. One node's false denial is therefore not permanent.
+            Comparison::LacksConfirmed { size } => format!(
+                "the ledger no longer contains the head of size {size} that it accepted from this client, so it was restored \
+                 from a backup or rolled back. Acknowledged transactions may have been lost: compare your records with the \
+                 ledger, then restart the client"
+            ),
+            Comparison::LacksReported { size, source } => {
+                state.restart_from(latest, source.filter(|source| *source != latest.source));
+                drop(state);
+                let position = self.endpoint();
+                if source.is_none_or(|source| source == self.table_index(position)) {
+                    self.leave_endpoint(position);
+                }
+                let node = source.map_or_else(|| "a node".to_owned(), |source| self.shared.endpoint_table.name(source));
+                format!(
+                    "the ledger does not contain the log of size {size} that {node} reported, so either the ledger was \
+                     restored from a backup or that node is faulty. Compare your latest outcomes with the ledger, and tell \
+                     the operator. If they match, retry; otherwise restart the client"
+                )
+            }
+        };
+        tracing::warn!("{message}");
+        Err(LedgerMismatch::OtherIncarnation.problem(ProblemKind::DoubtfulAnswer, message))
+    }
+
+    async fn await_credible_log(&self, expected: &Expected, deadline: Instant) -> Result<NodeLog, Problem> {
+        let mut rounds = 0;
+        while Instant::now() < deadline {
+            if let Some(log) = self.credible_log(expected, deadline.min(Instant::now() + self.silence_max())).await {
+                return Ok(log);
+            }
+            // An ordinary read waits for the cluster, and reports a new incarnation or unreachable nodes.
+            self.head(Consistency::Linearizable).await?;
+            sleep(self.jittered_pause(rounds)).await;
+            rounds += 1;
+        }
+        Err(Problem::new(
+            ProblemKind::StaleRead,
+            "no node confirmed the client's latest head before the deadline: check the nodes, then retry",
+        ))
+    }
+
+    /// Queries every endpoint once. One consistent log suffices, so a lagging or faulty node cannot cause an error while a healthy
+    /// one responds. The source of a rejected head counts only if no other node responds.
+    async fn credible_log(&self, expected: &Expected, end: Instant) -> Option<NodeLog> {
+        let query = |position| timeout_at(end, self.log_at(position, expected, end));
+        let mut queries: FuturesUnordered<_> = (0..self.shared.endpoints.len()).map(query).collect();
+        let suspects = [expected.rejected.map(|rejected| rejected.source), expected.distrusted];
+        let rank = |log: &NodeLog| {
+            let severity = match log.comparison {
+                Comparison::Consistent => 0,
+                Comparison::LacksReported { source, .. } => 1 + u8::from(source == Some(log.latest.source)),
+                Comparison::LacksConfirmed { .. } => 3,
+            };
+            (suspects.contains(&Some(log.latest.source)), severity)
+        };
+        let mut logs = Vec::new();
+        while let Some(response) = queries.next().await {
+            match response {
+                Ok(Some(log)) if rank(&log) == (false, 0) => return Some(log),
+                Ok(Some(log)) => logs.push(log),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        logs.into_iter().min_by_key(rank)
+    }
+
+    async fn log_at(&self, position: usize, expected: &Expected, end: Instant) -> Option<NodeLog> {
+        let node = self.reach(position, end).await.ok()?;
+        let request = wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) };
+        let signed: SignedHead =
+            convert::canonical("signed_head", &node.get_head(request).await.ok()?.signed_head).ok()?;
+        let head = SeenHead { size: signed.head.size, log_root: signed.head.log_root };
+        let latest = Observation { head, source: self.table_index(position), at: Instant::now() };
+        Some(NodeLog { latest, comparison: expected.compare(&*node, head).await? })
+    }
+}
+
+impl Expected {
+    /// Returns `None` if the node fails to respond.
+    async fn compare(&self, node: &dyn LedgerApi, current: SeenHead) -> Option<Comparison> {
+        if let Some(confirmed) = self.confirmed
+            && lacks(node, current, confirmed).await?
+        {
+            return Some(Comparison::LacksConfirmed { size: confirmed.size });
+        }
+        for Observation { head, source, .. } in self.rejected.into_iter().chain(self.unchecked) {
+            if lacks(node, current, head).await? {
+                return Some(Comparison::LacksReported { size: head.size, source: Some(source) });
+            }
+        }
+        if current.size < self.acknowledged {
+            return Some(Comparison::LacksReported { size: self.acknowledged, source: None });
+        }
+        Some(Comparison::Consistent)
+    }
+}
+
+impl HeadState {
+    /// Ends a successful check. A rejection that arrived during the check needs a check of its own.
+    fn accept(&mut self, checked: &Expected, current: Observation) {
+        if let Some(rejected) = checked.rejected {
+            self.rejected = None;
+            self.chosen.retain(|chosen| chosen.head != rejected.head);
+        }
+        if checked.unchecked.is_some() {
+            self.unchecked = None;
+        }
+        self.latest = self.latest.filter(|latest| latest.head.size > current.head.size).or(Some(current));
+    }
+
+    /// Discards everything that a faulty node may have reported.
+    fn restart_from(&mut self, current: Observation, faulty: Option<usize>) {
+        (self.latest, self.acknowledged) = (Some(current), current.head.size);
+        (self.rejected, self.unchecked) = (None, None);
+        self.chosen.clear();
+        self.distrusted = faulty.map(|source| (source, Instant::now() + DISTRUSTED_FOR)).or(self.distrusted);
+    }
+}
+
+/// Whether the log that ends at `current` neither contains `earlier` nor has pruned it. Returns `None` if the node fails to respond.
+async fn lacks(node: &dyn LedgerApi, current: SeenHead, earlier: SeenHead) -> Option<bool> {
+    let (old_size, new_size) = (earlier.size.get(), current.size.get());
+    if old_size >= new_size {
+        return Some(earlier != current);
+    }
+    if old_size == 0 {
+        return Some(earlier.log_root != ledger::merkle::empty_root());
+    }
+    match node.get_consistency(wire::GetConsistencyRequest { old_size, new_size }).await {
+        Ok(response) => {
+            let proof = read_consistency(&response).ok()?.hashes;
+            Some(verify_consistency(old_size, &earlier.log_root, new_size, &current.log_root, &proof).is_err())
+        }
+        Err(problem) => (problem.kind == ProblemKind::PositionUnavailable).then_some(false),
+    }
+}

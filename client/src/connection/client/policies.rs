@@ -1,0 +1,392 @@
+//! Reads and changes signing policies. The client pins the newest policy that it has seen of each party.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ledger::policy::{
+    ChangeRefusal, PolicyRecord, PolicyState, RecoveryClock, SignedPolicyChange, SignedPolicyStatement,
+};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Contract, Head, Party, Sequence, SignedHead};
+use proto::addressee::LedgerMismatch;
+use proto::convert::{self, Consistency, Proposal};
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+
+use super::{Client, ClientInner, invalid_answer};
+use crate::connection::api::LedgerApi;
+use crate::connection::policy::{ChangeOutcome, PolicyStatus};
+use crate::connection::rebuild::REBUILDS_MAX;
+use crate::connection::rebuild::Rebuilds;
+use crate::transaction::outcome::Outcome;
+use crate::transaction::prepared::SignedTransaction;
+
+/// The most parties in one request.
+const PARTIES_MAX: usize = 256;
+/// The most changes that one call collects. A faulty node could send them for ever.
+const CHANGES_MAX: usize = 100_000;
+/// How often the policies of open accounts are read, to notice a recovery.
+const WATCH_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a client that waits for a recovery makes a batch: well within [`RecoveryClock::GAP_MS_MAX`].
+const RECOVERY_TICK: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct PolicyCache(Mutex<KnownPolicies>);
+
+#[derive(Debug, Default)]
+struct KnownPolicies {
+    newest: BTreeMap<Party, Arc<PolicyState>>,
+    /// The parties that have a [`crate::PolicySigner`].
+    followed: BTreeSet<Party>,
+    /// Those of them that have an account, each with the last revision whose pending recovery was logged.
+    watched: BTreeMap<Party, u64>,
+    /// The client whose task reads the watched policies.
+    watcher: Weak<ClientInner>,
+}
+
+impl PolicyCache {
+    fn lock(&self) -> MutexGuard<'_, KnownPolicies> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().newest.is_empty()
+    }
+
+    pub(super) fn stop_watching(&self, party: &Party) {
+        self.lock().watched.remove(party);
+    }
+
+    fn observe(&self, status: &PolicyStatus) {
+        let Some(state) = &status.state else { return };
+        let mut known = self.lock();
+        if known.newest.get(&status.party).is_none_or(|newest| newest.revision < state.revision) {
+            known.newest.insert(status.party, Arc::clone(state));
+            known.warn_about_recovery(&status.party);
+        }
+    }
+}
+
+impl KnownPolicies {
+    fn warn_about_recovery(&mut self, party: &Party) {
+        if let (Some(state), Some(logged)) = (self.newest.get(party), self.watched.get_mut(party))
+            && let Some(pending) = &state.pending
+            && std::mem::replace(logged, state.revision) < state.revision
+        {
+            tracing::warn!(
+                party = party.address(),
+                started_at = %pending.started_at,
+                "a recovery will replace this party's keys: unless you started it, run `seriatim wallet policy veto` now"
+            );
+        }
+    }
+}
+
+impl Client {
+    /// A party's signing policy. Anyone can read it, also on a private ledger. Nodes before protocol 11 report no policy.
+    ///
+    /// # Errors
+    /// If no node responds in time. [`LedgerMismatch::OtherIncarnation`] if the ledger has lost a change that this client has seen.
+    #[compiled_once]
+    pub async fn policy(&self, party: &Party, consistency: Consistency) -> Result<PolicyStatus, Problem> {
+        Ok(self.policies(&[*party], consistency).await?.swap_remove(0))
+    }
+
+    /// The policies of any number of parties, in their order.
+    ///
+    /// # Errors
+    /// As [`Self::policy`].
+    #[compiled_once]
+    pub async fn policies(&self, parties: &[Party], consistency: Consistency) -> Result<Vec<PolicyStatus>, Problem> {
+        let mut all = Vec::with_capacity(parties.len());
+        for parties in parties.chunks(PARTIES_MAX) {
+            // taken before the read, because a concurrent read may pin a newer policy
+            let pinned: Vec<_> = parties.iter().map(|party| self.known_policy(party)).collect();
+            let mut page = self.policy_page(parties, consistency).await?;
+            if consistency != Consistency::Linearizable && check_pins(&page, &pinned).is_err() {
+                // the node may only be lagging
+                page = self.policy_page(parties, Consistency::Linearizable).await?;
+            }
+            check_pins(&page, &pinned)?;
+            page.iter().for_each(|status| self.shared.policies.observe(status));
+            all.append(&mut page);
+        }
+        Ok(all)
+    }
+
+    async fn policy_page(&self, parties: &[Party], consistency: Consistency) -> Result<Vec<PolicyStatus>, Problem> {
+        let consistency = Some(consistency.into());
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::GetPoliciesRequest { parties: parties.iter().map(bytes_of).collect(), consistency };
+            let answer = node.get_policies(request).await;
+            let is_supported = answer.is_ok();
+            let (states, head, elapsed_ms) = match answer {
+                Ok(answer) => (answer.states, decode::<Head>("head", &answer.head)?, answer.recovery_clock_ms),
+                Err(problem) if problem.kind == ProblemKind::Unsupported && self.shared.policies.is_empty() => {
+                    let answer = node.get_head(wire::GetHeadRequest { consistency }).await?;
+                    (
+                        vec![Bytes::new(); parties.len()],
+                        decode::<SignedHead>("signed_head", &answer.signed_head)?.head,
+                        0,
+                    )
+                }
+                Err(problem) => return Err(problem),
+            };
+            if states.len() != parties.len() {
+                return Err(Problem::new(
+                    ProblemKind::DoubtfulAnswer,
+                    "the response does not have one policy per party",
+                ));
+            }
+            let (clock, mut page) = (RecoveryClock { elapsed_ms, log_time: head.log_time }, Vec::new());
+            for (&party, bytes) in parties.iter().zip(&states) {
+                let state = if bytes.is_empty() { None } else { Some(Arc::new(decode("states", bytes)?)) };
+                page.push(PolicyStatus { party, head, state, clock, read_at: self.now(), is_supported });
+            }
+            Ok(page)
+        };
+        self.call(attempt).await
+    }
+
+    /// A party's committed policy changes, oldest first. Keep a copy: an operator needs it if a restore loses a change.
+    ///
+    /// # Errors
+    /// If no node responds in time.
+    #[compiled_once]
+    pub async fn policy_changes(&self, party: &Party) -> Result<Vec<SignedPolicyChange>, Problem> {
+        Ok(self.policy_records(party).await?.into_iter().map(|record| record.signed).collect())
+    }
+
+    /// As [`Self::policy_changes`], with each change's log position and resulting state.
+    ///
+    /// # Errors
+    /// If no node responds in time.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn policy_records(&self, party: &Party) -> Result<Vec<PolicyRecord>, Problem> {
+        let (mut records, mut after_revision) = (Vec::new(), 0);
+        loop {
+            let consistency = Some(Consistency::Linearizable.into());
+            let request = wire::ListPolicyChangesRequest { party: bytes_of(party), after_revision, consistency };
+            let page = match self.call(|node| node.list_policy_changes(request.clone())).await {
+                Err(problem) if problem.kind == ProblemKind::Unsupported && records.is_empty() => return Ok(records),
+                page => page?,
+            };
+            let mut is_valid = !page.more || (!page.records.is_empty() && records.len() < CHANGES_MAX);
+            for bytes in &page.records {
+                let record: PolicyRecord = decode("records", bytes)?;
+                after_revision += 1;
+                is_valid &= (record.signed.change.party, record.state.revision) == (*party, after_revision);
+                records.push(record);
+            }
+            if !is_valid {
+                return Err(Problem::new(
+                    ProblemKind::DoubtfulAnswer,
+                    "the list of policy changes has a gap or no end",
+                ));
+            }
+            if !page.more {
+                return Ok(records);
+            }
+        }
+    }
+
+    /// The nodes' statement of the policy that a party had at a log position, if it had one. The signatures are not verified here.
+    ///
+    /// # Errors
+    /// If no node responds in time, or the log does not reach that position.
+    #[compiled_once]
+    pub async fn policy_statement(
+        &self,
+        party: &Party,
+        sequence: Sequence,
+    ) -> Result<Option<SignedPolicyStatement>, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::GetPolicyStatementRequest { party: bytes_of(party), sequence: sequence.get() };
+            let bytes = node.get_policy_statement(request).await?.statement;
+            if bytes.is_empty() {
+                return Ok(None);
+            }
+            let signed: SignedPolicyStatement = decode("statement", &bytes)?;
+            if signed.statement.party == *party && signed.statement.covers(sequence) {
+                return Ok(Some(signed));
+            }
+            Err(Problem::new(ProblemKind::DoubtfulAnswer, "the statement is for another party or log position"))
+        };
+        self.call(attempt).await
+    }
+
+    /// Submits a signed policy change. Repeating the call is safe, from any process and at any time.
+    ///
+    /// Before a party sets its first policy, upgrade its desks, and the counterparties that co-sign its swaps or verify its proofs.
+    /// If it uses desks, keep its founding key: they derive their marker secret from it, unless a party file holds that secret.
+    #[compiled_once]
+    pub async fn change_policy(&self, signed: &SignedPolicyChange) -> ChangeOutcome {
+        self.relay(signed).await.unwrap_or_else(|problem| ChangeOutcome::Unknown(problem.with_unknown_outcome()))
+    }
+
+    /// A refused change leaves no record, so the result always comes from reading the party's state.
+    async fn relay(&self, signed: &SignedPolicyChange) -> Result<ChangeOutcome, Problem> {
+        let (party, deadline) = (&signed.change.party, self.deadline());
+        let (mut has_advanced_time, mut attempts, mut rebuilds) = (false, 0, Rebuilds::default());
+        loop {
+            let status = self.policy(party, Consistency::Linearizable).await?;
+            match status.check_at(signed, status.clock) {
+                Ok(()) => {}
+                Err(ChangeRefusal::TooEarly { .. }) if !has_advanced_time => {
+                    self.advance_log_time().await?;
+                    has_advanced_time = true;
+                    continue;
+                }
+                Err(refusal) => {
+                    let earlier = if status.revision() == 0 { Vec::new() } else { self.policy_changes(party).await? };
+                    if !earlier.iter().any(|earlier| earlier.change == signed.change) {
+                        return Ok(ChangeOutcome::Refused(refusal));
+                    }
+                    break;
+                }
+            }
+            if signed.change.previous.is_none() && attempts == 0 {
+                tracing::warn!(
+                    party = party.address(),
+                    "setting the party's first signing policy: its desks, and counterparties that co-sign its swaps or \
+                     verify its proofs, must upgrade to a release after 0.3.0. Its desks need the founding key or the \
+                     marker secret"
+                );
+            }
+            let context = self.context().await?;
+            let (group, valid_until) = (context.identity.group, context.valid_until);
+            let relay = ReceivedTransaction::encode_policy_change(signed.clone(), group, valid_until, context.nonce);
+            let outcome = self.submit(&SignedTransaction::of_encoded(relay)).await;
+            let needs_rebuild = rebuilds.should_rebuild(self, &outcome);
+            let problem = match outcome {
+                Outcome::Committed { .. } => break,
+                Outcome::Refused { problem: Problem { kind: ProblemKind::Unsupported, .. } } => {
+                    return Ok(ChangeOutcome::Refused(ChangeRefusal::NotActive));
+                }
+                // `submit` has already retried until the deadline
+                Outcome::Refused { problem } if !needs_rebuild => return Err(problem),
+                Outcome::Rejected { rejection, .. } => Problem::new(ProblemKind::DoubtfulAnswer, rejection.to_string()),
+                Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => problem,
+            };
+            attempts += 1;
+            if attempts > REBUILDS_MAX || tokio::time::Instant::now() >= deadline {
+                return Err(problem);
+            }
+            // also corrects the client's time, in case the transaction had expired
+            self.doubt_limits();
+        }
+        self.policy(party, Consistency::Linearizable).await.map(ChangeOutcome::Applied)
+    }
+
+    /// As [`Self::change_policy`], but waits for the delay if the change [completes a recovery](PolicyStatus::complete_recovery),
+    /// which can take days. Meanwhile it makes a batch every ten minutes, so that the delay also elapses on an idle ledger.
+    #[compiled_once]
+    pub async fn change_policy_when_due(&self, signed: &SignedPolicyChange) -> ChangeOutcome {
+        loop {
+            let outcome = self.change_policy(signed).await;
+            let ChangeOutcome::Refused(ChangeRefusal::TooEarly { remaining_ms }) = outcome else { return outcome };
+            sleep(Duration::from_millis(remaining_ms).clamp(Duration::from_millis(100), RECOVERY_TICK)).await;
+        }
+    }
+
+    /// The open proposals that a party has funded, each with only that party's unexpired allocations. They settle without the
+    /// party's signature, so they survive a rotation. After a theft, withdraw those that you do not recognise.
+    ///
+    /// # Errors
+    /// If no node responds in time.
+    #[compiled_once]
+    pub async fn proposals_funded_by(&self, party: &Party) -> Result<Vec<Proposal>, Problem> {
+        let (mut funded, mut after) = (Vec::new(), None);
+        loop {
+            let page = self.proposals(party, after.as_ref(), Consistency::Linearizable).await?;
+            for mut proposal in page.proposals {
+                proposal.allocations.retain(|output| {
+                    matches!(output.contract, Contract::Allocation(locked)
+                        if locked.payer == *party && locked.expires_at > page.head.log_time)
+                });
+                funded.extend((!proposal.allocations.is_empty()).then_some(proposal));
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(funded);
+            }
+        }
+    }
+
+    /// The newest policy that the client has seen of a party.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_policy(&self, party: &Party) -> Option<Arc<PolicyState>> {
+        self.shared.policies.lock().newest.get(party).cloned()
+    }
+
+    pub(crate) fn follow_policy(&self, party: Party) {
+        self.shared.policies.lock().followed.insert(party);
+    }
+
+    /// Reads a party's policy, unless nothing suggests that the party uses policies.
+    pub(crate) async fn refresh_policy(&self, party: &Party) -> Result<(), Problem> {
+        let is_followed = self.shared.policies.lock().followed.contains(party);
+        if is_followed || self.known_policy(party).is_some() {
+            self.policy(party, Consistency::Linearizable).await?;
+        }
+        Ok(())
+    }
+
+    /// Logs a followed party's pending recoveries for as long as the client exists.
+    pub(super) fn watch_policy(&self, party: Party) {
+        let mut known = self.shared.policies.lock();
+        if !known.followed.contains(&party) {
+            return;
+        }
+        known.watched.entry(party).or_default();
+        known.warn_about_recovery(&party);
+        if known.watcher.strong_count() == 0 && Handle::try_current().is_ok() {
+            known.watcher = Arc::downgrade(&self.shared);
+            drop(seams::tasks::spawn(watch(Weak::clone(&known.watcher))));
+        }
+    }
+}
+
+async fn watch(client: Weak<ClientInner>) {
+    loop {
+        sleep(WATCH_INTERVAL).await;
+        let Some(shared) = client.upgrade() else { return };
+        let parties: Vec<Party> = shared.policies.lock().watched.keys().copied().collect();
+        if let Err(problem) =
+            (Client { shared, readers: None, archive: None }).policies(&parties, Consistency::Linearizable).await
+        {
+            tracing::warn!(%problem, "cannot check the signing policies for pending recoveries");
+        }
+    }
+}
+
+fn check_pins(page: &[PolicyStatus], pinned: &[Option<Arc<PolicyState>>]) -> Result<(), Problem> {
+    for (status, pinned) in page.iter().zip(pinned) {
+        let Some(pinned) = pinned else { continue };
+        let continues = status.id().is_some_and(|id| id == pinned.id || id.version > pinned.id.version);
+        if !continues || status.revision() < pinned.revision {
+            let message = format!(
+                "the signing policy of {} was rolled back: the ledger has lost change {}, so retired keys may work again. \
+                 Ask the operator to run `seriatim admin reapply`, or connect again and repeat the change",
+                status.party.address(),
+                pinned.revision
+            );
+            return Err(LedgerMismatch::OtherIncarnation.problem(ProblemKind::DoubtfulAnswer, message));
+        }
+    }
+    Ok(())
+}
+
+fn decode<T: borsh::BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Result<T, Problem> {
+    convert::canonical(field, bytes).map_err(|fault| invalid_answer(&fault))
+}
+
+fn bytes_of(party: &Party) -> Bytes {
+    Bytes::copy_from_slice(party.as_bytes())
+}

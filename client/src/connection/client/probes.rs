@@ -1,0 +1,89 @@
+//! Asks each endpoint about itself, once and without retries.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use ledger::SignedHead;
+use proto::addressee::Addressee;
+use proto::convert::{self, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+use tokio::time::{Instant, timeout};
+
+use super::{Client, invalid_answer};
+use crate::connection::api::LedgerApi;
+use crate::connection::endpoint_table::{EndpointTable, mismatch_among};
+
+/// A node that takes longer counts as silent.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What one node says about itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeProbe {
+    /// Its number.
+    pub node: u64,
+    /// The node that it takes for the leader.
+    pub leader: Option<u64>,
+    /// The last batch that it has applied.
+    pub batch: u64,
+    /// The version of its program.
+    pub software_version: String,
+    /// How long its first answer took.
+    pub round_trip: Duration,
+}
+
+impl Client {
+    /// The ledger and the incarnation that this client uses; `None` before its first call has been answered. Store it with what
+    /// you have read: another incarnation may have another history.
+    #[must_use]
+    pub fn ledger_in_use(&self) -> Option<Addressee> {
+        self.shared.endpoint_table.ledger()
+    }
+
+    /// What each endpoint says about itself, in the order of the endpoints. Takes a second at most.
+    #[compiled_once]
+    pub async fn probe_nodes(&self) -> Vec<Result<NodeProbe, Problem>> {
+        let silent = || Err(Problem::new(ProblemKind::Timeout, "the node did not respond within a second"));
+        let endpoint_table = &*self.shared.endpoint_table;
+        let nodes = &endpoint_table.nodes()[self.shared.endpoints.clone()];
+        let probes = nodes.iter().map(|node| timeout(PROBE_TIMEOUT, probe(endpoint_table, &**node)));
+        join_all(probes).await.into_iter().map(|probe| probe.unwrap_or_else(|_elapsed| silent())).collect()
+    }
+
+    /// For each endpoint, in their order: this client's ledger if the node serves it, or why the endpoint cannot be used. For
+    /// programs that make calls of their own. Waits a second for the other nodes once one has answered, and ten at most for that,
+    /// not counting the first lookup of a host name.
+    ///
+    /// # Errors
+    /// If the client would have to choose between ledgers, or no endpoint leads to its ledger and one leads to another.
+    #[compiled_once]
+    pub async fn survey(&self) -> Result<Vec<Result<Addressee, Problem>>, Problem> {
+        let mut all = self.shared.endpoint_table.survey().await?;
+        let own = all.drain(self.shared.endpoints.clone());
+        let found: Vec<_> = own.map(|admission| admission.map(|(ledger, _)| ledger)).collect();
+        let unreached =
+            found.iter().filter_map(|it| it.as_ref().err()).filter(|it| it.kind == ProblemKind::Unreachable);
+        match mismatch_among(unreached.clone()) {
+            Some(mismatch) if unreached.count() == found.len() => Err(mismatch),
+            Some(_) | None => Ok(found),
+        }
+    }
+}
+
+async fn probe(endpoint_table: &EndpointTable, node: &dyn LedgerApi) -> Result<NodeProbe, Problem> {
+    let sent_at = Instant::now();
+    let about = node.get_cluster(wire::GetClusterRequest {}).await?;
+    let round_trip = sent_at.elapsed();
+    endpoint_table.check(&about)?;
+    let head = node.get_head(wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) }).await?;
+    let head: SignedHead =
+        convert::canonical("signed_head", &head.signed_head).map_err(|fault| invalid_answer(&fault))?;
+    Ok(NodeProbe {
+        node: about.node,
+        leader: Some(about.leader).filter(|leader| *leader != 0),
+        batch: head.head.batch,
+        software_version: about.software_version,
+        round_trip,
+    })
+}

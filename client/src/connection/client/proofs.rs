@@ -1,0 +1,226 @@
+//! Evidence and attestations, for verifiers and provers.
+
+use seams::compiled_once;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use checker::Attestation;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::batch::BatchRecord;
+use ledger::coverage::Coverage;
+use ledger::identifier::canonical_bytes;
+use ledger::merkle::assembly::{Subtree, SubtreeHashes};
+use proto::convert::{self, Consistency, ProofStatus};
+use proto::{Problem, ProblemKind, wire};
+
+use super::{Client, invalid_answer};
+use crate::connection::api::{EvidenceStream, LedgerApi};
+use crate::connection::archive::LogArchive;
+
+/// An attestation and its number in the ledger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Numbered {
+    /// Attestations are numbered from 1, in the order of the log.
+    pub number: u64,
+    /// The attestation. Neither its signature nor its content has been verified.
+    pub attestation: Attestation,
+}
+
+impl Client {
+    /// Streams the records of batches in order, starting with a batch (counted from 1). They are a node's claims. The stream
+    /// ends with the first problem: ask again from the batch after the last one received.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[compiled_once]
+    pub async fn evidence(&self, from_batch: u64) -> Result<BoxStream<'static, Result<BatchRecord, Problem>>, Problem> {
+        self.evidence_and_source(from_batch).await.map(|(_, records)| records)
+    }
+
+    /// Like [`Self::evidence`], with the endpoint that sends it.
+    pub(crate) async fn evidence_and_source(
+        &self,
+        from_batch: u64,
+    ) -> Result<(usize, BoxStream<'static, Result<BatchRecord, Problem>>), Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            node.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await
+        };
+        let (position, stream) = self.open(attempt).await?;
+        Ok((position % self.shared.endpoints.len(), records(stream, from_batch)))
+    }
+
+    /// Submits an attestation to be ordered.
+    ///
+    /// # Errors
+    /// If it is refused, with the reason, or if no node responds before the client's deadline: then it may have been ordered.
+    #[compiled_once]
+    pub async fn submit_attestation(&self, attestation: &Attestation) -> Result<(), Problem> {
+        let bytes = Bytes::from(canonical_bytes(attestation));
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let request = wire::SubmitAttestationRequest { attestation: bytes.clone() };
+            async move { node.submit_attestation(request).await.map(|_answer| ()) }
+        };
+        self.write(attempt).await
+    }
+
+    /// The attestations about a batch. None of them has been verified.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline, or the batch was pruned.
+    #[compiled_once]
+    pub async fn attestations_of(&self, batch: u64) -> Result<Vec<Numbered>, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let answer = node.get_attestation(wire::GetAttestationRequest { batch, consistency: None }).await?;
+            answer.attestations.iter().map(numbered).collect()
+        };
+        self.call(attempt).await
+    }
+
+    /// All attestations that the ledger still keeps, starting with a number (counted from 1). None of them has been verified.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[compiled_once]
+    pub async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem> {
+        let mut all = Vec::new();
+        self.for_each_attestation(from, |found| all.push(found)).await?;
+        Ok(all)
+    }
+
+    /// Like [`Self::attestations`], but holds only one page of attestations in memory.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[doc(hidden)]
+    pub async fn for_each_attestation(&self, from: u64, mut visit: impl FnMut(Numbered)) -> Result<(), Problem> {
+        let mut next = from;
+        loop {
+            let (found, more) = self.attestation_page(next).await?;
+            let advances = more > next && !found.is_empty();
+            found.into_iter().for_each(&mut visit);
+            if more == 0 {
+                return Ok(());
+            }
+            if !advances {
+                return Err(Problem::new(
+                    ProblemKind::DoubtfulAnswer,
+                    "a page of attestations does not continue the previous one",
+                ));
+            }
+            next = more;
+        }
+    }
+
+    /// One page of attestations from this number on, and the number with which the next page begins (0 if there is none).
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn attestation_page(&self, from: u64) -> Result<(Vec<Numbered>, u64), Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let page =
+                node.list_attestations(wire::ListAttestationsRequest { from, limit: 0, consistency: None }).await?;
+            Ok((page.attestations.iter().map(numbered).collect::<Result<_, _>>()?, page.next))
+        };
+        self.call(attempt).await
+    }
+
+    /// Which batches are proved and archived. Nodes before release 0.5.0 report nothing.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn coverage(&self, consistency: Consistency) -> Result<Coverage, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::GetProofStatusRequest { consistency: Some(consistency.into()) };
+            Coverage::try_from(&empty_if_unsupported(node.get_coverage(request).await)?)
+                .map_err(|fault| invalid_answer(&fault))
+        };
+        self.call(attempt).await
+    }
+
+    /// The roots of those subtrees of the Merkle log that a node retains. None of them has been verified.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let subtrees = wanted.iter().map(|it| wire::Subtree { height: it.height, index: it.index }).collect();
+            async move { empty_if_unsupported(node.get_subtrees(wire::GetSubtreesRequest { subtrees }).await) }
+        };
+        let roots = self.call(attempt).await?.roots;
+        let found = wanted.iter().zip(roots).filter(|(_, root)| !root.is_empty());
+        found
+            .map(|(subtree, root)| Ok((*subtree, convert::canonical("root", &root).map_err(|it| invalid_answer(&it))?)))
+            .collect()
+    }
+
+    /// This client, completing consistency proofs from an archive where the nodes have pruned them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_archive(self, archive: Option<Arc<dyn LogArchive>>) -> Self {
+        Self { archive, ..self }
+    }
+
+    /// Streams attestations as they are ordered, starting with a number; 0 starts with the next one. The stream ends with the
+    /// first problem.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[compiled_once]
+    pub async fn watch_attestations(
+        &self,
+        from: u64,
+    ) -> Result<BoxStream<'static, Result<Numbered, Problem>>, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            node.watch_attestations(wire::WatchAttestationsRequest { from }).await
+        };
+        let (_, stream) = self.open(attempt).await?;
+        Ok(stream.map(|message| message.and_then(|message| numbered(&message))).boxed())
+    }
+
+    /// How much of the ledger is proved, according to the ledger itself.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[compiled_once]
+    pub async fn proof_status(&self, consistency: Consistency) -> Result<ProofStatus, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::GetProofStatusRequest { consistency: Some(consistency.into()) };
+            let status = node.get_proof_status(request).await?;
+            ProofStatus::try_from(&status).map_err(|fault| invalid_answer(&fault))
+        };
+        self.call(attempt).await
+    }
+}
+
+/// Decodes the evidence that a node sends from this batch on.
+pub(super) fn records(evidence: EvidenceStream, from_batch: u64) -> BoxStream<'static, Result<BatchRecord, Problem>> {
+    let mut expected = from_batch.max(1);
+    let read = move |message: Result<wire::BatchEvidence, Problem>| {
+        let message = message?;
+        let record: BatchRecord =
+            convert::canonical("record", &message.record).map_err(|fault| invalid_answer(&fault))?;
+        if record.head.batch != message.batch || message.batch != expected {
+            return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the record is for a different batch"));
+        }
+        expected = expected.saturating_add(1);
+        Ok(record)
+    };
+    evidence.map(read).boxed()
+}
+
+fn empty_if_unsupported<T: Default>(response: Result<T, Problem>) -> Result<T, Problem> {
+    response.or_else(|problem| if problem.kind == ProblemKind::Unsupported { Ok(T::default()) } else { Err(problem) })
+}
+
+fn numbered(wire: &wire::NumberedAttestation) -> Result<Numbered, Problem> {
+    let attestation = convert::canonical("attestation", &wire.attestation).map_err(|fault| invalid_answer(&fault))?;
+    Ok(Numbered { number: wire.number, attestation })
+}

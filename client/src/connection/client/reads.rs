@@ -1,0 +1,350 @@
+//! Reads: transactions, receipts, heads, holdings, updates.
+
+use seams::compiled_once;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use ledger::view::LiveOutput;
+use ledger::{Hash, Head, Party, Receipt, Sequence, SignedHead, TermsId, TransactionId};
+use proto::convert::{self, Consistency, Holdings, Proposal, Proposals, TermsStatus, TransactionStatus, Update};
+use proto::{Problem, ProblemKind, wire};
+use tokio::time::Instant;
+
+use super::passes::Readers;
+use super::{Client, invalid_answer};
+use crate::connection::api::{LedgerApi, UpdateStream};
+
+/// A node's proof that the log of one size is a prefix of the log of another. It proves nothing until
+/// [`ledger::merkle::verify_consistency`] has checked it against roots that are known from elsewhere.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConsistencyProof {
+    /// The proof's hashes, as in RFC 6962, section 2.1.2.
+    pub hashes: Vec<Hash>,
+    /// The old root, according to the node.
+    pub old_root: Hash,
+    /// The new root, according to the node.
+    pub new_root: Hash,
+}
+
+/// Selects the updates to watch.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Watch {
+    /// The first batch wanted, counted from 1; 0 starts with the next one.
+    pub from_batch: u64,
+    /// The parties whose outputs and proposals are wanted; empty for all that the client may see.
+    pub parties: Vec<Party>,
+    /// Whether outcome records are wanted, too.
+    pub with_records: bool,
+}
+
+impl Client {
+    /// The state of a transaction, and the head at which it was read. On a private ledger, one that concerns none of the client's
+    /// parties looks like one that was never ordered: see [`Self::reading_as`].
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn transaction(
+        &self,
+        transaction: &TransactionId,
+        consistency: Consistency,
+        with_body: bool,
+    ) -> Result<TransactionStatus, Problem> {
+        let status = self.status_until(transaction, consistency, with_body, self.deadline()).await;
+        status.map_err(|(problem, _)| problem)
+    }
+
+    pub(super) async fn status_until(
+        &self,
+        transaction: &TransactionId,
+        consistency: Consistency,
+        with_body: bool,
+        deadline: Instant,
+    ) -> Result<TransactionStatus, (Problem, bool)> {
+        let request = wire::GetTransactionRequest {
+            transaction: bytes_of(transaction.as_bytes()),
+            consistency: Some(consistency.into()),
+            with_body,
+            passes: Vec::new(),
+        };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let request = request.clone();
+            async move {
+                let answer = node
+                    .get_transaction(wire::GetTransactionRequest {
+                        passes: self.passes(Readers::All).await?,
+                        ..request
+                    })
+                    .await?;
+                TransactionStatus::of(transaction, &answer).map_err(|fault| invalid_answer(&fault))
+            }
+        };
+        let (position, status) = self.call_with_endpoint(deadline, attempt).await?;
+        self.observe_head(position, &status.head);
+        Ok(status)
+    }
+
+    /// A proof of a transaction's outcome. Trust it only after [`Receipt::verify`].
+    ///
+    /// # Errors
+    /// If no node answers in time, or the transaction has not been ordered.
+    #[compiled_once]
+    pub async fn receipt(&self, transaction: &TransactionId) -> Result<Receipt, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let passes = self.passes(Readers::All).await?;
+            let request = wire::GetReceiptRequest { transaction: bytes_of(transaction.as_bytes()), passes };
+            let answer = node.get_receipt(request).await?;
+            let receipt: Receipt =
+                convert::canonical("receipt", &answer.receipt).map_err(|fault| invalid_answer(&fault))?;
+            if receipt.record.transaction == *transaction {
+                return Ok(receipt);
+            }
+            Err(Problem::new(ProblemKind::DoubtfulAnswer, "the receipt is for a different transaction"))
+        };
+        self.call_observing(attempt, |receipt| &receipt.head.head).await
+    }
+
+    /// The newest head, with the signatures collected for it.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn head(&self, consistency: Consistency) -> Result<SignedHead, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::GetHeadRequest { consistency: Some(consistency.into()) };
+            let answer = node.get_head(request).await?;
+            convert::canonical("signed_head", &answer.signed_head).map_err(|fault| invalid_answer(&fault))
+        };
+        let signed = self.call_observing(attempt, |signed: &SignedHead| &signed.head).await?;
+        self.shared.cluster.note_head(&signed.head);
+        Ok(signed)
+    }
+
+    /// A proof that the log of `new_size` transactions starts with the log of `old_size`.
+    ///
+    /// # Errors
+    /// If no node answers in time, or none has that many transactions.
+    #[compiled_once]
+    pub async fn consistency(&self, old_size: Sequence, new_size: Sequence) -> Result<ConsistencyProof, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::GetConsistencyRequest { old_size: old_size.get(), new_size: new_size.get() };
+            let answer = node.get_consistency(request).await?;
+            read_consistency(&answer).map_err(|fault| invalid_answer(&fault))
+        };
+        match (self.call(attempt).await, &self.archive) {
+            (Err(pruned), Some(archive)) if pruned.kind == proto::ProblemKind::PositionUnavailable => {
+                crate::connection::archive::consistency((old_size, new_size), &**archive, Some(self)).await
+            }
+            (response, _) => response,
+        }
+    }
+
+    /// A page of an owner's live outputs: the first one, or the one after a page whose `next` is `after`.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn holdings(
+        &self,
+        owner: &Party,
+        after: Option<&Bytes>,
+        limit: u32,
+        consistency: Consistency,
+    ) -> Result<Holdings, Problem> {
+        let request = wire::ListHoldingsRequest {
+            owner: bytes_of(owner.as_bytes()),
+            after: after.cloned().unwrap_or_default(),
+            limit,
+            consistency: Some(consistency.into()),
+            passes: Vec::new(),
+        };
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let request = request.clone();
+            async move {
+                let passes = self.passes(Readers::Named(&[*owner])).await?;
+                let page = node.list_holdings(wire::ListHoldingsRequest { passes, ..request }).await?;
+                let page = Holdings::try_from(&page).map_err(|fault| invalid_answer(&fault))?;
+                check_page(&page, owner, after)?;
+                Ok(page)
+            }
+        };
+        self.call_observing(attempt, |page| &page.head).await
+    }
+
+    /// All unspent outputs of an owner at one point in time during the call, even if they change between pages.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn all_holdings(&self, owner: &Party) -> Result<Vec<LiveOutput>, Problem> {
+        Ok(crate::connection::holdings::snapshot(self, owner).await?.0)
+    }
+
+    /// A page of the open proposals that name a party: the first one, or the one after a page whose `next` is `after`. Expired
+    /// proposals are included until their allocations are returned.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn proposals(
+        &self,
+        party: &Party,
+        after: Option<&TermsId>,
+        consistency: Consistency,
+    ) -> Result<Proposals, Problem> {
+        let request = wire::ListProposalsRequest {
+            party: bytes_of(party.as_bytes()),
+            after: after.map(|after| bytes_of(after.as_bytes())).unwrap_or_default(),
+            consistency: Some(consistency.into()),
+            ..wire::ListProposalsRequest::default()
+        };
+        let page = self.list_proposals(request, Readers::Named(&[*party])).await?;
+        let names_party = |proposal: &Proposal| proposal.terms.names(party) && !proposal.allocations.is_empty();
+        let advances = page.next.is_none_or(|next| after.is_none_or(|after| next > *after));
+        if page.proposals.iter().all(names_party) && advances {
+            return Ok(page);
+        }
+        Err(Problem::new(ProblemKind::DoubtfulAnswer, "the page contains proposals that were not requested"))
+    }
+
+    /// The open proposal of these terms; `None` if nothing is locked to them, either not yet or not any more.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn proposal(&self, terms: &TermsId, consistency: Consistency) -> Result<Option<Proposal>, Problem> {
+        let found = self.query_terms(terms, consistency).await?.proposals.into_iter().next();
+        match found {
+            Some(other) if other.terms.id() != *terms => {
+                Err(Problem::new(ProblemKind::DoubtfulAnswer, "the proposal is for different terms"))
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// The transaction that settled these terms, if one did and the ledger still keeps that part of its history.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn settled_by(
+        &self,
+        terms: &TermsId,
+        consistency: Consistency,
+    ) -> Result<Option<TransactionId>, Problem> {
+        Ok(self.query_terms(terms, consistency).await?.settled_by)
+    }
+
+    /// Whether these terms are open, or how they ended.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn terms_status(&self, terms: &TermsId, consistency: Consistency) -> Result<TermsStatus, Problem> {
+        Ok(self.query_terms(terms, consistency).await?.terms_status(self.now()))
+    }
+
+    pub(crate) async fn query_terms(&self, terms: &TermsId, consistency: Consistency) -> Result<Proposals, Problem> {
+        let request = wire::ListProposalsRequest {
+            terms: bytes_of(terms.as_bytes()),
+            consistency: Some(consistency.into()),
+            ..wire::ListProposalsRequest::default()
+        };
+        self.list_proposals(request, Readers::All).await
+    }
+
+    async fn list_proposals(
+        &self,
+        request: wire::ListProposalsRequest,
+        readers: Readers<'_>,
+    ) -> Result<Proposals, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| {
+            let request = request.clone();
+            async move {
+                let passes = self.passes(readers).await?;
+                let page = node.list_proposals(wire::ListProposalsRequest { passes, ..request }).await?;
+                Proposals::try_from(&page).map_err(|fault| invalid_answer(&fault))
+            }
+        };
+        self.call_observing(attempt, |page| &page.head).await
+    }
+
+    /// Streams batches as they are applied. The stream ends with the first problem: watch again from the batch after the last
+    /// one received.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the first batch was pruned.
+    #[compiled_once]
+    pub async fn updates(&self, watch: &Watch) -> Result<BoxStream<'static, Result<Update, Problem>>, Problem> {
+        self.updates_with_endpoint(watch).await.map(|(_, updates)| updates)
+    }
+
+    /// As [`Self::updates`], with the position of the endpoint that sends them.
+    pub(crate) async fn updates_with_endpoint(
+        &self,
+        watch: &Watch,
+    ) -> Result<(usize, BoxStream<'static, Result<Update, Problem>>), Problem> {
+        let (position, stream) = self.open_updates(watch).await?;
+        let watch = watch.clone();
+        let stream = self.renewing(stream, move |client, from_batch| {
+            let watch = Watch { from_batch, ..watch.clone() };
+            async move { Ok(client.open_updates(&watch).await?.1) }.boxed()
+        });
+        let convert = |message: Result<wire::Update, Problem>| {
+            message.and_then(|update| Update::try_from(&update).map_err(|fault| invalid_answer(&fault)))
+        };
+        let cache = Arc::clone(&self.shared.cluster);
+        let note_head = move |update: &Result<Update, Problem>| update.iter().for_each(|it| cache.note_head(&it.head));
+        Ok((position, stream.map(convert).inspect(note_head).boxed()))
+    }
+
+    async fn open_updates(&self, watch: &Watch) -> Result<(usize, UpdateStream), Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let request = wire::WatchUpdatesRequest {
+                from_batch: watch.from_batch,
+                parties: watch.parties.iter().map(|party| bytes_of(party.as_bytes())).collect(),
+                with_records: watch.with_records,
+                with_progress: true,
+                passes: self.passes(Readers::Named(&watch.parties)).await?,
+            };
+            node.watch_updates(request).await
+        };
+        let (position, updates) = self.open(attempt).await?;
+        Ok((position, self.observing(position, updates, |update| &update.head)))
+    }
+
+    /// The newest head without its signatures.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn position(&self, consistency: Consistency) -> Result<Head, Problem> {
+        self.head(consistency).await.map(|signed| signed.head)
+    }
+}
+
+pub(super) fn read_consistency(
+    answer: &wire::GetConsistencyResponse,
+) -> Result<ConsistencyProof, convert::ConversionFault> {
+    let hashes = answer.proof.iter().map(|hash| convert::identifier("proof", hash)).collect::<Result<_, _>>()?;
+    Ok(ConsistencyProof {
+        hashes,
+        old_root: convert::identifier("old_root", &answer.old_root)?,
+        new_root: convert::identifier("new_root", &answer.new_root)?,
+    })
+}
+
+fn check_page(page: &Holdings, owner: &Party, after: Option<&Bytes>) -> Result<(), Problem> {
+    let belongs = page.outputs.iter().all(|output| output.contract.holder() == *owner);
+    let advances = page.next.is_none() || (page.next.as_ref() != after && !page.outputs.is_empty());
+    if belongs && advances {
+        return Ok(());
+    }
+    Err(Problem::new(ProblemKind::DoubtfulAnswer, "the page contains holdings that were not requested"))
+}
+
+fn bytes_of(identifier: &[u8; 32]) -> Bytes {
+    Bytes::copy_from_slice(identifier)
+}

@@ -1,0 +1,181 @@
+//! Signs a transaction again after a policy change has retired its signatures.
+//!
+//! The body stays the same, so all copies have one id, and at most one commits. Invariants:
+//! 1. Only the signers that the caller names are asked, and only for a body that they have signed before.
+//! 2. Rejection 126 is final only for the caller that holds the newest copy. [`Client::resolve`] cannot know that it does.
+
+use std::sync::Arc;
+
+use ledger::Party;
+use ledger::policy::{Authorization, AuthorizationFault, PolicyRecord};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+
+use super::Client;
+use crate::connection::signer::Signer;
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::outcome::{Outcome, SignedSubmission, Unresolved};
+use crate::transaction::prepared::{Prepared, SignedTransaction};
+use crate::transaction::swap::{SwapAcceptance, SwapFault};
+
+/// How many policy changes one transaction follows.
+const RESIGNS_MAX: u32 = 8;
+
+impl Client {
+    /// Checks the accepting party's keys against its policy. The offering party calls this after [`crate::SwapOffer::verify`],
+    /// which only verifies the signatures, and before it signs. The ledger is not read for a party that has signed with its founding
+    /// key, unless the client knows that it uses policies.
+    ///
+    /// # Errors
+    /// If the keys do not satisfy the policy, or it cannot be read.
+    #[compiled_once]
+    pub async fn check_acceptance(&self, acceptance: &SwapAcceptance, acceptor: &Party) -> Result<(), SwapFault> {
+        self.check_current(acceptor, acceptance.authorization()).await?.map_err(|fault| SwapFault::unauthorised(&fault))
+    }
+
+    /// Signs this party's own acceptance again, if a policy change has retired its signatures. The transaction stays the same.
+    /// Never pass an acceptance that came from someone else: its content is not checked.
+    ///
+    /// # Errors
+    /// If the signer fails, or the policy cannot be read.
+    #[compiled_once]
+    pub async fn renew_acceptance(
+        &self,
+        own: &SwapAcceptance,
+        signer: &dyn Signer,
+    ) -> Result<SwapAcceptance, SwapFault> {
+        let party = signer.party();
+        if self.check_current(&party, own.authorization()).await?.is_ok() {
+            return Ok(own.clone());
+        }
+        let cluster = self.cluster().await?;
+        let prepared =
+            Prepared::check(own.body().clone(), &cluster.identity, &cluster.limits).map_err(BuildFault::from)?;
+        let signed = self.sign_with(signer, prepared.add_authorization(party, own.authorization().clone())?).await?;
+        Ok(SwapAcceptance::new(&signed, &party)?)
+    }
+
+    pub(crate) async fn check_current(
+        &self,
+        party: &Party,
+        authorization: &Authorization,
+    ) -> Result<Result<(), AuthorizationFault>, Problem> {
+        match authorization {
+            Authorization::FoundingKey(_) => self.refresh_policy(party).await?,
+            Authorization::Policy { .. } => _ = self.policy(party, Consistency::Linearizable).await?,
+        }
+        Ok(authorization.check(self.known_policy(party).as_deref().map(|state| (&state.id, &state.policy))))
+    }
+
+    /// What is wrong with a party's signatures according to the cached policy.
+    pub(super) fn known_fault(&self, prepared: &Prepared, party: &Party) -> Option<AuthorizationFault> {
+        let state = self.known_policy(party)?;
+        prepared.authorization_of(party)?.check(Some((&state.id, &state.policy))).err()
+    }
+
+    /// If `outcome` refuses signatures of these signers, signs and submits the transaction again. Returns the last outcome.
+    #[doc(hidden)]
+    pub async fn reauthorize(
+        &self,
+        sent: &SignedTransaction,
+        signers: &[Arc<dyn Signer>],
+        outcome: Outcome,
+    ) -> Outcome {
+        if !outcome.is_unauthorised() {
+            return outcome;
+        }
+        self.reauthorize_group(SignedSubmission::of(std::slice::from_ref(sent)), signers, outcome).await
+    }
+
+    /// As [`Self::resolve`], for the newest copy of a transaction that these signers have signed. Does not wait for its expiry.
+    pub(crate) async fn resolve_own(&self, token: &Unresolved, signers: &[Arc<dyn Signer>]) -> Outcome {
+        let outcome = self.resolve_copy(token, self.deadline()).await;
+        self.reauthorize_group(token.submission(), signers, outcome).await
+    }
+
+    /// Resolves a transaction from an outbox, and signs it again if the client has the signer of its only party.
+    #[compiled_once]
+    pub(crate) async fn resolve_recovered(&self, token: &Unresolved) -> Outcome {
+        if let [party] = token.signers().as_slice()
+            && let Some(signer) = self.shared.passes.signer_of(party)
+            && !token.lacks_a_signature()
+        {
+            let outcome = self.resolve_own(token, &[signer]).await;
+            // the earlier process may have sent a newer copy
+            if !outcome.is_unauthorised() && !matches!(outcome, Outcome::Refused { .. }) {
+                return outcome;
+            }
+        }
+        self.resolve(token).await
+    }
+
+    #[compiled_once]
+    pub(crate) async fn reauthorize_group(
+        &self,
+        sent: SignedSubmission,
+        signers: &[Arc<dyn Signer>],
+        first: Outcome,
+    ) -> Outcome {
+        let (mut submission, mut outcome) = (sent, first);
+        for _ in 0..RESIGNS_MAX {
+            if !outcome.is_unauthorised() {
+                break;
+            }
+            // with several signers, whoever holds the new keys can complete a copy that was sent
+            let is_void = outcome.is_definite();
+            submission = match self.sign_again(&submission, signers).await {
+                Ok(Some(signed)) => signed,
+                Err(problem) if is_void => return Outcome::Refused { problem },
+                Ok(None) | Err(_) => break,
+            };
+            outcome = Outcome::of_group(self.submit_until(&submission, self.deadline()).await);
+            if let (Outcome::Refused { problem }, false) = (&outcome, is_void) {
+                return Outcome::unknown(submission.last_member(), problem.clone());
+            }
+        }
+        outcome
+    }
+
+    /// Whether the party's keys satisfied the retired policy that they name. Otherwise anyone who can write to an outbox could
+    /// have a transaction signed.
+    async fn was_authorized(&self, prepared: &Prepared, party: &Party) -> Result<bool, Problem> {
+        let Some(authorization) = prepared.authorization_of(party) else { return Ok(false) };
+        let satisfies =
+            |record: &PolicyRecord| authorization.check(Some((&record.state.id, &record.state.policy))).is_ok();
+        Ok(authorization.check(None).is_ok() || self.policy_records(party).await?.iter().any(satisfies))
+    }
+
+    /// The submission with current signatures; `None` if the signers cannot provide them.
+    async fn sign_again(
+        &self,
+        submission: &SignedSubmission,
+        signers: &[Arc<dyn Signer>],
+    ) -> Result<Option<SignedSubmission>, Problem> {
+        let (limits, mut members) = (self.cluster().await?.limits, Vec::new());
+        for bytes in &submission.members {
+            let Some(mut prepared) = Prepared::of_signed(bytes, &limits) else { return Ok(None) };
+            let statuses = self.policies(prepared.required_signers(), Consistency::Linearizable).await?;
+            for party in statuses.into_iter().map(|status| status.party).collect::<Vec<_>>() {
+                let signer = signers.iter().find(|signer| signer.party() == party);
+                match (self.known_fault(&prepared, &party), signer) {
+                    (None, _) => {}
+                    (Some(AuthorizationFault::Retired), Some(signer)) => {
+                        if !self.was_authorized(&prepared, &party).await? {
+                            return Ok(None);
+                        }
+                        prepared = self.sign_with(&**signer, prepared).await?;
+                        if matches!(prepared.authorization_of(&party), Some(Authorization::FoundingKey(_))) {
+                            return Ok(None);
+                        }
+                    }
+                    (Some(_), _) => return Ok(None),
+                }
+            }
+            prepared.check_size().map_err(|it| Problem::new(ProblemKind::MessageTooLarge, it.to_string()))?;
+            let Ok(signed) = prepared.finish() else { return Ok(None) };
+            members.push(signed);
+        }
+        Ok(Some(SignedSubmission::of(&members)).filter(|signed| signed.members != submission.members))
+    }
+}

@@ -1,0 +1,102 @@
+//! Lookups of references, and of how far they have been pruned.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ledger::memory::{ForgottenReferences, ReferenceStatus};
+use ledger::{Head, LogTime, Party, SettlementEvent, SettlementReference, TermsId};
+use proto::convert::{self, Consistency};
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+
+use super::passes::Readers;
+use super::{Client, invalid_answer};
+use crate::connection::api::LedgerApi;
+
+impl Client {
+    /// Looks up a party's reference. Returns the event that used it, the event that ended it if it is a proposal, and whether it
+    /// may have been pruned. Nodes before protocol 7 omit the end of a proposal: use [`Self::terms_status`] with them.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[compiled_once]
+    pub async fn reference_status(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        consistency: Consistency,
+    ) -> Result<ReferenceStatus, Problem> {
+        let request = wire::FindReferenceRequest {
+            party: Bytes::copy_from_slice(party.as_bytes()),
+            reference: reference.to_string(),
+            consistency: Some(consistency.into()),
+            ..Default::default()
+        };
+        let request = &request;
+        let attempt = |node| async move {
+            let passes = self.passes(Readers::OrCounterparties(party)).await?;
+            let status = status_at(node, &wire::FindReferenceRequest { passes, ..request.clone() }).await?;
+            match &status.found {
+                Some((event, _)) if !event.has_reference(party, reference) => {
+                    Err(Problem::new(ProblemKind::DoubtfulAnswer, "the event has a different reference"))
+                }
+                Some(_) | None => Ok(status),
+            }
+        };
+        self.call_observing(attempt, |status| &status.head).await
+    }
+
+    /// The event that has last locked funds of an open proposal, and the head after its batch, if it has a reference that the
+    /// ledger remembers. Nodes that do not know protocol 7 find none.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[compiled_once]
+    pub async fn referenced_proposal(
+        &self,
+        terms: &TermsId,
+        consistency: Consistency,
+    ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
+        let (named, consistency) = (Bytes::copy_from_slice(terms.as_bytes()), Some(consistency.into()));
+        let request = &wire::FindReferenceRequest { terms: named, consistency, ..Default::default() };
+        let attempt = |node| async move {
+            let passes = self.passes(Readers::All).await?;
+            status_at(node, &wire::FindReferenceRequest { passes, ..request.clone() }).await
+        };
+        let found = self.call_observing(attempt, |status| &status.head).await?.found;
+        Ok(found.filter(|(event, _)| event.terms == Some(*terms)))
+    }
+
+    /// Reports up to which point the ledger has pruned references. Only `head` and `forgotten` of the result are set.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[compiled_once]
+    pub async fn forgotten_references(&self, consistency: Consistency) -> Result<ReferenceStatus, Problem> {
+        let request = wire::FindReferenceRequest { consistency: Some(consistency.into()), ..Default::default() };
+        self.call(|node| status_at(node, &request)).await
+    }
+}
+
+async fn status_at(node: Arc<dyn LedgerApi>, request: &wire::FindReferenceRequest) -> Result<ReferenceStatus, Problem> {
+    let answer = match node.get_reference(request.clone()).await {
+        Err(problem) if problem.kind == ProblemKind::Unsupported => from_history(&*node, request).await,
+        answer => answer,
+    };
+    ReferenceStatus::try_from(&answer?).map_err(|fault| invalid_answer(&fault))
+}
+
+/// The answer of a node that remembers references as long as history. It says only that it has pruned, not up to which batch.
+async fn from_history(
+    node: &dyn LedgerApi,
+    request: &wire::FindReferenceRequest,
+) -> Result<wire::ReferenceStatus, Problem> {
+    let found = if request.party.is_empty() { None } else { node.find_reference(request.clone()).await?.found };
+    let transaction = Bytes::from_static(&[0; 32]);
+    let asked = wire::GetTransactionRequest { transaction, consistency: request.consistency, ..Default::default() };
+    let answer = node.get_transaction(asked).await?;
+    let head: Head = convert::canonical("head", &answer.head).map_err(|fault| invalid_answer(&fault))?;
+    let forgotten = ForgottenReferences::new(head.batch, LogTime::from_unix_millis(answer.forgotten_until_ms));
+    let forgotten = (answer.forgotten_until_ms > 0).then(|| forgotten.into());
+    Ok(wire::ReferenceStatus { head: answer.head, found, ended: None, forgotten })
+}

@@ -1,0 +1,231 @@
+//! Second opinions on evidence. Heads cover neither signatures nor the content of a change, so one node can serve a batch with
+//! a spoiled signature, or with another valid one, under the true head. Honest nodes serve the same bytes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use checker::Counterexample;
+use checker::signatures::screen;
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::BoxStream;
+use ledger::SignedHead;
+use ledger::batch::BatchRecord;
+use proto::convert::{self, Consistency};
+use proto::{Problem, wire};
+use seams::compiled_once;
+use tokio::time::{Instant, timeout_at};
+
+use super::Client;
+use super::proofs::records;
+use crate::connection::api::LedgerApi;
+
+/// How long a witness may take to confirm a batch.
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a witness that failed or disagreed is not asked.
+const WITNESS_PAUSE: Duration = Duration::from_secs(10);
+/// A witness is replaced once it has been waited for this long in all, so that a slow one cannot hold up the reader.
+const WITNESS_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a node may take to send a disputed batch.
+const DISPUTE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Reads the evidence of a second node alongside that of its source. Endpoints are counted from 0, in the client's order.
+pub struct Witnesses {
+    client: Client,
+    open: Option<OpenWitness>,
+    /// The endpoint that was asked last.
+    turn: usize,
+    paused_until: BTreeMap<usize, Instant>,
+}
+
+struct OpenWitness {
+    endpoint: usize,
+    next_batch: u64,
+    records: BoxStream<'static, Result<BatchRecord, Problem>>,
+    waited: Duration,
+}
+
+/// What a second node says about a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SecondOpinion {
+    /// It serves the same record.
+    Same,
+    /// It serves another one.
+    Differs,
+    /// No other node has answered in time.
+    Missing,
+}
+
+/// One version of a batch, and who serves it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServedBatch {
+    /// The record, not judged yet.
+    pub record: BatchRecord,
+    /// The endpoints that serve it, counted from 0 in the client's order.
+    pub endpoints: Vec<usize>,
+}
+
+impl ServedBatch {
+    /// What is wrong with the record whatever came before it: it cannot be read, or has a false signature.
+    #[must_use]
+    pub fn fault(&self) -> Option<String> {
+        match screen([&self.record]).pop()? {
+            Ok(screened) => screened.verified().err().map(ToString::to_string),
+            Err(fault) => Some(format!("the record contradicts itself: {fault}")),
+        }
+    }
+
+    /// Whether one node could have caused the record's refutation without contradicting the head. Heads cover neither
+    /// signatures nor keys, so a node can corrupt a signature, drop one, or substitute its own key or a retired one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_second_node(&self, refutation: Option<&Counterexample>) -> bool {
+        let Some(Ok(screened)) = screen([&self.record]).pop() else { return true };
+        screened.verified().is_err()
+            || screened.uses_policies()
+            || refutation.is_some_and(Counterexample::is_unauthorized)
+    }
+}
+
+impl std::fmt::Debug for Witnesses {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Witnesses").field("turn", &self.turn).finish_non_exhaustive()
+    }
+}
+
+impl Witnesses {
+    /// The nodes of this client. None is called yet.
+    #[must_use]
+    pub fn new(client: &Client) -> Self {
+        Self { client: client.clone(), open: None, turn: 0, paused_until: BTreeMap::new() }
+    }
+
+    /// Leaves an endpoint alone for a while.
+    pub fn pause(&mut self, endpoint: usize) {
+        self.paused_until.insert(endpoint, Instant::now() + WITNESS_PAUSE);
+    }
+
+    /// Compares a record of the endpoint `source` with another node's. This is cheap for consecutive batches.
+    #[compiled_once]
+    pub async fn compare(&mut self, source: usize, record: &BatchRecord) -> SecondOpinion {
+        let batch = record.head.batch;
+        for _ in 0..self.client.endpoints() {
+            let started = Instant::now();
+            let open = self
+                .open
+                .take()
+                .filter(|open| open.endpoint != source && open.next_batch == batch && open.waited < WITNESS_WAIT_MAX);
+            let Some(endpoint) = open.as_ref().map(|open| open.endpoint).or_else(|| self.next_turn(source)) else {
+                break;
+            };
+            let (client, end) = (&self.client, started + WITNESS_TIMEOUT);
+            let read = async {
+                let (mut records, waited) = match open {
+                    Some(open) => (open.records, open.waited),
+                    None => (client.evidence_at(endpoint, batch, end).await?, Duration::ZERO),
+                };
+                Some((records.next().await?.ok()?, records, waited))
+            };
+            match timeout_at(end, read).await.ok().flatten() {
+                Some((theirs, records, waited)) if theirs == *record => {
+                    let (next_batch, waited) = (batch.saturating_add(1), waited + started.elapsed());
+                    self.open = Some(OpenWitness { endpoint, next_batch, records, waited });
+                    return SecondOpinion::Same;
+                }
+                Some(_) => {
+                    self.pause(endpoint);
+                    return SecondOpinion::Differs;
+                }
+                None => self.pause(endpoint),
+            }
+        }
+        SecondOpinion::Missing
+    }
+
+    fn next_turn(&mut self, source: usize) -> Option<usize> {
+        let (count, now) = (self.client.shared.endpoints.len(), Instant::now());
+        let is_paused = |endpoint: &usize| self.paused_until.get(endpoint).is_some_and(|until| *until > now);
+        let mut endpoints = (1..=count).map(|step| (self.turn + step) % count);
+        self.turn = endpoints.find(|it| !self.client.is_same_node(*it, source) && !is_paused(it))?;
+        Some(self.turn)
+    }
+}
+
+impl Client {
+    /// Asks all other nodes for a batch of which the endpoint `source` has served this record. Returns every version, the most
+    /// widely served first, and the source's first among equals. Nodes that do not answer are in none.
+    #[compiled_once]
+    pub async fn versions_of_batch(&self, source: usize, record: &BatchRecord) -> Vec<ServedBatch> {
+        let end = Instant::now() + DISPUTE_TIMEOUT;
+        let ask = |endpoint: usize| async move {
+            let read = async { self.evidence_at(endpoint, record.head.batch, end).await?.next().await?.ok() };
+            Some((endpoint, timeout_at(end, read).await.ok()??))
+        };
+        let mut versions = vec![ServedBatch { record: record.clone(), endpoints: vec![source] }];
+        for (endpoint, record) in join_all(self.other_nodes(source).map(ask)).await.into_iter().flatten() {
+            match versions.iter_mut().find(|version| version.record == record) {
+                Some(version) => version.endpoints.push(endpoint),
+                None => versions.push(ServedBatch { record, endpoints: vec![endpoint] }),
+            }
+        }
+        // one node may have named all fallbacks, so these do not outvote nodes that were given
+        let is_given = |endpoint: &usize| *endpoint < self.shared.given;
+        if versions.iter().any(|version| version.endpoints.iter().filter(|it| is_given(it)).count() > 1) {
+            versions.iter_mut().for_each(|version| version.endpoints.retain(|it| is_given(it) || *it == source));
+            versions.retain(|version| !version.endpoints.is_empty());
+        }
+        versions.sort_by_key(|version| std::cmp::Reverse(version.endpoints.len()));
+        versions
+    }
+
+    /// Whether the ledger says that it has other voters than the one that answers. False if no node says.
+    #[compiled_once]
+    pub async fn has_several_voters(&self) -> bool {
+        self.fetch_cluster().await.is_ok_and(|cluster| cluster.members.iter().filter(|member| member.voter).count() > 1)
+    }
+
+    /// The newest heads of the nodes other than `source`, as far as they answer at once.
+    pub(crate) async fn heads_of_others(&self, source: usize) -> Vec<SignedHead> {
+        let end = Instant::now() + WITNESS_TIMEOUT;
+        let ask = |endpoint: usize| async move {
+            let request = wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) };
+            let answer = timeout_at(end, self.node_at(endpoint, end).await?.get_head(request)).await.ok()?.ok()?;
+            convert::canonical("signed_head", &answer.signed_head).ok()
+        };
+        join_all(self.other_nodes(source).map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// The address of an endpoint, or else its number.
+    pub(crate) fn name_of(&self, endpoint: usize) -> String {
+        self.shared.endpoint_table.name(self.table_index(endpoint))
+    }
+
+    /// An address that was given twice is still one node.
+    fn is_same_node(&self, one: usize, other: usize) -> bool {
+        let address = |endpoint| self.shared.endpoint_table.nodes()[self.table_index(endpoint)].address();
+        one == other || (address(one).is_some() && address(one) == address(other))
+    }
+
+    fn other_nodes(&self, source: usize) -> impl Iterator<Item = usize> {
+        let is_new = move |it: &usize| !(0..*it).chain([source]).any(|other| self.is_same_node(*it, other));
+        (0..self.shared.endpoints.len()).filter(is_new)
+    }
+
+    async fn node_at(&self, endpoint: usize, end: Instant) -> Option<Arc<dyn LedgerApi>> {
+        self.reach(endpoint, end).await.ok()
+    }
+
+    /// One attempt to open the evidence of one node.
+    async fn evidence_at(
+        &self,
+        endpoint: usize,
+        from_batch: u64,
+        end: Instant,
+    ) -> Option<BoxStream<'static, Result<BatchRecord, Problem>>> {
+        let opened = self.node_at(endpoint, end).await?.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await;
+        Some(records(opened.ok()?, from_batch))
+    }
+}

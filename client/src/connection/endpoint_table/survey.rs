@@ -1,0 +1,147 @@
+//! Finds the ledger to use: asks all endpoints, and refuses to choose between two ledgers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use proto::addressee::{Addressee, LedgerMismatch};
+use proto::{Problem, ProblemKind, wire};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::EndpointTable;
+use crate::connection::api::LedgerApi;
+
+/// How long the other endpoints may take once one has answered. A frozen node delays a client's start by this much.
+const STRAGGLERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before an endpoint that has failed is asked again, while the survey waits for a silent one.
+const REPEAT_PAUSE: Duration = Duration::from_millis(250);
+
+type Description = Result<Arc<wire::ClusterInfo>, Problem>;
+/// The ledger in use and the node for calls to it, or why the endpoint cannot be used.
+type Admission = Result<(Addressee, Arc<dyn LedgerApi>), Problem>;
+
+/// A node of a ledger that the client might use.
+struct Candidate<'a> {
+    endpoint: usize,
+    ledger: Addressee,
+    about: &'a wire::ClusterInfo,
+}
+
+impl EndpointTable {
+    /// Asks all endpoints what they are, and chooses the ledger unless one is in use. Returns an admission for each endpoint.
+    ///
+    /// # Errors
+    /// If it would have to choose between ledgers.
+    pub(crate) async fn survey(&self) -> Result<Vec<Admission>, Problem> {
+        let descriptions = self.describe_all().await;
+        let candidate = |endpoint: usize| {
+            let about = descriptions[endpoint].as_ref()?.as_deref().ok().filter(|about| self.check(about).is_ok())?;
+            Some(Candidate { endpoint, ledger: Addressee::served_by(about).ok()?, about })
+        };
+        let candidates: Vec<_> = (0..descriptions.len()).filter_map(candidate).collect();
+        if self.state().ledger.is_none() && candidates.iter().any(|one| candidates.iter().any(|two| one.differs(two))) {
+            return Err(self.several_ledgers(&candidates));
+        }
+        if let Some(chosen) = candidates.iter().max_by_key(|candidate| candidate.ledger.incarnation()) {
+            // first, so that the others are judged by its incarnation
+            drop(self.verify_ledger(chosen.endpoint, chosen.about));
+            let stragglers = (0..descriptions.len()).filter(|endpoint| descriptions[*endpoint].is_none());
+            stragglers.for_each(|endpoint| self.mark_silent(endpoint, chosen.endpoint));
+        }
+        let admission = |(endpoint, description): (usize, &Option<Description>)| match description {
+            Some(Ok(about)) => self.verify_ledger(endpoint, about),
+            Some(Err(problem)) => Err(problem.clone()),
+            None => Err(self.unanswered(endpoint)),
+        };
+        Ok(descriptions.iter().enumerate().map(admission).collect())
+    }
+
+    /// What each endpoint says about itself; `None` if it is much slower than a node that the client might use.
+    async fn describe_all(&self) -> Vec<Option<Description>> {
+        let ask = |endpoint: usize, pause: Option<Duration>| async move {
+            if let Some(pause) = pause {
+                sleep(pause).await;
+            }
+            (endpoint, self.inquire(endpoint).await)
+        };
+        let mut inquiries: FuturesUnordered<_> = (0..self.nodes.len()).map(|endpoint| ask(endpoint, None)).collect();
+        let mut descriptions: Vec<Option<Description>> = vec![None; self.nodes.len()];
+        let mut deadline = None;
+        while descriptions.iter().any(Option::is_none) {
+            let next = match deadline {
+                Some(deadline) => timeout_at(deadline, inquiries.next()).await.unwrap_or_default(),
+                None => inquiries.next().await,
+            };
+            let Some((endpoint, description)) = next else { break };
+            match &description {
+                Ok(about) if self.check(about).is_ok() => {
+                    deadline.get_or_insert_with(|| Instant::now() + STRAGGLERS_TIMEOUT.max(self.silence_timeout));
+                }
+                Ok(_) => {}
+                Err(_) => inquiries.push(ask(endpoint, Some(REPEAT_PAUSE))),
+            }
+            descriptions[endpoint] = Some(description);
+        }
+        descriptions
+    }
+
+    fn several_ledgers(&self, candidates: &[Candidate<'_>]) -> Problem {
+        let describe = |candidate: &Candidate<'_>| {
+            let incarnation = candidate.ledger.incarnation().map(|it| format!(" (incarnation {})", hex::encode(it)));
+            let (name, incarnation) = (&candidate.about.cluster_name, incarnation.unwrap_or_default());
+            format!("{} serves {name:?}{incarnation}", self.name(candidate.endpoint))
+        };
+        let each: Vec<String> = candidates.iter().map(describe).collect();
+        let has_one_name = candidates.windows(2).all(|pair| pair[0].ledger.ledger() == pair[1].ledger.ledger());
+        let advice = match has_one_name {
+            true => {
+                "They have the same name, but were formed or restored separately. Specify the endpoints of only one \
+                 ledger"
+            }
+            false => {
+                "Specify the endpoints of only one ledger, or select a ledger by name (--cluster, or \
+                 `ClientBuilder::ledger`)"
+            }
+        };
+        let message = format!("the endpoints serve different ledgers: {}. {advice}", each.join(", "));
+        LedgerMismatch::SeveralLedgers.problem(ProblemKind::DoubtfulAnswer, message)
+    }
+}
+
+impl Candidate<'_> {
+    fn differs(&self, other: &Self) -> bool {
+        if self.ledger.ledger() != other.ledger.ledger() {
+            return true;
+        }
+        match self.ledger.incarnation().zip(other.ledger.incarnation()) {
+            Some((one, other)) => one != other,
+            // without incarnations, two clusters of one name show in that they have no member in common
+            None => self.keys().zip(other.keys()).is_some_and(|(one, other)| one.is_disjoint(&other)),
+        }
+    }
+
+    /// The keys of the members, if the node knows all of them.
+    fn keys(&self) -> Option<BTreeSet<&[u8]>> {
+        let keys: BTreeSet<&[u8]> = self.about.members.iter().map(|member| member.key.as_ref()).collect();
+        (!keys.is_empty() && keys.iter().all(|key| !key.is_empty())).then_some(keys)
+    }
+}
+
+/// The problem of a call whose endpoints have all failed with these problems, if one of them serves another ledger.
+pub(crate) fn mismatch_among<'a>(problems: impl Iterator<Item = &'a Problem> + Clone) -> Option<Problem> {
+    let has =
+        |mismatch: &LedgerMismatch| problems.clone().any(|problem| LedgerMismatch::of(problem) == Some(*mismatch));
+    let mismatch = [LedgerMismatch::OtherIncarnation, LedgerMismatch::OtherLedger].into_iter().find(has)?;
+    let each = problems.map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ");
+    let message = match mismatch == LedgerMismatch::OtherIncarnation {
+        true => format!(
+            "the ledger was restored from a backup or re-created since this client started ({each}). \
+             Acknowledged transactions may have been lost: restart the client, and compare your records with the \
+             ledger"
+        ),
+        false => each,
+    };
+    Some(mismatch.problem(ProblemKind::DoubtfulAnswer, message))
+}

@@ -1,0 +1,243 @@
+//! A node over gRPC. It is connected on first use.
+
+mod connection;
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+use proto::addressee::Addressee;
+use proto::wire::ledger_client::LedgerClient;
+use proto::wire::proofs_client::ProofsClient;
+use proto::{Problem, ProblemKind, wire};
+use seams::traces::Parent;
+use tls::Identity;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::http::uri::Authority;
+use tonic::transport::Channel;
+use tonic::{ConnectError, Request, Response, Status};
+
+use self::connection::{MonitoredConnection, OpenCall};
+use crate::connection::api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
+use crate::connection::route::{ConfigurationFault, Route, unconnected};
+
+/// The largest message. A bundle of submissions (4 MiB) fits, with room for larger limits later.
+const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Nodes in the same region accept a connection within milliseconds. After this long, the next endpoint is worth trying.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A silent connection with open calls is pinged at this interval by default, and closed if the ping is not answered within the
+/// timeout. Connections without calls are not pinged: strict proxies answer that with `too_many_pings`.
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// HTTP/2 flow-control windows: room for several messages of submissions in flight over any distance.
+const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+/// Messages queued in a pipeline before sending waits. Each may hold many submissions, so a few are enough.
+const PIPELINE_MESSAGES: usize = 4;
+
+/// A node at an address.
+#[derive(Debug, Clone)]
+pub(crate) struct GrpcNode {
+    /// In the form `host:port`.
+    address: Arc<str>,
+    is_secured: bool,
+    connection: Arc<MonitoredConnection>,
+    /// The ledger that calls name.
+    addressee: Option<Addressee>,
+}
+
+impl GrpcNode {
+    /// A node at `address` (`host:port` or a URI). Connects on first use; must be called on a runtime.
+    pub(crate) fn new(
+        address: &str,
+        tls: Option<&Identity>,
+        ping_interval: Duration,
+        silence_timeout: Duration,
+    ) -> Result<Self, ConfigurationFault> {
+        let mut route = Route::to(address, tls)?;
+        let authority = route.endpoint.uri().authority().map_or(address, Authority::as_str).into();
+        route.endpoint = route
+            .endpoint
+            .http2_keep_alive_interval(ping_interval)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        let is_secured = route.connector.is_some();
+        let connection = MonitoredConnection::new(route, silence_timeout);
+        Ok(Self { address: authority, is_secured, connection, addressee: None })
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(addressee) = &self.addressee {
+            addressee.name_in(request.metadata_mut());
+        }
+        request
+    }
+}
+
+fn proofs(call: &OpenCall) -> ProofsClient<Channel> {
+    ProofsClient::new(call.channel())
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn stub(call: &OpenCall) -> LedgerClient<Channel> {
+    LedgerClient::new(call.channel())
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Converts a gRPC status. If it is a failed connection, the request was never sent.
+fn problem(address: &str, status: &Status) -> Problem {
+    let mut source = status.source();
+    while let Some(error) = source {
+        if error.is::<ConnectError>() {
+            return unconnected(address, error);
+        }
+        source = error.source();
+    }
+    // the error when the server speaks another protocol, which no node does
+    if status.message().contains("frame with invalid size") {
+        return Problem::new(ProblemKind::Unreachable, format!("{address}: the server there is not a node"));
+    }
+    Problem::from(status)
+}
+
+fn answer<T>(address: &str, result: Result<Response<T>, Status>) -> Result<T, Problem> {
+    result.map(Response::into_inner).map_err(|status| problem(address, &status))
+}
+
+/// A read changes nothing, so a connection that breaks leaves nothing unknown.
+fn failed_read(address: &str, is_secured: bool, status: &Status) -> Problem {
+    match problem(address, status) {
+        // a status with a source is the connection's failure, not the node's answer
+        broken if broken.kind == ProblemKind::OutcomeUnknown && status.source().is_some() => {
+            let hint = if is_secured { "" } else { " (if it uses TLS, set --tls-ca or `ClientBuilder::tls`)" };
+            Problem::new(ProblemKind::Unreachable, format!("{address}: the connection broke{hint}"))
+        }
+        problem => problem,
+    }
+}
+
+fn failed_write(address: &str, _is_secured: bool, status: &Status) -> Problem {
+    problem(address, status)
+}
+
+macro_rules! unary {
+    ($name:ident, $request:ident, $response:ident) => {
+        unary!(stub: $name, $request, $response);
+    };
+    ($service:ident: $name:ident, $request:ident, $response:ident) => {
+        unary!($service: $name, $request, $response, failed_read);
+    };
+    ($service:ident: $name:ident, $request:ident, $response:ident, $failed:ident) => {
+        fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<wire::$response, Problem>> {
+            let mut call = self.connection.begin_call();
+            let mut request = self.request(request);
+            Parent::current().name_in(request.metadata_mut().as_mut());
+            let (address, is_secured) = (Arc::clone(&self.address), self.is_secured);
+            async move {
+                let response = call.response($service(&call).$name(request)).await;
+                response.map(Response::into_inner).map_err(|status| $failed(&address, is_secured, &status))
+            }
+            .boxed()
+        }
+    };
+}
+
+/// A call that is answered with a stream.
+macro_rules! streaming {
+    ($service:ident: $name:ident, $request:ident, $stream:ident) => {
+        fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$stream, Problem>> {
+            let mut call = self.connection.begin_call();
+            let (address, request) = (Arc::clone(&self.address), self.request(request));
+            async move {
+                let messages = answer(&address, call.response($service(&call).$name(request)).await)?;
+                Ok(call
+                    .messages(messages)
+                    .map(move |message| message.map_err(|status| problem(&address, &status)))
+                    .boxed())
+            }
+            .boxed()
+        }
+    };
+}
+
+impl LedgerApi for GrpcNode {
+    fn address(&self) -> Option<&str> {
+        Some(&self.address)
+    }
+
+    fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
+        self.connection.expect_ledger(ledger);
+        Some(Arc::new(Self { addressee: Some(ledger), ..self.clone() }))
+    }
+
+    unary!(stub: submit, SubmitRequest, SubmitResponse, failed_write);
+    unary!(get_transaction, GetTransactionRequest, TransactionStatus);
+    unary!(get_receipt, GetReceiptRequest, GetReceiptResponse);
+    unary!(get_head, GetHeadRequest, GetHeadResponse);
+    unary!(get_consistency, GetConsistencyRequest, GetConsistencyResponse);
+    unary!(list_holdings, ListHoldingsRequest, ListHoldingsResponse);
+    unary!(list_proposals, ListProposalsRequest, ListProposalsResponse);
+    unary!(proofs: submit_attestation, SubmitAttestationRequest, SubmitAttestationResponse, failed_write);
+    unary!(proofs: get_attestation, GetAttestationRequest, GetAttestationResponse);
+    unary!(proofs: list_attestations, ListAttestationsRequest, ListAttestationsResponse);
+    unary!(proofs: get_proof_status, GetProofStatusRequest, ProofStatus);
+    unary!(proofs: get_coverage, GetProofStatusRequest, Coverage);
+    unary!(proofs: get_subtrees, GetSubtreesRequest, GetSubtreesResponse);
+    unary!(proofs: report_prover, ProverReport, AdminResponse);
+    unary!(find_reference, FindReferenceRequest, FindReferenceResponse);
+    unary!(get_reference, FindReferenceRequest, ReferenceStatus);
+    unary!(get_governance, GetGovernanceRequest, GetGovernanceResponse);
+    unary!(submit_change, SubmitChangeRequest, AdminResponse);
+    unary!(get_asset, GetAssetRequest, GetAssetResponse);
+    unary!(get_asset_status, GetAssetRequest, AssetStatus);
+    unary!(get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);
+    unary!(get_policies, GetPoliciesRequest, GetPoliciesResponse);
+    unary!(list_policy_changes, ListPolicyChangesRequest, ListPolicyChangesResponse);
+    unary!(get_policy_statement, GetPolicyStatementRequest, GetPolicyStatementResponse);
+    streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);
+    streaming!(stub: watch_events, WatchEventsRequest, EventStream);
+    streaming!(proofs: watch_evidence, WatchEvidenceRequest, EvidenceStream);
+    streaming!(proofs: watch_attestations, WatchAttestationsRequest, AttestationStream);
+
+    fn get_cluster(&self, message: wire::GetClusterRequest) -> BoxFuture<'static, Result<wire::ClusterInfo, Problem>> {
+        let (node, trace) = (self.clone(), Parent::current());
+        async move {
+            loop {
+                let (mut call, mut request) = (node.connection.begin_call(), node.request(message));
+                trace.name_in(request.metadata_mut().as_mut());
+                match call.response(stub(&call).get_cluster(request)).await {
+                    Ok(response) => {
+                        call.record_node(response.get_ref());
+                        return Ok(response.into_inner());
+                    }
+                    // this call decides whether the endpoint is reachable, and the new connection shows that it is
+                    Err(_) if call.is_replaced() => {}
+                    Err(status) => return Err(failed_read(&node.address, node.is_secured, &status)),
+                }
+            }
+        }
+        .boxed()
+    }
+
+    fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
+        let (mut call, address) = (self.connection.begin_call(), Arc::clone(&self.address));
+        let (outgoing, requests) = mpsc::channel(PIPELINE_MESSAGES);
+        let requests = self.request(ReceiverStream::new(requests));
+        async move {
+            let responses = answer(&address, call.response(stub(&call).submit_batches(requests)).await)?;
+            let incoming = call
+                .messages(responses)
+                .map(move |message| message.map_err(|status| problem(&address, &status)))
+                .boxed();
+            Ok(BatchStream { outgoing, incoming })
+        }
+        .boxed()
+    }
+}

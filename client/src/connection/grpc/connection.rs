@@ -1,0 +1,264 @@
+//! The connection to one endpoint, which is replaced when a new connection reaches a better node.
+//!
+//! A TCP load balancer chooses a node only for a new connection, and so does a name with several addresses. So a connection in
+//! use is checked with `grpc.health.v1`. If its node is silent or not ready, a trial connection is opened. The trial replaces the
+//! connection only if it reaches a ready node of the same ledger while the first node still fails the check. Overload, an election
+//! or an outage of the whole cluster therefore interrupts no call. An idle connection is not checked.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use futures::stream::{self, Stream};
+use futures::{FutureExt, StreamExt};
+use proto::addressee::Addressee;
+use proto::wire;
+use proto::wire::ledger_client::LedgerClient;
+use seams::{OsEntropy, next_u64};
+use tls::Dialler;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use super::CONNECT_TIMEOUT;
+use crate::connection::route::Route;
+
+/// The pause between two checks, and the shortest time that a node has to respond to a check.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Consecutive checks that must find a node not ready. Most elections are over sooner.
+const UNREADY_CHECKS: u32 = 2;
+/// How often the pause between trials doubles.
+const PAUSE_DOUBLINGS_MAX: u32 = 2;
+/// How often the timeout of a check doubles while connections are replaced in a row. On a slow link, the checks wait behind the
+/// client's own uploads, which must be able to finish.
+const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
+
+/// An endpoint's connection and the task that monitors it.
+#[derive(Debug)]
+pub(super) struct MonitoredConnection {
+    state: Arc<MonitorState>,
+    monitor: JoinHandle<()>,
+}
+
+#[derive(Debug)]
+struct MonitorState {
+    route: Route,
+    current: Mutex<Arc<Connection>>,
+    /// The ledger that the client uses.
+    ledger: Mutex<Option<Addressee>>,
+    call_started: Notify,
+}
+
+#[derive(Debug)]
+struct Connection {
+    channel: Channel,
+    dialler: Dialler,
+    /// The node's latest description of itself.
+    node: Mutex<Option<wire::ClusterInfo>>,
+    /// Whether a response has arrived since the latest check began.
+    has_responded: AtomicBool,
+    /// Each open call holds a receiver.
+    is_replaced: watch::Sender<bool>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NodeFault {
+    Silent,
+    NotReady,
+    OtherLedger,
+}
+
+/// A call or a stream in progress. It fails when its connection is replaced.
+pub(super) struct OpenCall {
+    connection: Arc<Connection>,
+    is_replaced: watch::Receiver<bool>,
+    _monitored: Arc<MonitoredConnection>,
+}
+
+impl MonitoredConnection {
+    /// Must be called on a runtime.
+    pub(super) fn new(route: Route, silence_timeout: Duration) -> Arc<Self> {
+        let current = Mutex::new(Connection::new(&route));
+        let state = Arc::new(MonitorState { route, current, ledger: Mutex::default(), call_started: Notify::new() });
+        let monitor = tokio::spawn(Arc::clone(&state).monitor(CHECK_INTERVAL.max(silence_timeout)));
+        Arc::new(Self { state, monitor })
+    }
+
+    pub(super) fn expect_ledger(&self, ledger: Addressee) {
+        *lock(&self.state.ledger) = Some(ledger);
+    }
+
+    pub(super) fn begin_call(self: &Arc<Self>) -> OpenCall {
+        let connection = self.state.current();
+        let is_replaced = connection.is_replaced.subscribe();
+        self.state.call_started.notify_waiters();
+        OpenCall { connection, is_replaced, _monitored: Arc::clone(self) }
+    }
+}
+
+impl Drop for MonitoredConnection {
+    fn drop(&mut self) {
+        self.monitor.abort();
+    }
+}
+
+impl OpenCall {
+    pub(super) fn channel(&self) -> Channel {
+        self.connection.channel.clone()
+    }
+
+    pub(super) fn is_replaced(&self) -> bool {
+        *self.is_replaced.borrow()
+    }
+
+    pub(super) fn record_node(&self, node: &wire::ClusterInfo) {
+        *lock(&self.connection.node) = Some(node.clone());
+    }
+
+    pub(super) async fn response<T>(&mut self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            response = call => {
+                self.connection.has_responded.store(true, Ordering::Relaxed);
+                response
+            }
+            // cancelling the call leaves its outcome unknown, as the status says
+            status = self.replaced() => Err(status),
+        }
+    }
+
+    pub(super) fn messages<T>(mut self, messages: Streaming<T>) -> impl Stream<Item = Result<T, Status>> {
+        let mut open = Some((messages, Arc::clone(&self.connection), async move { self.replaced().await }.boxed()));
+        stream::poll_fn(move |context| {
+            let Some((messages, connection, replaced)) = &mut open else { return Poll::Ready(None) };
+            let message = match messages.poll_next_unpin(context) {
+                Poll::Ready(message) => message,
+                Poll::Pending => Some(Err(ready!(replaced.poll_unpin(context)))),
+            };
+            match message {
+                Some(Ok(_)) => connection.has_responded.store(true, Ordering::Relaxed),
+                Some(Err(_)) | None => open = None,
+            }
+            Poll::Ready(message)
+        })
+    }
+
+    async fn replaced(&mut self) -> Status {
+        // the sender outlives this call
+        drop(self.is_replaced.wait_for(|is_replaced| *is_replaced).await);
+        Status::deadline_exceeded("the node stopped serving, and the client has reconnected to another node")
+    }
+}
+
+impl MonitorState {
+    /// Never returns.
+    async fn monitor(self: Arc<Self>, check_timeout: Duration) {
+        // all three are counted since a check last passed
+        let (mut failures, mut trials, mut replacements) = (0_u32, 0_u32, 0_u32);
+        let mut trial_due = Instant::now();
+        self.wait_until_used().await;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            self.wait_until_used().await;
+            let (current, limit) = (self.current(), check_timeout * (1 << replacements.min(TIMEOUT_DOUBLINGS_MAX)));
+            let Err(fault) = self.check(&current, limit).await else {
+                (failures, trials, replacements) = (0, 0, 0);
+                continue;
+            };
+            failures = failures.saturating_add(1);
+            if (fault == NodeFault::NotReady && failures < UNREADY_CHECKS) || Instant::now() < trial_due {
+                continue;
+            }
+            if self.try_replacing(&current, limit).await {
+                tracing::info!(endpoint = %self.route.endpoint.uri(), reason = ?fault, "reconnected to another node");
+                replacements = replacements.saturating_add(1);
+            }
+            // the jitter spreads the trials of clients that share a node
+            let percent = 50 + u32::try_from(next_u64(&OsEntropy) % 50).unwrap_or_default();
+            trial_due = Instant::now() + CHECK_INTERVAL * (percent << trials.min(PAUSE_DOUBLINGS_MAX)) / 100;
+            trials = trials.saturating_add(1);
+        }
+    }
+
+    async fn wait_until_used(&self) {
+        let call_started = self.call_started.notified();
+        if self.current().is_replaced.receiver_count() == 0 {
+            call_started.await;
+        }
+    }
+
+    /// Opens a trial connection. Returns whether it has replaced the current one.
+    async fn try_replacing(&self, current: &Connection, limit: Duration) -> bool {
+        current.dialler.demote_address();
+        let trial = Connection::new(&self.route);
+        let mut stub = LedgerClient::new(trial.channel.clone());
+        if let Ok(Ok(node)) = timeout(CONNECT_TIMEOUT.max(limit), stub.get_cluster(wire::GetClusterRequest {})).await {
+            *lock(&trial.node) = Some(node.into_inner());
+        }
+        if trial.node_id().is_none() || self.check(&trial, limit).await.is_err() {
+            trial.dialler.demote_address();
+            return false;
+        }
+        match self.check(current, limit).await {
+            Ok(()) => false,
+            // the node is fine, so the connection is congested, or it is dead and its pings will time out
+            Err(NodeFault::Silent) if trial.node_id() == current.node_id() => false,
+            Err(_) => {
+                *lock(&self.current) = trial;
+                current.is_replaced.send_replace(true);
+                true
+            }
+        }
+    }
+
+    async fn check(&self, connection: &Connection, limit: Duration) -> Result<(), NodeFault> {
+        let ledger = *lock(&self.ledger);
+        if ledger.is_some_and(|ledger| connection.serves_other_ledger(&ledger)) {
+            return Err(NodeFault::OtherLedger);
+        }
+        connection.has_responded.store(false, Ordering::Relaxed);
+        let mut health = HealthClient::new(connection.channel.clone());
+        match timeout(limit, health.check(HealthCheckRequest::default())).await {
+            Ok(Ok(response)) if response.get_ref().status() == ServingStatus::NotServing => Err(NodeFault::NotReady),
+            Err(_) if !connection.has_responded.load(Ordering::Relaxed) => Err(NodeFault::Silent),
+            // a broken connection reconnects by itself, and a proxy may not forward health checks
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    fn current(&self) -> Arc<Connection> {
+        Arc::clone(&lock(&self.current))
+    }
+}
+
+impl Connection {
+    fn new(route: &Route) -> Arc<Self> {
+        let dialler = route.dialler(CONNECT_TIMEOUT);
+        Arc::new(Self {
+            channel: dialler.lazy_channel(&route.endpoint),
+            dialler,
+            node: Mutex::default(),
+            has_responded: AtomicBool::new(false),
+            is_replaced: watch::Sender::new(false),
+        })
+    }
+
+    fn node_id(&self) -> Option<u64> {
+        lock(&self.node).as_ref().map(|node| node.node)
+    }
+
+    fn serves_other_ledger(&self, ledger: &Addressee) -> bool {
+        let admit = |node: &wire::ClusterInfo| Addressee::served_by(node)?.admit(&node.cluster_name, ledger);
+        lock(&self.node).as_ref().is_some_and(|node| admit(node).is_err())
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

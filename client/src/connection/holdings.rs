@@ -1,0 +1,180 @@
+//! Reads of everything that a party holds. Anybody can send a party outputs and assets, so their number has no bound.
+//!
+//! A node serves each page from its newest state. A transaction between two pages could therefore be counted twice, or not at
+//! all. The updates from the first page's head to the last page's head are applied to correct that.
+
+mod inputs;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, stream};
+use ledger::view::LiveOutput;
+use ledger::{AssetDescription, AssetType, Head, OutputId, Party, Sequence};
+use proto::convert::{Consistency, Update};
+use proto::problem::Retry;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::connection::client::{Client, Watch};
+
+pub(crate) use inputs::summable;
+pub use inputs::{Merge, cover, quantity_of};
+
+/// Outputs per page: the most that a node returns, about 200 KiB.
+pub const PAGE_OUTPUTS: u32 = 1_000;
+/// Concurrent lookups for one listing: about a quarter of the calls that a node allows on one connection.
+pub const LOOKUPS_MAX: usize = 250;
+/// Up to this many lookups are each linearizable. More share one linearizable read, which costs a round trip but spares the leader.
+const LINEARIZABLE_LOOKUPS_MAX: usize = 16;
+
+/// Accumulates an owner's unspent outputs, for callers that do not need to keep all of them in memory.
+pub trait Accumulator: Default + Send {
+    /// Adds a page. No output is on two pages.
+    fn add_page(&mut self, outputs: Vec<LiveOutput>);
+
+    /// Records that an output was created or spent during the read. A page may already reflect the change.
+    fn set_unspent(&mut self, output: &LiveOutput, is_unspent: bool);
+}
+
+/// The owner's unspent outputs, exactly as of the returned head. That head is at least as new as the start of the call.
+///
+/// # Errors
+/// If no node responds in time.
+#[compiled_once]
+pub async fn snapshot(client: &Client, owner: &Party) -> Result<(Vec<LiveOutput>, Head), Problem> {
+    let (OutputList { mut listed, changed }, head) = accumulate(client, owner).await?;
+    listed.retain(|output| !changed.contains_key(&output.id));
+    listed.extend(changed.into_values().flatten());
+    Ok((listed, head))
+}
+
+/// As [`snapshot`], but passes the outputs to an accumulator.
+///
+/// # Errors
+/// If no node responds in time.
+pub async fn accumulate<A: Accumulator>(client: &Client, owner: &Party) -> Result<(A, Head), Problem> {
+    let deadline = client.deadline();
+    loop {
+        let mut outputs = A::default();
+        let (first, last) =
+            read_pages(client, owner, Consistency::Linearizable, &mut |page| outputs.add_page(page)).await?;
+        let mut apply = |update: &Update| {
+            let created = update.created.iter().map(|output| (output, true));
+            let spent = update.consumed.iter().map(|consumed| (&consumed.output, false));
+            // an update also reports the allocations of counterparties
+            for (output, is_unspent) in created.chain(spent).filter(|(output, _)| output.contract.holder() == *owner) {
+                outputs.set_unspent(output, is_unspent);
+            }
+        };
+        match catch_up(client, &[*owner], first, last.size, &mut apply).await {
+            Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable && Instant::now() < deadline => {
+                sleep(client.pause(1, &pruned)).await;
+            }
+            head => return Ok((outputs, head?)),
+        }
+    }
+}
+
+/// The descriptions of those assets that have one, including all that were committed before the call. Takes at most five
+/// sequential round trips for 1,000 assets. Nodes before protocol version 5 have no descriptions.
+///
+/// # Errors
+/// If no node responds in time.
+#[compiled_once]
+pub async fn descriptions(
+    client: &Client,
+    assets: BTreeSet<AssetType>,
+) -> Result<BTreeMap<AssetType, AssetDescription>, Problem> {
+    let consistency = match assets.len() {
+        ..=LINEARIZABLE_LOOKUPS_MAX => Consistency::Linearizable,
+        _ => Consistency::AtLeast(client.position(Consistency::Linearizable).await?.size),
+    };
+    let look_up = |asset: AssetType| async move { client.description(&asset, consistency).await };
+    let mut lookups = stream::iter(assets).map(look_up).buffer_unordered(LOOKUPS_MAX);
+    let mut described = BTreeMap::new();
+    while let Some(result) = lookups.next().await {
+        match result {
+            Err(problem) if problem.kind == ProblemKind::Unsupported => {}
+            found => described.extend(found?.map(|description| (description.asset, description))),
+        }
+    }
+    Ok(described)
+}
+
+/// Reads all pages of an owner's outputs. Returns the heads of the first page and the last.
+pub(crate) async fn read_pages(
+    client: &Client,
+    owner: &Party,
+    mut consistency: Consistency,
+    add_page: &mut (dyn FnMut(Vec<LiveOutput>) + Send),
+) -> Result<(Head, Head), Problem> {
+    let (mut first, mut after) = (None, None);
+    loop {
+        let page = client.holdings(owner, after.as_ref(), PAGE_OUTPUTS, consistency).await?;
+        if matches!(consistency, Consistency::AtLeast(size) if page.head.size < size) {
+            return Err(Problem::new(ProblemKind::DoubtfulAnswer, "a page is older than requested"));
+        }
+        let first = *first.get_or_insert(page.head);
+        add_page(page.outputs);
+        if page.next.is_none() {
+            return Ok((first, page.head));
+        }
+        (after, consistency) = (page.next, Consistency::AtLeast(page.head.size));
+    }
+}
+
+/// Applies the parties' updates after `head` until the log has `size` transactions, and returns the head reached. Resumes a
+/// broken stream, unless it has made no progress within the client's deadline.
+pub(crate) async fn catch_up(
+    client: &Client,
+    parties: &[Party],
+    mut head: Head,
+    size: Sequence,
+    apply: &mut (dyn FnMut(&Update) + Send),
+) -> Result<Head, Problem> {
+    let (mut deadline, mut failures) = (client.deadline(), 0);
+    while head.size < size {
+        let watch = Watch { from_batch: head.batch.saturating_add(1), parties: parties.to_vec(), with_records: false };
+        let (endpoint, mut updates) = Box::pin(client.updates_with_endpoint(&watch)).await?;
+        let problem = loop {
+            let update = match timeout(client.silence_max(), updates.next()).await {
+                Ok(Some(Ok(update))) => update,
+                Ok(Some(Err(problem))) => break problem,
+                Ok(None) | Err(_) => break Problem::new(ProblemKind::StaleRead, "the node is not sending updates"),
+            };
+            if update.head.batch > head.batch {
+                apply(&update);
+                (head, deadline, failures) = (update.head, client.deadline(), 0);
+            }
+            if head.size >= size {
+                return Ok(head);
+            }
+        };
+        failures += 1;
+        let pause = client.pause(failures, &problem);
+        if problem.retry() == Retry::Never || Instant::now() + pause >= deadline {
+            return Err(problem);
+        }
+        client.leave_endpoint(endpoint);
+        sleep(pause).await;
+    }
+    Ok(head)
+}
+
+#[derive(Default)]
+struct OutputList {
+    listed: Vec<LiveOutput>,
+    /// `None` for a spent output.
+    changed: BTreeMap<OutputId, Option<LiveOutput>>,
+}
+
+impl Accumulator for OutputList {
+    fn add_page(&mut self, outputs: Vec<LiveOutput>) {
+        self.listed.extend(outputs);
+    }
+
+    fn set_unspent(&mut self, output: &LiveOutput, is_unspent: bool) {
+        self.changed.insert(output.id, is_unspent.then_some(*output));
+    }
+}

@@ -1,0 +1,122 @@
+//! Chooses inputs within the ledger's two limits: their number, and their sum, which must fit in one quantity.
+
+use ledger::Quantity;
+use ledger::view::LiveOutput;
+
+use crate::transaction::builder::TransactionBuilder;
+
+/// A transaction of the owner alone that rearranges positions of one asset, so that a later transaction can spend them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Merge {
+    /// The positions that it spends.
+    pub inputs: Vec<LiveOutput>,
+    /// An amount that gets a position of its own. Two large positions cannot be spent together, so one is split instead.
+    pub piece: Option<Quantity>,
+}
+
+impl Merge {
+    /// The next step for positions, in descending order, that hold at least `wanted` but have no [`cover`].
+    pub fn towards(descending: impl Iterator<Item = LiveOutput>, wanted: Quantity, inputs_max: usize) -> Self {
+        let (mut held, mut inputs, mut split) = (Quantity::ZERO, Vec::new(), None);
+        for position in descending.take_while(|position| quantity_of(position).is_positive()) {
+            if inputs.len() >= inputs_max {
+                break;
+            }
+            if let Some(sum) = held.checked_add(quantity_of(&position)) {
+                held = sum;
+                inputs.push(position);
+            } else if split.is_none() {
+                split = Some(Self { inputs: vec![position], piece: wanted.checked_sub(held) });
+            }
+        }
+        split.filter(|_| held < wanted).unwrap_or(Self { inputs, piece: None })
+    }
+
+    /// Adds the inputs and the piece to a transaction.
+    pub fn add_to(&self, transaction: &mut TransactionBuilder) {
+        match self.inputs.as_slice() {
+            [single] => transaction.split(single, self.piece.as_slice()),
+            several => transaction.spend_all(several),
+        };
+    }
+}
+
+/// The largest of these positions, which are in descending order, that hold `wanted` together and fit in one transaction.
+pub fn cover(
+    descending: impl Iterator<Item = LiveOutput>,
+    wanted: Quantity,
+    inputs_max: usize,
+) -> Option<Vec<LiveOutput>> {
+    let mut candidates =
+        summable(descending.take_while(|position| quantity_of(position).is_positive())).take(inputs_max);
+    let (mut missing, mut inputs) = (wanted, Vec::new());
+    while missing.is_positive() {
+        let position = candidates.next()?;
+        missing = missing.checked_sub(quantity_of(&position))?;
+        inputs.push(position);
+    }
+    Some(inputs)
+}
+
+/// The quantity of a position or an allocation, and zero for a grant.
+#[must_use]
+pub fn quantity_of(output: &LiveOutput) -> Quantity {
+    output.contract.value().map(|(_, quantity)| quantity).unwrap_or_default()
+}
+
+/// Skips each position that would make the running sum overflow.
+pub(crate) fn summable(positions: impl IntoIterator<Item = LiveOutput>) -> impl Iterator<Item = LiveOutput> {
+    let mut held = Quantity::ZERO;
+    positions
+        .into_iter()
+        .filter(move |position| held.checked_add(quantity_of(position)).inspect(|sum| held = *sum).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger::view::Place;
+    use ledger::{AssetType, Contract, Origin, Party, Position, Sequence, TransactionId};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn position(units: &i128) -> LiveOutput {
+        let owner = Party::from_bytes([1; 32]);
+        let asset = AssetType { issuer: owner, symbol: "CASH".parse().expect("letters") };
+        let contract = Contract::Position(Position { asset, owner, quantity: Quantity::new(*units) });
+        let origin = Origin { transaction: TransactionId::from_bytes([1; 32]), index: 0 };
+        LiveOutput {
+            id: origin.output_id(&contract),
+            origin,
+            place: Place { sequence: Sequence::default(), index: 0 },
+            contract,
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn merges_lead_to_a_cover_of_any_amount_that_is_held(
+            mut held in prop::collection::vec(prop_oneof![1..9_i128, 1..i128::MAX / 4, 1..=i128::MAX], 1..12),
+            wanted in prop_oneof![Just(i128::MAX), 1..=i128::MAX],
+            inputs_max in 1..5_usize,
+        ) {
+            let wanted = Quantity::new(wanted.min(held.iter().copied().fold(0, i128::saturating_add)));
+            for steps_left in (0..=held.len()).rev() {
+                held.sort_unstable();
+                if cover(held.iter().rev().map(position), wanted, inputs_max).is_some() {
+                    break;
+                }
+                prop_assert!(steps_left > 0);
+                let merge = Merge::towards(held.iter().rev().map(position), wanted, inputs_max.max(2));
+                let mut sum = 0_i128;
+                for input in &merge.inputs {
+                    let index = held.binary_search(&quantity_of(input).minor_units()).expect("it is held");
+                    sum = sum.checked_add(held.remove(index)).expect("the inputs have a sum");
+                }
+                held.extend(merge.piece.map_or(vec![sum], |piece| vec![piece.minor_units(), sum - piece.minor_units()]));
+                prop_assert!(held.iter().all(|units| *units > 0));
+            }
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Decides whether a write repeats an earlier one. [`crate::settle`], the desk and the wallet share these rules, so that
+//! none of them pays again for a reference that another has used.
+
+use ledger::memory::ReferenceStatus;
+use ledger::{EventKind, Leg, Party, SettlementEvent};
+use proto::Problem;
+use proto::convert::Consistency;
+
+use crate::connection::client::Client;
+use crate::transaction::netted::as_netted_payment;
+use crate::transaction::text::ReferenceForms;
+
+/// The status of the first form of a reference that the party has used, or else of its normalised form. The read is linearizable.
+///
+/// # Errors
+/// If no node responds in time.
+pub async fn find(client: &Client, party: &Party, forms: &ReferenceForms) -> Result<ReferenceStatus, Problem> {
+    for form in forms.earlier().iter().filter(|form| *form != forms.plain()) {
+        let status = client.reference_status(party, form, Consistency::Linearizable).await?;
+        if status.found.is_some() {
+            return Ok(status);
+        }
+    }
+    client.reference_status(party, forms.plain(), Consistency::Linearizable).await
+}
+
+/// Whether an event is of this kind and has these legs. A netted payment counts as a payment.
+#[must_use]
+pub fn has_content(event: &SettlementEvent, kind: EventKind, legs: &[Leg]) -> bool {
+    let netted = as_netted_payment(event);
+    let event = netted.as_ref().unwrap_or(event);
+    event.kind == kind && same_legs(&event.legs, legs)
+}
+
+/// Whether two lists have the same legs, in any order.
+#[must_use]
+pub fn same_legs(first: &[Leg], second: &[Leg]) -> bool {
+    let sorted = |legs: &[Leg]| {
+        let mut legs = legs.to_vec();
+        legs.sort_by_key(|leg| (leg.payer, leg.receiver, leg.asset, leg.quantity));
+        legs
+    };
+    first == second || sorted(first) == sorted(second)
+}

@@ -1,0 +1,256 @@
+//! Party files, which say where the keys of a party are.
+//!
+//! A founding key's file identifies its party. A policy key does not, so `NAME.party` records the party beside its keys. It
+//! also keeps the party's committed policy changes, which reveal and repair a rollback of the ledger.
+
+mod fault;
+mod policy_key;
+mod source;
+mod text;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, fs};
+
+use ledger::policy::SignedPolicyChange;
+use ledger::{ClusterId, Party};
+use seams::files;
+
+use crate::connection::client::Client;
+use crate::connection::policy::KeySigner;
+use crate::connection::policy::PolicySigner;
+use crate::transaction::key::Key;
+use proto::convert::Consistency;
+
+pub use fault::PartyFileFault;
+
+pub use policy_key::{is_policy_key, read_key, write_policy_key};
+pub use source::KeySource;
+pub use text::is_party_file;
+
+const EXTENSION: &str = "party";
+
+/// A party, and the keys that sign for it on this machine.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartyFile {
+    /// The party.
+    pub party: Party,
+    /// The ledger on which the keys sign for the party. `None` accepts any ledger.
+    pub ledger: Option<ClusterId>,
+    /// The keys. A relative path starts at the working directory here, and at the party file's directory on disk.
+    pub keys: Vec<KeySource>,
+    /// The secret that names the party's holds and cancellations at a desk. Only the founding key can derive it.
+    pub marker_secret: Option<[u8; 32]>,
+    /// The party's committed policy changes, oldest first.
+    pub changes: Vec<SignedPolicyChange>,
+}
+
+impl PartyFile {
+    /// A party without keys.
+    #[must_use]
+    pub const fn new(party: Party) -> Self {
+        Self { party, ledger: None, keys: Vec::new(), marker_secret: None, changes: Vec::new() }
+    }
+
+    /// The path of the party file that belongs to a key file: `alice.party` for `alice.key`.
+    #[must_use]
+    pub fn beside(key: &Path) -> PathBuf {
+        if key.extension().is_some_and(|extension| extension == "key" || extension == EXTENSION) {
+            return key.with_extension(EXTENSION);
+        }
+        // `bank.eu` and `bank.us` must not share a file.
+        let mut name = key.as_os_str().to_owned();
+        name.push(format!(".{EXTENSION}"));
+        name.into()
+    }
+
+    /// Returns `path` if it is a party file, or else the party file beside it, if there is one. The key file need not exist.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or `path` is another party's founding key, which the party file does not list.
+    pub fn locate(path: &Path) -> Result<Option<PathBuf>, PartyFileFault> {
+        if path.to_str().is_some_and(pkcs11::Uri::has_scheme) {
+            return Err(PartyFileFault::Source(policy_key::URI_ADVICE.to_owned()));
+        }
+        if is_party_file(path) {
+            return Ok(Some(path.to_owned()));
+        }
+        let beside = Self::beside(path);
+        if !beside.try_exists().map_err(PartyFileFault::file(&beside))? {
+            // A symbolic link to a key file shares the party file of its target.
+            let target = fs::canonicalize(path).ok().filter(|_| path.is_symlink());
+            return target.map_or(Ok(None), |target| Self::locate(&target));
+        }
+        if is_unrelated_file(&beside) {
+            return Ok(None);
+        }
+        if let (Some(Ok(key)), Ok(file)) = (path.is_file().then(|| Key::load(path)), Self::load(&beside))
+            && key.party() != file.party
+            && !file.keys.iter().any(|listed| listed.is_same(&KeySource::File(path.to_owned())))
+        {
+            let reason = format!("it belongs to another party than the key {}: rename one of them", path.display());
+            return Err(PartyFileFault::Invalid { path: beside, reason });
+        }
+        Ok(Some(beside))
+    }
+
+    /// Loads the file that [`Self::locate`] finds. A founding key without a party file yields its party with that one key.
+    ///
+    /// # Errors
+    /// As [`Self::load`], or if the path is a policy key without a party file.
+    pub fn open(path: &Path) -> Result<Self, PartyFileFault> {
+        match Self::locate(path)? {
+            Some(found) => Self::load(&found),
+            None => Ok(Self { keys: vec![KeySource::File(path.to_owned())], ..Self::new(Key::load(path)?.party()) }),
+        }
+    }
+
+    /// Reads a party file, without opening its keys. It needs the same permissions as a key file.
+    ///
+    /// # Errors
+    /// If the file cannot be read, others have access to it, or it has an unknown format or field.
+    pub fn load(path: &Path) -> Result<Self, PartyFileFault> {
+        let invalid = |reason| PartyFileFault::Invalid { path: path.to_owned(), reason };
+        let content = tls::read_secret(path).map_err(|fault| match fault {
+            tls::KeyFault::File { path, source } => PartyFileFault::File { path, source },
+            tls::KeyFault::Exposed { mode, .. } => {
+                invalid(format!("others have access (mode {mode:o}): run chmod 600"))
+            }
+            other @ tls::KeyFault::Malformed { .. } => other.into(),
+        })?;
+        text::parse(&content, &directory_of(path)).map_err(invalid)
+    }
+
+    /// Creates the file with mode 0600, or replaces it, atomically and durably. Symbolic links are preserved, and so are
+    /// comments outside a list that changes.
+    ///
+    /// # Errors
+    /// If the file cannot be written, a URI is invalid, or the path holds anything other than this party's file.
+    pub fn save(&self, path: &Path) -> Result<(), PartyFileFault> {
+        let render = |old: &str| text::render(self, old, &directory_of(path)).map_err(io::Error::other);
+        let create = || policy_key::create(path, render("")?.as_bytes());
+        let edit = || files::edit(path, 0o600, |_| Ok(render(&files::read_text(path)?)?.into_bytes()));
+        let saved = match (!path.exists()).then(create) {
+            Some(Err(error)) if error.kind() == io::ErrorKind::AlreadyExists => edit(),
+            Some(created) => created,
+            None => edit(),
+        };
+        saved.map_err(PartyFileFault::file(path))
+    }
+
+    /// Waits for the lock under which a party file is loaded, changed and saved. Dropping the result releases it.
+    ///
+    /// # Errors
+    /// If the lock file beside the party file cannot be created.
+    #[doc(hidden)]
+    pub fn lock(path: &Path) -> io::Result<fs::File> {
+        let lock = path.canonicalize().unwrap_or_else(|_| path.to_owned()).with_extension("party.lock");
+        let created = fs::File::options().append(true).create(true).open(&lock);
+        let file = created.or_else(|fault| fs::File::open(&lock).or(Err(fault)))?;
+        match file.lock() {
+            Err(fault) if fault.kind() != io::ErrorKind::Unsupported => Err(fault),
+            Ok(()) | Err(_) => Ok(file),
+        }
+    }
+
+    /// Opens every key, in order. Blocks while it logs in to an HSM.
+    ///
+    /// # Errors
+    /// If any key cannot be opened.
+    pub fn open_keys(&self) -> Result<Vec<Arc<dyn KeySigner>>, PartyFileFault> {
+        self.keys.iter().map(KeySource::open).collect()
+    }
+
+    /// Opens the keys that are available, which may suffice for a quorum, and logs a warning for each of the others.
+    ///
+    /// # Errors
+    /// If no key can be opened.
+    pub fn available_keys(&self) -> Result<Vec<Arc<dyn KeySigner>>, PartyFileFault> {
+        let (mut keys, mut faults) = (Vec::new(), Vec::new());
+        for source in &self.keys {
+            match source.open() {
+                Ok(key) => keys.push(key),
+                Err(fault) => faults.push(fault),
+            }
+        }
+        let no_keys = || PartyFileFault::Source("the party file lists no keys: add one to `keys`".to_owned());
+        let result = if keys.is_empty() { Err(faults.pop().unwrap_or_else(no_keys)) } else { Ok(keys) };
+        for fault in faults {
+            tracing::warn!(party = %self.party.address(), %fault, "a key in the party file is unavailable");
+        }
+        result
+    }
+
+    /// Checks that the client uses the file's ledger, and that the ledger has every change that the file records.
+    ///
+    /// # Errors
+    /// If the ledger is another one, has lost a change, or cannot be reached.
+    pub async fn check(&self, client: &Client) -> Result<(), PartyFileFault> {
+        let found = client.cluster().await.map_err(PartyFileFault::Ledger)?.identity.cluster;
+        let mut expected = self.ledger.into_iter().chain(self.changes.last().map(|last| last.change.cluster));
+        if let Some(expected) = expected.find(|expected| *expected != found) {
+            return Err(PartyFileFault::OtherLedger { expected, found });
+        }
+        let Some(last) = self.changes.last() else { return Ok(()) };
+        // This read also waits until a lagging node has caught up.
+        let status = client.policy(&self.party, Consistency::Linearizable).await.map_err(PartyFileFault::Ledger)?;
+        if status.revision() > 0 {
+            let committed = client.policy_changes(&self.party).await.map_err(PartyFileFault::Ledger)?;
+            if committed.iter().any(|signed| signed.change == last.change) {
+                return Ok(());
+            }
+        }
+        Err(PartyFileFault::RolledBack { party: self.party })
+    }
+
+    /// Checks the ledger, and returns a signer that uses the available keys.
+    ///
+    /// # Errors
+    /// As [`Self::check`] and [`Self::available_keys`].
+    pub async fn signer(&self, client: &Client) -> Result<PolicySigner, PartyFileFault> {
+        self.check(client).await?;
+        let keys = if self.keys.iter().any(|key| matches!(key, KeySource::Pkcs11(_))) {
+            let file = self.clone();
+            let opened = tokio::task::spawn_blocking(move || file.available_keys()).await;
+            opened.map_err(|error| PartyFileFault::Source(format!("opening the keys was interrupted: {error}")))??
+        } else {
+            self.available_keys()?
+        };
+        Ok(PolicySigner::new(client, self.party, keys))
+    }
+}
+
+/// Omits the marker secret.
+impl fmt::Debug for PartyFile {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = formatter.debug_struct("PartyFile");
+        fields.field("party", &self.party).field("ledger", &self.ledger).field("keys", &self.keys);
+        fields.field("changes", &self.changes.len()).finish_non_exhaustive()
+    }
+}
+
+/// Whether a readable `NAME.party` is not a party file. Earlier releases gave that name no meaning, and scripts save the output
+/// of `keygen` under it.
+#[doc(hidden)]
+#[must_use]
+pub fn is_unrelated_file(path: &Path) -> bool {
+    !is_party_file(path) && fs::File::open(path).is_ok()
+}
+
+/// The directory at which a party file's relative paths start.
+fn directory_of(path: &Path) -> PathBuf {
+    let directory = |file: &Path| file.parent().unwrap_or(file).to_owned();
+    // Kubernetes links each file of a secret into a directory such as `..2030_01_01`, which it deletes on an update.
+    let is_stable = |target: &PathBuf| !target.iter().any(|name| name.as_encoded_bytes().starts_with(b".."));
+    let target = fs::canonicalize(path).ok().filter(|target| path.is_symlink() && is_stable(target));
+    directory(target.as_deref().unwrap_or(path))
+}
+
+/// Reads a regular file to determine its kind. A pipe is left unread, because it yields its content only once.
+fn peek(path: &Path) -> Option<String> {
+    const BYTES_MAX: u64 = 16 << 20;
+    fs::metadata(path).ok().filter(|found| found.is_file() && found.len() <= BYTES_MAX)?;
+    files::read_text(path).ok()
+}

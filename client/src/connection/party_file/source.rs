@@ -1,0 +1,110 @@
+//! The location of a private key: a file or a PKCS#11 token.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use ledger::Signature;
+use ledger::policy::PublicKey;
+use pkcs11::{TokenKey, Uri};
+use proto::{Problem, ProblemKind};
+
+use super::{PartyFileFault, read_key};
+use crate::connection::policy::KeySigner;
+
+/// Where a private key is. The text form is a PKCS#11 URI or a path.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeySource {
+    /// The file of a founding key or a policy key.
+    File(PathBuf),
+    /// A key in an HSM, named by an RFC 7512 URI. An invalid URI is never displayed or saved, because it may contain a PIN.
+    Pkcs11(String),
+}
+
+impl KeySource {
+    /// Reads the key file, or logs in to the HSM. Blocks until the HSM responds.
+    ///
+    /// # Errors
+    /// If the key is missing or inaccessible, or the URI is invalid or ambiguous.
+    pub fn open(&self) -> Result<Arc<dyn KeySigner>, PartyFileFault> {
+        match self {
+            Self::File(path) => Ok(Arc::new(read_key(path)?)),
+            Self::Pkcs11(text) => {
+                let uri = text.parse::<Uri>().map_err(|fault| PartyFileFault::Source(fault.to_string()))?;
+                let name = text.split('?').next().unwrap_or_default().to_owned();
+                let key = TokenKey::open(&uri).map_err(|fault| PartyFileFault::Hsm(problem(&name, &fault)))?;
+                Ok(Arc::new(HsmKey { name, key }))
+            }
+        }
+    }
+
+    /// Whether both name the same location, however their paths are written.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::File(left), Self::File(right)) => absolute(left) == absolute(right),
+            _ => self == other,
+        }
+    }
+}
+
+impl FromStr for KeySource {
+    type Err = PartyFileFault;
+
+    /// Leaves the validation of a URI to [`Self::open`], because argument parsers print the values that they reject.
+    fn from_str(text: &str) -> Result<Self, PartyFileFault> {
+        match text.trim() {
+            "" => Err(PartyFileFault::Source("the key is empty: name a key file or a PKCS#11 URI".to_owned())),
+            uri if Uri::has_scheme(uri) || uri.contains("pin-value=") => Ok(Self::Pkcs11(uri.to_owned())),
+            _ => Ok(Self::File(text.into())),
+        }
+    }
+}
+
+impl fmt::Display for KeySource {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => write!(formatter, "{}", path.display()),
+            Self::Pkcs11(uri) if uri.parse::<Uri>().is_ok() => formatter.write_str(uri),
+            Self::Pkcs11(_) => formatter.write_str("pkcs11:…"),
+        }
+    }
+}
+
+impl fmt::Debug for KeySource {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "KeySource({self})")
+    }
+}
+
+#[derive(Debug)]
+struct HsmKey {
+    name: String,
+    key: TokenKey,
+}
+
+impl KeySigner for HsmKey {
+    fn public_key(&self) -> PublicKey {
+        self.key.public_key()
+    }
+
+    fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
+        self.key.sign(message).map_err(|fault| problem(&self.name, &fault)).boxed()
+    }
+}
+
+fn problem(name: &str, fault: &pkcs11::Fault) -> Problem {
+    let kind = if fault.is_transient() { ProblemKind::Unreachable } else { ProblemKind::Forbidden };
+    Problem::new(kind, format!("{name}: {fault}"))
+}
+
+/// Resolves a file's directory, but not the file itself, which may be missing or a symbolic link.
+pub(super) fn absolute(file: &Path) -> PathBuf {
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    let resolved = file.parent().and_then(|parent| Some(parent.canonicalize().ok()?.join(file.file_name()?)));
+    resolved.unwrap_or(file)
+}

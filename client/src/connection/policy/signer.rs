@@ -1,0 +1,292 @@
+//! Single keys, and the signer that collects a quorum of them under a party's current policy.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Debug};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, ready};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use ledger::policy::{
+    Authorization, KeySignatures, P256Key, PolicyChange, PolicyId, PolicyState, PublicKey, ReadCredential,
+    SignedPolicyChange,
+};
+use ledger::{Party, Pass, Signature, UnsignedPass};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use tokio::time::timeout;
+
+use super::retired_keys;
+use crate::connection::client::Client;
+use crate::connection::signer::Signer;
+use crate::transaction::key::Key;
+use crate::transaction::prepared::Prepared;
+
+/// After this long without a signature, a spare key is asked as well. An HSM signs within milliseconds.
+const SPARE_KEY_DELAY: Duration = Duration::from_secs(1);
+/// After this long, a read credential is signed under the cached policy, so that local reads work without a leader.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// One private key: in memory, in an HSM or in a key service. Unlike a [`Signer`], it is not tied to a party.
+pub trait KeySigner: Send + Sync + Debug + 'static {
+    /// The public key.
+    fn public_key(&self) -> PublicKey;
+
+    /// Signs a message. A P-256 key signs its SHA-256 hash, and returns `r` and `s`. The SDK normalises and verifies the result.
+    fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>>;
+
+    /// The SDK calls this method. Override it to review or display what the message stands for before signing.
+    fn sign_content<'a>(
+        &'a self,
+        _content: SigningContent<'a>,
+        message: [u8; 48],
+    ) -> BoxFuture<'a, Result<Signature, Problem>> {
+        self.sign_message(message)
+    }
+}
+
+/// What a [`KeySigner`] is asked to sign.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum SigningContent<'a> {
+    /// A transaction, on behalf of this party, under this policy or with the founding key.
+    Transaction(Party, Option<PolicyId>, &'a Prepared),
+    /// A read credential, under this policy or with the founding key.
+    ReadCredential(Option<PolicyId>, &'a UnsignedPass),
+    /// A policy change.
+    PolicyChange(&'a PolicyChange),
+}
+
+impl KeySigner for Key {
+    fn public_key(&self) -> PublicKey {
+        self.party().into()
+    }
+
+    fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
+        ready(Ok(self.signing_key().sign(&message))).boxed()
+    }
+}
+
+#[doc(hidden)]
+impl KeySigner for P256Key {
+    fn public_key(&self) -> PublicKey {
+        Self::public_key(self)
+    }
+
+    fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
+        ready(Ok(self.sign(&message))).boxed()
+    }
+}
+
+/// Adds a key's signature to a policy change.
+///
+/// # Errors
+/// If the key fails, or returns an invalid signature.
+pub async fn sign_policy_change(signed: &mut SignedPolicyChange, key: &dyn KeySigner) -> Result<(), Problem> {
+    let signature = sign_checked(key, SigningContent::PolicyChange(&signed.change), signed.change.message()).await?;
+    signed.signatures.insert(key.public_key(), signature);
+    Ok(())
+}
+
+pub(crate) async fn sign_checked(
+    key: &dyn KeySigner,
+    content: SigningContent<'_>,
+    message: [u8; 48],
+) -> Result<Signature, Problem> {
+    let public = key.public_key();
+    let signature = public.normalize(key.sign_content(content, message).await?);
+    if public.verifies(&message, &signature) {
+        return Ok(signature);
+    }
+    let message = format!("the key {public} returned an invalid signature: check that the key store holds this key");
+    Err(Problem::new(ProblemKind::Forbidden, message))
+}
+
+/// Signs for a party under its current policy, or with its founding key while it has none.
+///
+/// The signer may hold more keys than it needs, such as the old and the new key of a rotation. It uses those that the policy
+/// names, and skips keys that fail or hang. It caches the policy, and reads it again when it is asked to sign a transaction that
+/// the party has already signed. Accounts and strategies do that when the ledger refuses a signature.
+#[derive(Clone)]
+pub struct PolicySigner {
+    client: Client,
+    party: Party,
+    /// The keys that signed last come first.
+    keys: Arc<Mutex<Vec<Arc<dyn KeySigner>>>>,
+    has_read_policy: Arc<AtomicBool>,
+}
+
+impl PolicySigner {
+    /// A signer with these keys. It reads the policy on first use.
+    #[must_use]
+    pub fn new(client: &Client, party: Party, mut keys: Vec<Arc<dyn KeySigner>>) -> Self {
+        let mut seen = BTreeSet::new();
+        keys.retain(|key| seen.insert(key.public_key()));
+        client.follow_policy(party);
+        Self {
+            client: client.without_signers(),
+            party,
+            keys: Arc::new(Mutex::new(keys)),
+            has_read_policy: Arc::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<dyn KeySigner>>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn knows_policy(&self) -> bool {
+        self.has_read_policy.load(Ordering::Relaxed) || self.client.known_policy(&self.party).is_some()
+    }
+
+    async fn refresh(&self) -> Result<(), Problem> {
+        self.client.policy(&self.party, Consistency::Linearizable).await?;
+        self.has_read_policy.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The keys that have a role in the policy, or the founding key if there is no policy.
+    fn keys_in(
+        &self,
+        state: Option<&PolicyState>,
+        has_role: fn(&PolicyState, &PublicKey) -> bool,
+    ) -> Vec<Arc<dyn KeySigner>> {
+        let is_usable = |key: PublicKey| state.map_or(key == self.party.into(), |state| has_role(state, &key));
+        self.lock().iter().filter(|key| is_usable(key.public_key())).cloned().collect()
+    }
+
+    /// The spend keys, and how many of them must sign.
+    fn spend_keys(&self, state: Option<&PolicyState>) -> Result<(Vec<Arc<dyn KeySigner>>, usize), Problem> {
+        let keys = self.keys_in(state, |state, key| state.policy.spend.keys.contains(key));
+        let (held, needed) = (keys.len(), state.map_or(1, |state| usize::from(state.policy.spend.threshold)));
+        let cause = match state.map(|state| state.id.version) {
+            _ if held >= needed => return Ok((keys, needed)),
+            Some(version) => {
+                format!(
+                    "version {version} of its signing policy requires {needed} of its spend keys, and they include {held}"
+                )
+            }
+            None => "it has no signing policy, and they do not include its founding key".to_owned(),
+        };
+        Err(retired_keys(ProblemKind::Forbidden, &self.party, cause))
+    }
+
+    async fn sign(&self, prepared: Prepared) -> Result<Prepared, Problem> {
+        prepared.expect_signer(&self.party).map_err(|fault| Problem::new(ProblemKind::Forbidden, fault.to_string()))?;
+        let is_repeat = prepared.authorization_of(&self.party).is_some();
+        let lacks_keys = self.spend_keys(self.client.known_policy(&self.party).as_deref()).is_err();
+        if is_repeat || lacks_keys || !self.knows_policy() {
+            self.refresh().await?;
+        }
+        let state = self.client.known_policy(&self.party);
+        let (keys, needed) = self.spend_keys(state.as_deref())?;
+        let content = SigningContent::Transaction(self.party, state.as_ref().map(|state| state.id), &prepared);
+        let authorization = match state {
+            Some(state) => {
+                let signatures =
+                    self.collect(&keys, needed, content, prepared.policy_message(&self.party, &state.id)).await?;
+                Authorization::Policy { id: state.id, signatures }
+            }
+            None => Authorization::FoundingKey(sign_checked(&*keys[0], content, prepared.message()).await?),
+        };
+        Ok(prepared.with_verified(self.party, authorization))
+    }
+
+    async fn credential(&self, content: UnsignedPass) -> Result<ReadCredential, Problem> {
+        if self.knows_policy() {
+            // if the cached policy is outdated, the node refuses the credential, and the client asks again
+            let _refreshed = timeout(REFRESH_TIMEOUT, self.refresh()).await;
+        } else {
+            self.refresh().await?;
+        }
+        let state = self.client.known_policy(&self.party);
+        let keys = self.keys_in(state.as_deref(), |state, key| state.policy.may_read(key));
+        if keys.is_empty() {
+            return Err(retired_keys(ProblemKind::Unauthenticated, &self.party, "none of them may read its data"));
+        }
+        let shown = SigningContent::ReadCredential(state.as_ref().map(|state| state.id), &content);
+        let Some(state) = state else {
+            return Ok(content.with_signature(sign_checked(&*keys[0], shown, content.message()).await?).into());
+        };
+        let mut signatures = self.collect(&keys, 1, shown, ReadCredential::message(&content, &state.id)).await?;
+        let (key, signature) = signatures.pop_first().expect("one signature was collected");
+        Ok(ReadCredential::new(content, state.id, key, signature))
+    }
+
+    /// Collects `needed` signatures concurrently. Fails with the problem of the key that makes the quorum unreachable.
+    async fn collect(
+        &self,
+        keys: &[Arc<dyn KeySigner>],
+        needed: usize,
+        content: SigningContent<'_>,
+        message: [u8; 48],
+    ) -> Result<KeySignatures, Problem> {
+        let (mut spare, mut running, mut signatures) = (keys.iter(), FuturesUnordered::new(), KeySignatures::new());
+        while signatures.len() < needed {
+            let is_short = signatures.len() + running.len() < needed;
+            let finished = if is_short { None } else { timeout(SPARE_KEY_DELAY, running.next()).await.ok().flatten() };
+            match finished {
+                Some((key, Ok(signature))) => _ = signatures.insert(key, signature),
+                Some((_, Err(problem))) if signatures.len() + running.len() + spare.len() < needed => {
+                    return Err(problem);
+                }
+                Some((key, Err(problem))) => warn_about_key(&key, &problem),
+                None => running.extend(spare.next().map(|key| ask(&**key, content, message))),
+            }
+        }
+        if keys.len() - spare.len() > needed {
+            self.lock().sort_by_key(|key| !signatures.contains_key(&key.public_key()));
+        }
+        Ok(signatures)
+    }
+}
+
+async fn ask(
+    key: &dyn KeySigner,
+    content: SigningContent<'_>,
+    message: [u8; 48],
+) -> (PublicKey, Result<Signature, Problem>) {
+    (key.public_key(), sign_checked(key, content, message).await)
+}
+
+fn warn_about_key(key: &PublicKey, problem: &Problem) {
+    tracing::warn!(%key, %problem, "a key failed to sign, so another key of the policy is used");
+}
+
+impl Signer for PolicySigner {
+    fn party(&self) -> Party {
+        self.party
+    }
+
+    fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
+        self.sign(prepared).boxed()
+    }
+
+    fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
+        Box::pin(async move {
+            let credential = self.credential(pass).await?;
+            if credential.policy_key.is_some() {
+                let message = "the party has a signing policy: call `sign_read_credential` instead of `sign_pass`";
+                return Err(Problem::new(ProblemKind::Forbidden, message));
+            }
+            Ok(pass.with_signature(credential.signature))
+        })
+    }
+
+    fn sign_read_credential(&self, content: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
+        self.credential(content).boxed()
+    }
+
+    fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {
+        self.lock().clone()
+    }
+}
+
+impl Debug for PolicySigner {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys: Vec<PublicKey> = self.lock().iter().map(|key| key.public_key()).collect();
+        formatter.debug_struct("PolicySigner").field("party", &self.party).field("keys", &keys).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,129 @@
+//! Many transactions over one stream: the fast path.
+//!
+//! ```text
+//! enqueue ─► window (bounds open submissions) ─► pipeline task ─► stream to one node
+//!                  outcomes ◄─ open flights by tag ◄─ results, in any order
+//! ```
+//! Queued submissions share messages. If the stream breaks, everything unanswered is sent to the next node as the same
+//! bytes. A busy node makes the pipeline wait, and then the full window makes callers wait.
+
+mod flights;
+mod pipeline;
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use proto::{Problem, ProblemKind};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::connection::client::{Client, only};
+use crate::transaction::outcome::{Outcome, SignedSubmission};
+use crate::transaction::prepared::SignedTransaction;
+
+use flights::Flight;
+
+/// Bounds of a [`Submitter`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SubmitterOptions {
+    /// How many submissions may be open (queued or unanswered) at once. Further ones wait.
+    pub open_max: usize,
+    /// The most submissions in one message.
+    pub message_submissions_max: usize,
+    /// A message is full once its transactions reach this many bytes. The last one may exceed it.
+    pub message_bytes_max: usize,
+}
+
+impl Default for SubmitterOptions {
+    /// Four bundles of open submissions keep a leader busy over any round trip. Messages of a quarter of a bundle's bytes keep
+    /// results coming steadily.
+    fn default() -> Self {
+        Self { open_max: 16_384, message_submissions_max: 1_024, message_bytes_max: 1024 * 1024 }
+    }
+}
+
+/// A pipeline of submissions. Clones share it. It ends once all clones are dropped and every submission has an outcome.
+#[derive(Debug, Clone)]
+pub struct Submitter {
+    client: Client,
+    queue: mpsc::UnboundedSender<Flight>,
+    // bounds the open submissions: those in the queue and those that the pipeline has taken from it
+    permits: Arc<Semaphore>,
+}
+
+/// The outcomes of an enqueued submission, one per member.
+#[derive(Debug)]
+pub struct PendingOutcomes {
+    submission: SignedSubmission,
+    outcomes: oneshot::Receiver<Vec<Outcome>>,
+}
+
+impl Future for PendingOutcomes {
+    type Output = Vec<Outcome>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Outcome>> {
+        Pin::new(&mut self.outcomes).poll(context).map(|received| match received {
+            Ok(outcomes) => outcomes,
+            // the pipeline's task was aborted; whatever it had sent may still happen
+            Err(_aborted) => {
+                let problem = Problem::new(ProblemKind::Cancelled, "the pipeline was stopped");
+                self.submission.unanswered(&problem, true)
+            }
+        })
+    }
+}
+
+impl Submitter {
+    /// Starts a pipeline for this client. Must be called on a runtime.
+    #[must_use]
+    pub fn start(client: &Client, options: SubmitterOptions) -> Self {
+        let (queue, flights) = mpsc::unbounded_channel();
+        seams::tasks::spawn(pipeline::run(client.clone(), options, flights));
+        Self {
+            client: client.clone(),
+            queue,
+            permits: Arc::new(Semaphore::new(options.open_max.min(Semaphore::MAX_PERMITS))),
+        }
+    }
+
+    /// Submits a transaction and waits for its outcome. Once the transaction is enqueued, dropping the future does not cancel it.
+    pub async fn submit(&self, transaction: SignedTransaction) -> Outcome {
+        only(self.enqueue(&[transaction]).await.await)
+    }
+
+    /// Submits transactions, each by itself, and waits for all outcomes. They are in the order of the transactions.
+    pub async fn submit_many(&self, transactions: impl IntoIterator<Item = SignedTransaction>) -> Vec<Outcome> {
+        let mut pending = Vec::new();
+        for transaction in transactions {
+            pending.push(self.enqueue(&[transaction]).await);
+        }
+        let mut outcomes = Vec::with_capacity(pending.len());
+        for outcome in pending {
+            outcomes.push(only(outcome.await));
+        }
+        outcomes
+    }
+
+    /// Enqueues one transaction or one atomic group, as soon as the window has room. The client's deadline starts then.
+    ///
+    /// # Panics
+    /// Never: the window is never closed.
+    pub async fn enqueue(&self, members: &[SignedTransaction]) -> PendingOutcomes {
+        let submission = SignedSubmission::of(members);
+        let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the window is never closed");
+        let (reply, outcomes) = oneshot::channel();
+        let deadline: Instant = self.client.deadline();
+        let flight = Flight::new(submission.clone(), deadline, reply, permit);
+        // if the pipeline is gone, dropping the flight wakes the receiver with an error
+        let _queued = self.queue.send(flight);
+        PendingOutcomes { submission, outcomes }
+    }
+
+    /// How many submissions can be enqueued now without waiting.
+    #[must_use]
+    pub fn room(&self) -> usize {
+        self.permits.available_permits()
+    }
+}

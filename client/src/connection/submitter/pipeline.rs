@@ -1,0 +1,320 @@
+//! The task behind a [`super::Submitter`]. It owns the open flights and the stream.
+
+use std::future::pending;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::{BoxFuture, OptionFuture};
+use proto::convert::SubmissionResult;
+use proto::problem::{Effect, Retry};
+use proto::{Problem, ProblemKind, wire};
+use tokio::sync::mpsc;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::SubmitterOptions;
+use super::flights::{Flight, Flights};
+use crate::connection::api::BatchStream;
+use crate::connection::client::{Client, FasterEndpoint, SEARCH_INTERVAL, definite, invalid_answer, millis};
+
+/// The most flights taken from the queue at once.
+const ADMIT_MAX: usize = 1_024;
+/// After this many attempts with an unknown outcome, try another node.
+const ATTEMPTS_PER_NODE: u32 = 3;
+/// At least this many flights may be in progress at once, however overloaded the node is: one small bundle.
+const IN_FLIGHT_MIN: usize = 64;
+/// A pipeline with more open flights fills bundles by itself, and stays where it is, which spreads the work over the nodes.
+const LIGHT_FLIGHTS_MAX: usize = 64;
+/// A pipeline leaves the nearby leader that it moved to if that is silent for this long, which is less than an election takes. A follower then forwards to the
+/// next leader as soon as there is one.
+const LEADER_SILENCE_MAX: Duration = Duration::from_millis(500);
+
+/// Runs until the queue is closed and nothing is open.
+pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mpsc::UnboundedReceiver<Flight>) {
+    let mut pipeline = Pipeline {
+        client,
+        options,
+        flights: Flights::default(),
+        link: Link::Idle,
+        endpoint: 0,
+        failures: 0,
+        paused_until: Instant::now(),
+        heard_at: Instant::now(),
+        in_flight_max: options.open_max,
+        search: None,
+        search_due: Instant::now(),
+        next_link: None,
+        is_on_leader: false,
+    };
+    let mut arrivals = Vec::new();
+    let mut accepting = true;
+    while accepting || !pipeline.flights.is_empty() {
+        pipeline.flights.advance(Instant::now());
+        pipeline.move_if_drained();
+        pipeline.connect_if_needed();
+        let due = pipeline.next_due();
+        let wants_to_send = pipeline.wants_to_send();
+        tokio::select! {
+            // cancelling loses nothing: `recv_many` takes flights only when it returns
+            count = queue.recv_many(&mut arrivals, ADMIT_MAX), if accepting => {
+                accepting = count > 0;
+                arrivals.drain(..).for_each(|flight| pipeline.flights.admit(flight));
+            }
+            // the connection attempt lives in `link`, not in this branch
+            event = pipeline.link.next_event(wants_to_send) => {
+                if matches!(event, LinkEvent::Writable) {
+                    collect_arrivals(&mut queue, &mut pipeline.flights).await;
+                }
+                pipeline.handle_event(event);
+            }
+            // the search lives in the pipeline, not in this branch
+            Some(found) = OptionFuture::from(pipeline.search.as_mut()) => {
+                (pipeline.search, pipeline.next_link) = (None, found);
+            }
+            // a timer; the loop checks what is due
+            () = sleep_or_wait(due) => {}
+        }
+    }
+}
+
+/// Yields to callers that are about to submit, because one message for many costs little more than one for the first.
+async fn collect_arrivals(queue: &mut mpsc::UnboundedReceiver<Flight>, flights: &mut Flights) {
+    // The first flight that arrives wakes this task, and so ends the first yield early. That uses the wake-up, so no
+    // flight can cut the second one short.
+    for _ in 0..2 {
+        yield_now().await;
+        if queue.is_empty() {
+            return;
+        }
+        while let Ok(flight) = queue.try_recv() {
+            flights.admit(flight);
+        }
+    }
+}
+
+async fn sleep_or_wait(due: Option<Instant>) {
+    match due {
+        Some(due) => sleep_until(due).await,
+        None => pending().await,
+    }
+}
+
+/// The connection to a node.
+enum Link {
+    /// No connection is needed.
+    Idle,
+    /// Being made, including a pause before the attempt.
+    Connecting(BoxFuture<'static, Result<BatchStream, Problem>>),
+    Open(BatchStream),
+}
+
+/// An event on the link.
+enum LinkEvent {
+    Connected(Result<BatchStream, Problem>),
+    /// The outgoing channel has room for a message.
+    Writable,
+    Received(wire::SubmitResponse),
+    Lost(Problem),
+}
+
+impl Link {
+    /// Waits for the next event. Cancelling loses nothing: streams and channels keep what was not taken.
+    async fn next_event(&mut self, has_waiting: bool) -> LinkEvent {
+        match self {
+            Self::Idle => pending().await,
+            Self::Connecting(attempt) => LinkEvent::Connected(attempt.await),
+            Self::Open(stream) => {
+                tokio::select! {
+                    received = stream.incoming.next() => match received {
+                        Some(Ok(response)) => LinkEvent::Received(response),
+                        Some(Err(problem)) => LinkEvent::Lost(problem),
+                        None => LinkEvent::Lost(Problem::new(ProblemKind::OutcomeUnknown, "the node ended the stream")),
+                    },
+                    permit = stream.outgoing.reserve(), if has_waiting => match permit {
+                        Ok(_) => LinkEvent::Writable,
+                        Err(closed) => LinkEvent::Lost(Problem::new(ProblemKind::OutcomeUnknown, closed.to_string())),
+                    },
+                }
+            }
+        }
+    }
+}
+
+struct Pipeline {
+    client: Client,
+    options: SubmitterOptions,
+    flights: Flights,
+    link: Link,
+    /// The position of the endpoint that the link leads to.
+    endpoint: usize,
+    /// Failures since the last definite outcome.
+    failures: u32,
+    /// Nothing is sent before this time.
+    paused_until: Instant,
+    /// How many flights may be in progress at once: halved when the node is overloaded, one more with each outcome.
+    in_flight_max: usize,
+    /// When the node last answered, or when an answer first became due.
+    heard_at: Instant,
+    /// The running search for a faster endpoint.
+    search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
+    search_due: Instant,
+    /// A faster endpoint and a stream to it, which replaces the link once everything on that is answered.
+    next_link: Option<(FasterEndpoint, BatchStream)>,
+    /// Whether the link leads to a node that was chosen as the leader.
+    is_on_leader: bool,
+}
+
+impl Pipeline {
+    fn wants_to_send(&self) -> bool {
+        let paused = self.paused_until > Instant::now() || self.next_link.is_some();
+        self.flights.has_waiting() && !paused && self.flights.sent() < self.in_flight_max
+    }
+
+    fn next_due(&self) -> Option<Instant> {
+        let resume = self.flights.has_waiting().then_some(self.paused_until).filter(|time| *time > Instant::now());
+        let silence = (self.flights.sent() > 0).then(|| self.heard_at + self.silence_max());
+        [self.flights.next_due(), resume, silence].into_iter().flatten().min()
+    }
+
+    fn silence_max(&self) -> Duration {
+        let longest = self.client.silence_max();
+        if self.is_on_leader { longest.min(LEADER_SILENCE_MAX) } else { longest }
+    }
+
+    /// Called when answers arrive. Slow ones cause no move within a region, because a leader that is as slow would be left again.
+    fn search_if_due(&mut self) {
+        let is_light = self.flights.len() <= LIGHT_FLIGHTS_MAX && self.heard_at.elapsed() < LEADER_SILENCE_MAX / 4;
+        if self.search.is_none()
+            && self.search_due <= Instant::now()
+            && self.client.may_find_faster(self.endpoint, is_light)
+        {
+            self.search_due = Instant::now() + SEARCH_INTERVAL;
+            let (client, from) = (self.client.clone(), self.endpoint);
+            self.search = Some(Box::pin(async move {
+                let faster = client.find_faster(from, is_light).await?;
+                Some((faster, client.open_pipeline(faster.position).await.ok()?))
+            }));
+        }
+    }
+
+    fn move_if_drained(&mut self) {
+        // a follower may not have the last submission yet, so local reads move there only with the next one
+        let flights = &self.flights;
+        let next = self.next_link.take_if(|(to, _)| flights.sent() == 0 && (to.is_local_hop || flights.has_waiting()));
+        if let Some((FasterEndpoint { position, is_local_hop }, stream)) = next {
+            self.client.use_endpoint(position);
+            (self.endpoint, self.link, self.is_on_leader) = (position, Link::Open(stream), is_local_hop);
+        }
+    }
+
+    fn connect_if_needed(&mut self) {
+        if self.flights.sent() > 0 && self.heard_at + self.silence_max() <= Instant::now() {
+            self.reconnect(Problem::new(ProblemKind::Timeout, "the node stopped responding"));
+        }
+        if matches!(self.link, Link::Idle) && self.flights.has_waiting() {
+            self.connect(Duration::ZERO);
+        }
+    }
+
+    fn connect(&mut self, pause: Duration) {
+        let (client, endpoint) = (self.client.clone(), self.client.endpoint());
+        self.endpoint = endpoint;
+        self.link = Link::Connecting(Box::pin(async move {
+            sleep(pause).await;
+            client.open_pipeline(endpoint).await
+        }));
+    }
+
+    fn handle_event(&mut self, event: LinkEvent) {
+        match event {
+            LinkEvent::Connected(Ok(stream)) => {
+                self.link = Link::Open(stream);
+                self.heard_at = Instant::now();
+            }
+            LinkEvent::Connected(Err(problem)) | LinkEvent::Lost(problem) => self.reconnect(problem),
+            LinkEvent::Writable => self.send(),
+            LinkEvent::Received(response) => {
+                self.search_if_due();
+                self.heard_at = Instant::now();
+                self.client.observe_response_head(self.endpoint, &response.seen_head);
+                response.results.iter().for_each(|result| self.handle_result(result));
+            }
+        }
+    }
+
+    fn send(&mut self) {
+        let Link::Open(stream) = &self.link else { return };
+        // only this task sends on this stream, so the room is still there
+        let Ok(permit) = stream.outgoing.try_reserve() else { return };
+        if self.flights.sent() == 0 {
+            self.heard_at = Instant::now();
+        }
+        let SubmitterOptions { message_submissions_max, message_bytes_max, .. } = self.options;
+        let submissions_max = message_submissions_max.min(self.in_flight_max.saturating_sub(self.flights.sent()));
+        let submissions = self.flights.take_message(submissions_max, message_bytes_max);
+        if !submissions.is_empty() {
+            permit.send(wire::SubmitRequest { submissions, timeout_ms: millis(self.client.silence_max()) });
+        }
+    }
+
+    fn handle_result(&mut self, result: &wire::SubmissionResult) {
+        let tag = result.tag;
+        let result = SubmissionResult::try_from(result).map_err(|fault| invalid_answer(&fault));
+        let Some(flight) = self.flights.get(tag) else { return };
+        let decided = result
+            .and_then(|result| result.answers)
+            .and_then(|answers| definite(answers, &flight.submission.ids).inspect_err(|_| self.client.doubt_limits()));
+        match decided {
+            Ok(decisions) => {
+                self.failures = 0;
+                self.in_flight_max = self.in_flight_max.saturating_add(1).min(self.options.open_max);
+                self.flights.conclude(tag, |submission| self.client.outcomes(submission, decisions));
+            }
+            Err(problem) => {
+                let attempts = flight.attempts;
+                self.handle_problem(tag, attempts, problem);
+            }
+        }
+    }
+
+    fn handle_problem(&mut self, tag: u64, attempts: u32, problem: Problem) {
+        let may_have_happened = problem.effect() == Effect::Unknown;
+        if problem.retry() == Retry::Never {
+            self.flights.give_up(tag, &problem, may_have_happened);
+            return;
+        }
+        let due = Instant::now() + self.client.backoff(attempts, &problem);
+        if problem.retry() == Retry::Later {
+            self.slow_down(due);
+        }
+        // one bundle with an unknown outcome says little about the node
+        let leave = problem.retry() == Retry::Elsewhere && (!may_have_happened || attempts >= ATTEMPTS_PER_NODE);
+        self.flights.defer(tag, due, problem.clone(), may_have_happened);
+        if leave && matches!(self.link, Link::Open(_)) {
+            self.reconnect(problem);
+        }
+    }
+
+    /// The node is overloaded: pauses all sending until `due`, and halves how many flights may be in progress.
+    fn slow_down(&mut self, due: Instant) {
+        if self.paused_until <= Instant::now() {
+            self.in_flight_max = self.flights.sent().div_euclid(2).max(IN_FLIGHT_MIN);
+        }
+        self.paused_until = self.paused_until.max(due);
+    }
+
+    /// Drops the link and connects to the next endpoint.
+    fn reconnect(&mut self, problem: Problem) {
+        tracing::debug!(%problem, open = self.flights.sent(), "the pipeline switches to another node");
+        (self.search, self.next_link, self.is_on_leader) = (None, None, false);
+        self.search_due = Instant::now() + SEARCH_INTERVAL;
+        self.flights.requeue_sent(&problem);
+        self.flights.set_last_problem(&problem);
+        self.failures = self.failures.saturating_add(1);
+        if problem.retry() != Retry::Later {
+            self.client.leave_endpoint(self.endpoint);
+        }
+        let pause = self.client.pause(self.failures, &problem);
+        self.connect(pause);
+    }
+}

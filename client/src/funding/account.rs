@@ -1,0 +1,397 @@
+//! One party's signer, wallet and client together.
+
+mod funding;
+mod execution;
+
+use std::fmt;
+use std::sync::Arc;
+
+use ledger::note::AssetName;
+use ledger::view::LiveOutput;
+use ledger::{AssetDescription, AssetType, LogTime, OutputId, Party, Quantity, SettlementReference, Symbol, Terms};
+use proto::Problem;
+use proto::convert::Proposal;
+use seams::compiled_once;
+
+use crate::connection::client::{Client, OperationKeys};
+use crate::connection::rebuild::REBUILDS_MAX;
+use crate::connection::signer::Signer;
+use crate::funding::legs::{allocations_to_settle, needs_of, open_legs, refundable_prefix, replace_allocations};
+use crate::funding::wallet::{Claim, Wallet, WalletOptions};
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::builder::TransactionBuilder;
+use crate::transaction::faults::AccountFault;
+use crate::transaction::key::Key;
+use crate::transaction::outcome::{Outcome, Unresolved, lost_input};
+use crate::transaction::outputs::allocations_of;
+use crate::transaction::prepared::{Prepared, group};
+
+use execution::Needs;
+use funding::FundsQueues;
+
+/// Applications should use [`crate::settle::Account`], which cannot pay twice when a call is repeated.
+///
+/// A party that can act on the ledger, with one transaction per operation. Clones share their wallet.
+///
+/// # Results
+/// `Ok` does not mean that an operation succeeded: check the [`Outcome`]. An [`AccountFault`] means that the call did not execute
+/// the operation. Repeating an operation executes it again, unless it has a [reference](Self::with_reference).
+///
+/// # Funds
+/// An operation waits for positions that concurrent operations are using, merges positions if it needs too many, and chooses
+/// other positions if another process spends them first. The client's deadline restarts while waiting or merging makes progress.
+/// Before reporting a shortage, the account brings its wallet up to date. An operation returns when the wallet shows its effects,
+/// or two seconds after its outcome if the wallet lags.
+///
+/// # Cancellation
+/// Dropping an operation's future does not cancel a transaction that has been signed. The account continues to submit it, and
+/// keeps its inputs claimed until it has an outcome. To learn that outcome, repeat the operation with the same reference, or
+/// resolve the token from [`Self::on_submit`].
+#[derive(Debug, Clone)]
+pub struct Account {
+    client: Client,
+    wallet: Wallet,
+    signer: Arc<dyn Signer>,
+    reference: Option<SettlementReference>,
+    observer: Option<SubmitObserver>,
+    queues: Arc<FundsQueues>,
+}
+
+#[derive(Clone)]
+struct SubmitObserver(Arc<dyn Fn(&Unresolved) + Send + Sync>);
+
+impl fmt::Debug for SubmitObserver {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("SubmitObserver")
+    }
+}
+
+impl Account {
+    /// Opens the account of a key, and reads its holdings.
+    ///
+    /// # Errors
+    /// If the holdings cannot be read before the client's deadline.
+    #[compiled_once]
+    pub async fn open(client: &Client, key: Key) -> Result<Self, Problem> {
+        Self::open_for(client, Arc::new(key)).await
+    }
+
+    /// Opens the account of a party whose key may be kept elsewhere. The signer is also asked to sign any merges that a payment
+    /// needs, and read credentials on a private ledger.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    #[compiled_once]
+    pub async fn open_for(client: &Client, signer: Arc<dyn Signer>) -> Result<Self, Problem> {
+        client.read_for(Arc::clone(&signer));
+        let wallet = Wallet::open(client, &[signer.party()], WalletOptions::default()).await?;
+        Ok(Self::new(client.clone(), wallet, signer))
+    }
+
+    /// The account of a key, with a wallet that already follows the key's party.
+    #[must_use]
+    pub fn over(client: Client, wallet: Wallet, key: Key) -> Self {
+        Self::with_signer(client, wallet, Arc::new(key))
+    }
+
+    /// As [`Self::over`], for any signer, such as a [`crate::PolicySigner`].
+    #[must_use]
+    pub fn with_signer(client: Client, wallet: Wallet, signer: Arc<dyn Signer>) -> Self {
+        client.read_for(Arc::clone(&signer));
+        Self::new(client, wallet, signer)
+    }
+
+    fn new(client: Client, wallet: Wallet, signer: Arc<dyn Signer>) -> Self {
+        Self { client, wallet, signer, reference: None, observer: None, queues: Arc::default() }
+    }
+
+    /// A handle whose [`Self::issue`], [`Self::redeem`], [`Self::transfer`], [`Self::propose`] and [`Self::settle`] use this
+    /// reference as an idempotency key. The other operations are safe to repeat, and ignore it.
+    ///
+    /// While the ledger retains the reference, a second use is rejected with [`ledger::Rejection::NoteRepeated`], even if the first
+    /// has spent the funds. The content is not compared: [`Client::find_reference`] returns the first operation.
+    #[must_use]
+    pub fn with_reference(&self, reference: SettlementReference) -> Self {
+        Self { reference: Some(reference), ..self.clone() }
+    }
+
+    /// A handle that calls `observer` just before it submits an operation's transaction. If the call is then cancelled, pass the
+    /// operation's last token to [`Client::resolve`]. The observer is called again if the transaction is rebuilt, but not for merges
+    /// that prepare a payment.
+    #[must_use]
+    pub fn on_submit(&self, observer: impl Fn(&Unresolved) + Send + Sync + 'static) -> Self {
+        Self { observer: Some(SubmitObserver(Arc::new(observer))), ..self.clone() }
+    }
+
+    fn own_reference(&self) -> Option<(Party, SettlementReference)> {
+        self.reference.clone().map(|reference| (self.party(), reference))
+    }
+
+    fn prepare_with_reference(&self, transaction: &mut TransactionBuilder) -> Result<Prepared, BuildFault> {
+        if let Some((party, reference)) = self.own_reference() {
+            transaction.reference(party, reference);
+        }
+        transaction.prepare()
+    }
+
+    /// The party that the account acts for.
+    #[must_use]
+    pub fn party(&self) -> Party {
+        self.signer.party()
+    }
+
+    /// The wallet from which the account draws its positions.
+    #[must_use]
+    pub const fn wallet(&self) -> &Wallet {
+        &self.wallet
+    }
+
+    /// The client through which the account submits.
+    #[must_use]
+    pub const fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The asset with this symbol that this party issues.
+    #[must_use]
+    pub fn asset(&self, symbol: Symbol) -> AssetType {
+        AssetType { issuer: self.party(), symbol }
+    }
+
+    /// Creates new supply of an asset that this party issues, and gives it to `to`.
+    ///
+    /// # Errors
+    /// If the quantity is not positive, the signer fails, or the ledger cannot be read.
+    #[compiled_once]
+    pub async fn issue(&self, symbol: Symbol, to: Party, quantity: Quantity) -> Result<Outcome, AccountFault> {
+        self.run(Needs::NOTHING, &mut |transaction, _| {
+            Ok(vec![self.prepare_with_reference(transaction.issue(self.asset(symbol), to, quantity))?])
+        })
+        .await
+    }
+
+    /// Sets the name and decimals of an asset that this party issues. They cannot be changed later.
+    ///
+    /// # Errors
+    /// If there are too many decimals, the signer fails, or the ledger cannot be read.
+    #[compiled_once]
+    pub async fn describe(&self, symbol: Symbol, name: AssetName, decimals: u8) -> Result<Outcome, AccountFault> {
+        let description = AssetDescription { asset: self.asset(symbol), name, decimals };
+        self.run(Needs::NOTHING, &mut |transaction, _| Ok(vec![transaction.describe(description.clone()).prepare()?]))
+            .await
+    }
+
+    /// Destroys supply of an asset that this party issues, out of its own positions.
+    ///
+    /// A reference can only label a payment or terms. With a reference, the party therefore pays the quantity to itself and redeems
+    /// that payment, in one atomic group. The outcome identifies the redemption, and a lookup of the reference finds the payment.
+    ///
+    /// # Errors
+    /// As [`Self::transfer`].
+    #[compiled_once]
+    pub async fn redeem(&self, symbol: Symbol, quantity: Quantity) -> Result<Outcome, AccountFault> {
+        let (asset, party) = (self.asset(symbol), self.party());
+        self.run_once(Needs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
+            if self.reference.is_none() {
+                return Ok(vec![transaction.spend_all(inputs).redeem(asset, party, quantity).prepare()?]);
+            }
+            let mut payment = transaction.clone();
+            payment.spend_all(inputs).transfer(party, party, asset, quantity);
+            chain(self.prepare_with_reference(&mut payment)?, transaction.redeem(asset, party, quantity))
+        })
+        .await
+    }
+
+    /// Pays `quantity` of `asset` to `to`. The payment was made if the outcome is [`Outcome::Committed`], and may have been made if
+    /// it is [`Outcome::Unknown`].
+    ///
+    /// # Errors
+    /// If the quantity is not positive, the party's funds are insufficient or remain locked, the signer fails, or the ledger cannot
+    /// be read. This call has then paid nothing.
+    #[compiled_once]
+    pub async fn transfer(&self, to: Party, asset: AssetType, quantity: Quantity) -> Result<Outcome, AccountFault> {
+        self.run_once(Needs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
+            transaction.spend_all(inputs).transfer(self.party(), to, asset, quantity);
+            Ok(vec![self.prepare_with_reference(transaction)?])
+        })
+        .await
+    }
+
+    /// Merges the largest free positions of an asset into one, as many as one transaction may consume. Skips positions that would
+    /// make the sum exceed the range of a [`Quantity`].
+    ///
+    /// # Errors
+    /// If the party has no free position of the asset, the signer fails, or the ledger cannot be read.
+    #[compiled_once]
+    pub async fn merge(&self, asset: AssetType) -> Result<Outcome, AccountFault> {
+        let chosen = self.mergeable(&asset, self.client.cluster().await?.limits.inputs_max);
+        self.run(Needs::Outputs(&chosen), &mut |transaction, inputs| {
+            Ok(vec![transaction.spend_all(inputs).prepare()?])
+        })
+        .await
+    }
+
+    /// Claims positions for this party's side of a swap, leaving half of a transaction's inputs to the other party.
+    ///
+    /// # Errors
+    /// As [`Self::transfer`], or with rejection 214 if funds are short and the account's reference is used.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn claim_for_swap(&self, asset: AssetType, quantity: Quantity) -> Result<Vec<Claim>, AccountFault> {
+        let inputs_max = self.client.cluster().await?.limits.inputs_max / 2;
+        let claims = self.claim_funds(&[(asset, quantity)], inputs_max, &mut self.client.deadline()).await;
+        if matches!(claims, Err(AccountFault::Shortage(_)))
+            && let Some(repeat) = self.client.find_repeat(&OperationKeys::new(self.own_reference(), [])).await?
+        {
+            return Err(BuildFault::from(repeat).into());
+        }
+        claims
+    }
+
+    /// Proposes terms: locks the funds of this party's legs until `expires_at`. Returns the proposal if the transaction committed.
+    /// The other parties' wallets show it, too.
+    ///
+    /// # Errors
+    /// As [`Self::transfer`], or if the terms are invalid or this party pays no leg.
+    #[compiled_once]
+    pub async fn propose(
+        &self,
+        terms: &Terms,
+        expires_at: LogTime,
+    ) -> Result<(Outcome, Option<Proposal>), AccountFault> {
+        let own = |(leg, payer)| (payer == self.party()).then_some(leg);
+        let legs: Vec<u16> = open_legs(terms, &[]).into_iter().filter_map(own).collect();
+        if legs.is_empty() {
+            return Err(AccountFault::NothingToFund);
+        }
+        let needs = needs_of(terms, &legs)?;
+        let mut body = None;
+        let outcome = self
+            .run_once(Needs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
+                transaction.spend_all(inputs);
+                for leg in &legs {
+                    transaction.propose(terms, *leg, expires_at);
+                }
+                let prepared = self.prepare_with_reference(transaction)?;
+                body = Some(prepared.body().clone());
+                Ok(vec![prepared])
+            })
+            .await?;
+        let (Outcome::Committed { record, .. }, Some(body)) = (&outcome, body) else { return Ok((outcome, None)) };
+        let proposal = Proposal { terms: terms.clone(), allocations: allocations_of(&terms.id(), record, &body) };
+        self.wallet.learn(&proposal);
+        Ok((outcome, Some(proposal)))
+    }
+
+    /// Accepts terms and settles them in one transaction. The proposal's allocations fund their legs, and this party's positions
+    /// fund its remaining legs. If a leg has several allocations, the one that expires last is used, and the others stay locked.
+    ///
+    /// # Errors
+    /// As [`Self::transfer`], or if another party has not funded its leg yet.
+    #[compiled_once]
+    pub async fn settle(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
+        let Proposal { terms, allocations } = proposal;
+        let mut chosen = allocations_to_settle(allocations, &self.party(), self.client.now());
+        let open = open_legs(terms, &chosen);
+        if let Some(&(leg, payer)) = open.iter().find(|(_, payer)| *payer != self.party()) {
+            return self.unless_repeated(Err(AccountFault::Unfunded { leg, payer }), Some(terms)).await;
+        }
+        let open: Vec<u16> = open.into_iter().map(|(leg, _)| leg).collect();
+        let needs = needs_of(terms, &open)?;
+        let mut replacements = if chosen.len() < allocations.len() { REBUILDS_MAX } else { 0 };
+        loop {
+            let outcome = self
+                .run_once(Needs::Funds(&needs, chosen.len()), Some(terms), &mut |transaction, inputs| {
+                    Ok(vec![self.prepare_with_reference(transaction.spend_all(inputs).settle(terms, &chosen))?])
+                })
+                .await?;
+            self.forget_consumed(&chosen, &outcome);
+            let Some(rejection) = outcome.rejection().filter(|_| replacements > 0) else { return Ok(outcome) };
+            if !replace_allocations(&self.client, terms, &mut chosen, rejection).await {
+                return Ok(outcome);
+            }
+            replacements -= 1;
+        }
+    }
+
+    /// Rejects a proposal that names this party, and returns its allocations to their payers.
+    ///
+    /// Allocations that do not fit in one transaction are returned in several. The call stops at the first one that does not commit,
+    /// and returns the last result.
+    ///
+    /// # Errors
+    /// If this party is not a party to the terms, the signer fails, or the ledger cannot be read.
+    #[compiled_once]
+    pub async fn reject(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
+        self.refund(&proposal.allocations, Refund::Reject(&proposal.terms)).await
+    }
+
+    /// Withdraws allocations of this party, in several transactions if necessary, as [`Self::reject`] does.
+    ///
+    /// # Errors
+    /// If an allocation is spent or in use, the signer fails, or the ledger cannot be read.
+    #[compiled_once]
+    pub async fn withdraw(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
+        self.refund(allocations, Refund::Withdraw).await
+    }
+
+    /// Returns expired allocations of this party, in several transactions if necessary, as [`Self::reject`] does.
+    ///
+    /// # Errors
+    /// If an allocation is spent or in use, or the ledger cannot be read.
+    #[compiled_once]
+    pub async fn expire(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
+        self.refund(allocations, Refund::Expire).await
+    }
+
+    async fn refund(&self, mut remaining: &[LiveOutput], refund: Refund<'_>) -> Result<Outcome, AccountFault> {
+        loop {
+            let (batch, rest) = remaining.split_at(refundable_prefix(remaining).len());
+            let needs = if matches!(refund, Refund::Reject(_)) { Needs::NOTHING } else { Needs::Outputs(batch) };
+            let outcome = self
+                .run(needs, &mut |transaction, inputs| {
+                    let transaction = match refund {
+                        Refund::Reject(terms) => transaction.reject(terms, batch, self.party()),
+                        Refund::Withdraw => inputs.iter().fold(transaction, TransactionBuilder::withdraw),
+                        Refund::Expire => inputs.iter().fold(transaction, TransactionBuilder::expire),
+                    };
+                    Ok(vec![transaction.prepare()?])
+                })
+                .await?;
+            self.forget_consumed(batch, &outcome);
+            if rest.is_empty() || !outcome.is_committed() {
+                return Ok(outcome);
+            }
+            remaining = rest;
+        }
+    }
+
+    fn forget_consumed(&self, allocations: &[LiveOutput], outcome: &Outcome) {
+        match outcome {
+            Outcome::Committed { .. } => {
+                let ids: Vec<OutputId> = allocations.iter().map(|output| output.id).collect();
+                self.wallet.forget(&ids);
+            }
+            Outcome::Rejected { rejection, .. } => self.wallet.forget(lost_input(rejection).as_slice()),
+            Outcome::Refused { .. } | Outcome::Unknown { .. } => {}
+        }
+    }
+}
+
+/// How allocations are returned to their payers.
+#[derive(Clone, Copy)]
+enum Refund<'a> {
+    Reject(&'a Terms),
+    Withdraw,
+    Expire,
+}
+
+/// An atomic group in which `second` spends the first output of `first`.
+fn chain(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
+    second.spend_all(first.outputs().first());
+    group(vec![first, second.prepare()?], &second.context().limits)
+}
+
+fn outputs_of(claims: &[Claim]) -> Vec<LiveOutput> {
+    claims.iter().flat_map(Claim::outputs).copied().collect()
+}

@@ -1,0 +1,143 @@
+//! Executes an operation: claims inputs, builds, signs and submits, and rebuilds the transaction where that is safe.
+
+use std::time::Duration;
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, OutputId, Quantity, Terms};
+use proto::{Problem, ProblemKind};
+use seams::traces::Parent;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Account, AccountFault, SubmitObserver, outputs_of};
+use crate::connection::client::OperationKeys;
+use crate::connection::rebuild::Rebuilds;
+use crate::funding::wallet::Claim;
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::builder::TransactionBuilder;
+use crate::transaction::outcome::{Outcome, SignedSubmission, lost_input};
+use crate::transaction::prepared::Prepared;
+
+/// How long an operation waits at most for the wallet to show its effects.
+const WALLET_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The party's own inputs of an operation, which are claimed again for each attempt.
+#[derive(Clone, Copy)]
+pub(super) enum Needs<'a> {
+    /// Positions that hold at least these quantities, in a transaction with this many other inputs.
+    Funds(&'a [(AssetType, Quantity)], usize),
+    /// Exactly these outputs.
+    Outputs(&'a [LiveOutput]),
+}
+
+impl Needs<'_> {
+    pub(super) const NOTHING: Self = Self::Outputs(&[]);
+}
+
+/// Builds a transaction, or an atomic group, from an empty transaction and the claimed inputs.
+type Build<'a> = dyn FnMut(&mut TransactionBuilder, &[LiveOutput]) -> Result<Vec<Prepared>, BuildFault> + Send + 'a;
+
+impl Account {
+    /// As [`Self::run`], for an operation that takes the account's reference.
+    pub(super) async fn run_once(
+        &self,
+        needs: Needs<'_>,
+        terms: Option<&Terms>,
+        build: &mut Build<'_>,
+    ) -> Result<Outcome, AccountFault> {
+        self.unless_repeated(self.run(needs, build).await, terms).await
+    }
+
+    /// Replaces a failure by rejection 214 or 213 if the operation has already been executed.
+    pub(super) async fn unless_repeated(
+        &self,
+        result: Result<Outcome, AccountFault>,
+        terms: Option<&Terms>,
+    ) -> Result<Outcome, AccountFault> {
+        let keys = match &result {
+            Ok(Outcome::Rejected { rejection, .. }) => OperationKeys::after_rejection(rejection, self.own_reference()),
+            Err(
+                AccountFault::Shortage(_)
+                | AccountFault::Unfunded { .. }
+                | AccountFault::Problem(Problem { kind: ProblemKind::StaleRead, .. }),
+            ) => OperationKeys::new(self.own_reference(), terms),
+            Ok(_) | Err(_) => return result,
+        };
+        let repeat = self.client.find_repeat(&keys).await?;
+        repeat.map_or(result, |rejection| Ok(Outcome::Rejected { rejection, record: None }))
+    }
+
+    /// Claims inputs, builds, signs and submits. Starts again with other inputs if another transaction spent one of them,
+    /// and as [`Rebuilds`] decides. At the client's deadline, returns the last rejection.
+    pub(super) async fn run(&self, needs: Needs<'_>, build: &mut Build<'_>) -> Result<Outcome, AccountFault> {
+        let mut deadline = self.client.deadline();
+        let (mut rounds, mut rebuilds) = (0_u32, Rebuilds::default());
+        loop {
+            let claims = self.claim(needs, &mut deadline).await?;
+            let inputs = outputs_of(&claims);
+            let members = build(&mut self.client.begin().await?, &inputs)?;
+            let submission = self.sign(members).await?;
+            if let Some(SubmitObserver(observe)) = &self.observer {
+                observe(&submission.last_member());
+            }
+            let outcome = self.submit(submission, claims).await;
+            let lost = outcome.rejection().and_then(lost_input);
+            let lost_race = matches!(needs, Needs::Funds(..)) && inputs.iter().any(|input| Some(input.id) == lost);
+            let was_outdated = rebuilds.should_rebuild(&self.client, &outcome);
+            // accounts that compete for one position succeed sooner if they do not all retry at the same time
+            let pause = if lost_race { self.client.jittered_pause(rounds) } else { Duration::ZERO };
+            if !(lost_race || was_outdated) || Instant::now() + pause >= deadline {
+                return Ok(outcome);
+            }
+            sleep(pause).await;
+            rounds = rounds.saturating_add(1);
+        }
+    }
+
+    async fn claim(&self, needs: Needs<'_>, deadline: &mut Instant) -> Result<Vec<Claim>, AccountFault> {
+        match needs {
+            Needs::Funds(funds, other_inputs) => {
+                let inputs_max = self.client.cluster().await?.limits.inputs_max.saturating_sub(other_inputs);
+                self.claim_funds(funds, inputs_max, deadline).await
+            }
+            Needs::Outputs(outputs) => {
+                let ids: Vec<OutputId> = outputs.iter().map(|output| output.id).collect();
+                Ok(vec![self.wallet.claim(&ids).ok_or(AccountFault::Claimed)?])
+            }
+        }
+    }
+
+    pub(super) async fn sign(&self, members: Vec<Prepared>) -> Result<SignedSubmission, AccountFault> {
+        let mut signed = Vec::new();
+        for mut member in members {
+            if member.required_signers().contains(&self.party()) {
+                member = self.client.sign_with(&*self.signer, member).await?;
+            }
+            member.check_size()?;
+            signed.push(member);
+        }
+        // a signer that only collects transactions for signing elsewhere must see the whole group
+        let signed = signed.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
+        Ok(SignedSubmission::of(&signed))
+    }
+
+    /// Submits in a separate task, so that the claims last until the outcome even if the caller stops waiting.
+    pub(super) async fn submit(&self, submission: SignedSubmission, claims: Vec<Claim>) -> Outcome {
+        let (Self { client, wallet, signer, queues, .. }, sent) = (self.clone(), submission.clone());
+        let task = seams::tasks::spawn(Parent::current().carry(async move {
+            let outcome = Outcome::of_group(client.submit_until(&sent, client.deadline()).await);
+            let outcome = client.reauthorize_group(sent, &[signer], outcome).await;
+            client.learn_time(&outcome);
+            if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = &outcome {
+                // the outcome is final, so a lagging wallet must not delay it for long
+                let synced = wallet.wait_until_size(&client, record.sequence.plus(1));
+                let _synced = timeout(WALLET_SYNC_TIMEOUT, synced).await;
+            }
+            claims.into_iter().for_each(|claim| claim.conclude(&outcome));
+            queues.claims_ended.notify_waiters();
+            outcome
+        }));
+        task.await.unwrap_or_else(|stopped| {
+            Outcome::unknown(submission.last_member(), Problem::new(ProblemKind::Cancelled, stopped.to_string()))
+        })
+    }
+}

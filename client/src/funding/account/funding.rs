@@ -1,0 +1,153 @@
+//! Claims the positions for an operation. Waits for concurrent operations and for the wallet, and merges where necessary.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ledger::rejection::Part;
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Quantity, Rejection};
+use proto::convert::Consistency;
+use seams::compiled_once;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Account, AccountFault};
+use crate::connection::holdings::{Merge, quantity_of, summable};
+use crate::connection::rebuild::Rebuilds;
+use crate::funding::wallet::Claim;
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::faults::Shortage;
+use crate::transaction::outcome::Outcome;
+
+/// How often the first waiting operation checks for funds that arrived, or were released outside this account.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The operations of an account that wait for positions.
+#[derive(Debug, Default)]
+pub(super) struct FundsQueues {
+    /// A FIFO lock for each contended asset. Its value is a deadline that restarts whenever the queue advances, so that an
+    /// operation does not time out merely because others were ahead of it.
+    turns: Mutex<BTreeMap<AssetType, Arc<tokio::sync::Mutex<Instant>>>>,
+    pub(super) claims_ended: Notify,
+}
+
+impl FundsQueues {
+    fn of(&self, asset: AssetType) -> Arc<tokio::sync::Mutex<Instant>> {
+        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(turns.entry(asset).or_insert_with(|| Arc::new(Instant::now().into())))
+    }
+}
+
+/// The asset that keeps an operation from being funded now.
+struct Obstacle {
+    asset: AssetType,
+    wanted: Quantity,
+    shortage: Shortage,
+}
+
+impl Account {
+    /// Claims at most `inputs_max` positions that cover `funds`. Extends `deadline` while waiting or merging makes progress.
+    #[compiled_once]
+    pub(super) async fn claim_funds(
+        &self,
+        funds: &[(AssetType, Quantity)],
+        inputs_max: usize,
+        deadline: &mut Instant,
+    ) -> Result<Vec<Claim>, AccountFault> {
+        if funds.iter().any(|(_, quantity)| !quantity.is_positive()) {
+            return Err(BuildFault::from(Rejection::QuantityOutOfRange { part: Part::Output, index: 0 }).into());
+        }
+        let (mut turn, mut is_current) = (None::<tokio::sync::OwnedMutexGuard<Instant>>, false);
+        loop {
+            let claims_ended = self.queues.claims_ended.notified();
+            let Obstacle { asset, wanted, shortage } = match self.select(funds, inputs_max) {
+                Ok(claims) => {
+                    turn.iter_mut().for_each(|turn| **turn = self.client.deadline());
+                    return Ok(claims);
+                }
+                Err(obstacle) => obstacle,
+            };
+            let is_fragmented = matches!(shortage, Shortage::Fragmented { .. });
+            if !is_fragmented && !self.owns(&asset, wanted) {
+                if is_current {
+                    return Err(shortage.into());
+                }
+                turn = None;
+                let head = self.client.position(Consistency::Linearizable).await?;
+                self.wallet.wait_until_size(&self.client, head.size).await?;
+                is_current = true;
+            } else if turn.is_none() {
+                let queue_deadline = **turn.insert(self.queues.of(asset).lock_owned().await);
+                *deadline = queue_deadline.max(*deadline);
+            } else if Instant::now() >= *deadline {
+                return Err(shortage.into());
+            } else if !is_fragmented {
+                let _woken = timeout(POLL_INTERVAL, claims_ended).await;
+            } else if self.consolidate(asset, wanted).await? {
+                *deadline = self.client.deadline();
+            } else {
+                sleep(self.client.jittered_pause(1)).await;
+            }
+        }
+    }
+
+    /// Claims the funds of all assets, or of none.
+    fn select(&self, funds: &[(AssetType, Quantity)], inputs_max: usize) -> Result<Vec<Claim>, Obstacle> {
+        let fragmented =
+            |(asset, wanted)| Obstacle { asset, wanted, shortage: Shortage::Fragmented { wanted, inputs_max } };
+        let mut claims = Vec::new();
+        for &(asset, wanted) in funds {
+            let claim = self.wallet.select(&self.party(), &asset, wanted);
+            let claim = claim.map_err(|shortage| Obstacle { asset, wanted, shortage })?;
+            claims.push(claim);
+        }
+        let counts = claims.iter().map(|claim| claim.outputs().len());
+        match counts.clone().zip(funds).max() {
+            Some((2.., most_fragmented)) if counts.sum::<usize>() > inputs_max => Err(fragmented(*most_fragmented)),
+            Some(_) | None => Ok(claims),
+        }
+    }
+
+    /// Whether the party's positions cover a quantity, including the positions that are in use.
+    fn owns(&self, asset: &AssetType, wanted: Quantity) -> bool {
+        let positions = self.wallet.positions(&self.party(), asset);
+        positions.iter().map(units).fold(0, i128::saturating_add) >= wanted.minor_units()
+    }
+
+    /// Merges the largest free positions towards a single one that covers `wanted`. Returns whether the merge committed.
+    async fn consolidate(&self, asset: AssetType, wanted: Quantity) -> Result<bool, AccountFault> {
+        let mut transaction = self.client.begin().await?;
+        let positions = self.wallet.positions(&self.party(), &asset).into_iter().rev();
+        let free = positions.filter(|position| self.wallet.claim(&[position.id]).is_some());
+        let merge = Merge::towards(free, wanted, transaction.context().limits.inputs_max);
+        let ids: Vec<_> = merge.inputs.iter().map(|input| input.id).collect();
+        let Some(claim) = self.wallet.claim(&ids).filter(|_| ids.len() > 1 || merge.piece.is_some()) else {
+            return Ok(false);
+        };
+        merge.add_to(&mut transaction);
+        match self.submit(self.sign(vec![transaction.prepare()?]).await?, vec![claim]).await {
+            Outcome::Committed { .. } => Ok(true),
+            // the caller's deadline limits the attempts
+            outcome if Rebuilds::default().should_rebuild(&self.client, &outcome) => Ok(false),
+            Outcome::Refused { problem } => Err(problem.into()),
+            Outcome::Rejected { .. } | Outcome::Unknown { .. } => Ok(false),
+        }
+    }
+
+    /// The largest free positions that one transaction can merge without an overflow.
+    pub(super) fn mergeable(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+        let mut free = self.wallet.positions(&self.party(), asset);
+        free.retain(|position| self.wallet.claim(&[position.id]).is_some());
+        while let [smallest, .., largest] = free.as_slice()
+            && units(smallest).checked_add(units(largest)).is_none()
+        {
+            free.pop();
+        }
+        summable(free.into_iter().rev()).take(inputs_max).collect()
+    }
+}
+
+fn units(position: &LiveOutput) -> i128 {
+    quantity_of(position).minor_units()
+}

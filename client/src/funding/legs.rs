@@ -1,0 +1,102 @@
+//! The funding of terms: which allocations to use, which legs still need funds, and how much they need.
+
+use std::collections::BTreeMap;
+
+use ledger::view::LiveOutput;
+use ledger::{Allocation, AssetType, Contract, LogTime, Party, Quantity, Rejection, Terms};
+use proto::convert::Consistency;
+
+use crate::connection::client::Client;
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::outcome::lost_input;
+
+/// The most allocations that one transaction returns. Each takes up to 315 of the transaction's 262,144 bytes.
+const REFUNDS_MAX: usize = 768;
+
+/// The allocations with which `party` settles terms at the time `now`, in their given order.
+///
+/// Anybody can lock further funds to a leg, but a settlement may consume only one allocation per leg. This chooses the one that
+/// expires last. If that one has expired and the leg is the party's own, it is omitted, so that the party pays directly.
+#[must_use]
+pub fn allocations_to_settle(allocations: &[LiveOutput], party: &Party, now: LogTime) -> Vec<LiveOutput> {
+    let mut chosen = one_per_leg(allocations);
+    chosen.retain(|output| allocation(output).is_none_or(|locked| locked.payer != *party || locked.expires_at > now));
+    chosen
+}
+
+/// Outputs that are not allocations are kept, so that building the transaction reports them.
+fn one_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
+    if allocations.len() < 2 {
+        return allocations.to_vec();
+    }
+    let mut latest = BTreeMap::new();
+    for locked in allocations.iter().filter_map(allocation) {
+        let expires_at = latest.entry((locked.terms, locked.leg)).or_insert(locked.expires_at);
+        *expires_at = locked.expires_at.max(*expires_at);
+    }
+    let mut take = |locked: &Allocation| {
+        let leg = (locked.terms, locked.leg);
+        latest.get(&leg) == Some(&locked.expires_at) && latest.remove(&leg).is_some()
+    };
+    allocations.iter().filter(|output| allocation(output).is_none_or(&mut take)).copied().collect()
+}
+
+/// If `rejection` shows that one of the `chosen` allocations is gone, replaces them by the ledger's current allocations for the
+/// same legs. Returns whether it did.
+pub(crate) async fn replace_allocations(
+    client: &Client,
+    terms: &Terms,
+    chosen: &mut Vec<LiveOutput>,
+    rejection: &Rejection,
+) -> bool {
+    if !chosen.iter().any(|output| Some(output.id) == lost_input(rejection)) {
+        return false;
+    }
+    let reader = client.reading_as(terms.parties());
+    let Ok(Some(open)) = reader.proposal(&terms.id(), Consistency::Linearizable).await else { return false };
+    let leg = |output: &LiveOutput| allocation(output).map(|locked| locked.leg);
+    let mut current = one_per_leg(&open.allocations);
+    current.retain(|output| chosen.iter().any(|earlier| leg(earlier) == leg(output)));
+    let is_complete = current.len() == chosen.len();
+    if is_complete {
+        *chosen = current;
+    }
+    is_complete
+}
+
+/// The first of these allocations, as many as one transaction can return without exceeding its size or overflowing a sum.
+#[must_use]
+pub fn refundable_prefix(allocations: &[LiveOutput]) -> &[LiveOutput] {
+    let mut sums = BTreeMap::<AssetType, Quantity>::new();
+    let mut fits = |(asset, quantity)| {
+        let sum = sums.entry(asset).or_default();
+        sum.checked_add(quantity).inspect(|total| *sum = *total).is_some()
+    };
+    let fitting =
+        allocations.iter().take(REFUNDS_MAX).take_while(|output| output.contract.value().is_none_or(&mut fits));
+    &allocations[..fitting.count()]
+}
+
+const fn allocation(output: &LiveOutput) -> Option<&Allocation> {
+    match &output.contract {
+        Contract::Allocation(locked) => Some(locked),
+        Contract::Position(_) | Contract::Grant(_) => None,
+    }
+}
+
+/// The legs that these allocations do not fund: their positions in the terms, and their payers.
+pub(crate) fn open_legs(terms: &Terms, allocations: &[LiveOutput]) -> Vec<(u16, Party)> {
+    let funded = |leg: u16| allocations.iter().filter_map(allocation).any(|locked| locked.leg == leg);
+    let legs = (0_u16..).zip(&terms.legs).filter(|(position, _)| !funded(*position));
+    legs.map(|(position, leg)| (position, leg.payer)).collect()
+}
+
+/// The sum of these legs, by asset.
+pub(crate) fn needs_of(terms: &Terms, legs: &[u16]) -> Result<Vec<(AssetType, Quantity)>, BuildFault> {
+    let mut needs: BTreeMap<AssetType, Quantity> = BTreeMap::new();
+    for leg in legs.iter().filter_map(|leg| terms.legs.get(usize::from(*leg))) {
+        let sum = needs.entry(leg.asset).or_default();
+        *sum = sum.checked_add(leg.quantity).ok_or(BuildFault::Overflow(leg.asset))?;
+    }
+    Ok(needs.into_iter().collect())
+}

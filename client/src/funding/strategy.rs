@@ -1,0 +1,295 @@
+//! Contention strategies: how a party settles many requests at once out of one position, behind one interface.
+//!
+//! ```text
+//! Request ─► Strategy ─► positions selected and claimed ─► transactions ─► Settled
+//! ```
+//! Application code makes [`Request`]s and awaits their results. The strategy decides which positions pay, how many
+//! requests share a transaction, and how many transactions are open. A [`StrategyConfig`] selects it;
+//! docs/applications/strategies.md helps to choose.
+//!
+//! Invariants:
+//! 1. Every request gets exactly one result. If that is an error, nothing happened, except perhaps with
+//!    [`Unsettled::Unknown`] and [`Unsettled::Stopped`].
+//! 2. No two open transactions of a strategy claim the same position ([`StrategyConfig::Naive`] excepted). A claim ends
+//!    with its transaction's outcome, whatever that is.
+//! 3. A transaction that lost a race is never sent again: its requests go into a new one with other positions, a bounded
+//!    number of times, after pauses with jitter.
+//! 4. On a private ledger, the requests in one transaction all have the same parties. Only [`settle_netted`] leaves that to its caller.
+//!
+//! A strategy acts for one key. If it loses a race to another process with that key, it keeps to positions of its own.
+//! Deliberately absent: finding proposals (a [`crate::Wallet`] shows them), and prices.
+
+mod model;
+mod plan;
+mod scope;
+mod request;
+mod metrics;
+mod outbox;
+mod funds;
+mod sizes;
+mod selection;
+mod attempt;
+mod loan;
+mod window;
+mod engine;
+mod intake;
+mod swapper;
+mod joint;
+mod netting;
+mod split;
+mod command;
+mod config;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledger::{AssetType, Leg, SettlementReference};
+use proto::Problem;
+use tokio::sync::Semaphore;
+
+use crate::connection::client::Client;
+use crate::connection::retry::bounded;
+use crate::connection::submitter::{Submitter, SubmitterOptions};
+use crate::transaction::key::Key;
+
+use attempt::TransactionSender;
+use engine::{Engine, EngineOptions, Merging, SharedFunds};
+use intake::RequestIntake;
+use metrics::SharedMetrics;
+use selection::{Selector, SizedPool};
+use sizes::SizeEstimate;
+
+pub(crate) use request::RequestGuard;
+
+pub use command::{CoSigner, SignsAll};
+pub use config::{StrategyConfig, StrategyConfigFault};
+pub use funds::Stock;
+pub use joint::{JointFault, JointSettlement, JointSwaps};
+pub use metrics::Metrics;
+pub use model::{Cost, CostModel, CostModelFault, WorkClock};
+pub use netting::{NettingFault, settle_netted};
+pub use outbox::{Outbox, OutboxDisk, OutboxFault};
+pub use plan::{PlanBounds, SplitPlan};
+pub use request::{Kept, ReferencePair, Request, Settled, Settlement, Unsettled};
+pub use scope::{AssetScope, StrategyOwner};
+pub use swapper::{OpenOffer, SwapOptions, Swapper};
+
+/// The most open transactions of one queue, where nothing else bounds them: more would only wait in the node.
+const OPEN_MAX: usize = 4_096;
+
+/// Once there are this many more positions than a strategy keeps, they are merged in separate transactions. Not every
+/// strategy merges received positions along with its payments, and other parties' transactions create positions, too.
+const SURPLUS_POSITIONS_MAX: usize = 100;
+
+/// The default for open requests: as many as the fastest ledger settles in ten seconds. Each takes about a kilobyte.
+const REQUESTS_MAX: usize = 262_144;
+
+/// A contention strategy. After its last handle is dropped, it still finishes the requests that it has accepted.
+pub trait Strategy: Send + Sync + Debug + 'static {
+    /// Accepts a request. The returned future resolves to its result. Dropping the future does not stop the request: if it
+    /// settles, its transaction stays in the outbox, if there is one, for the next process.
+    ///
+    /// Repeating a payment pays twice, and repeating a proposal locks funds twice. Use [`Self::pay_as`] or [`Self::settle_as`] for
+    /// requests that may be retried.
+    fn settle(&self, request: Request) -> Settlement;
+
+    /// Makes a payment at most once, however often it is repeated with this reference. See [`Self::settle_as`].
+    fn pay_as(&self, payment: Leg, reference: SettlementReference) -> Settlement {
+        self.settle_as(Request::pay(payment.payer, payment.receiver, payment.asset, payment.quantity, 0), reference)
+    }
+
+    /// As [`Self::settle`], with a reference as the idempotency key. While the ledger retains the reference, a second use fails with
+    /// [`ledger::Rejection::NoteRepeated`] or [`ledger::Rejection::TermsSettled`], even if the first has consumed the funds or the
+    /// proposal. The content is not compared: [`Client::find_reference`] returns the first request's event.
+    fn settle_as(&self, _request: Request, _reference: SettlementReference) -> Settlement {
+        let (reply, settlement) = Settlement::pending();
+        reply.respond(Err(Unsettled::Unsupported("support references")), None);
+        settlement
+    }
+
+    /// As [`Self::settle_as`], with two references, of which neither may have been used. Only terms can have two: a payment
+    /// with them is rejected.
+    fn settle_as_pair(&self, _request: Request, _references: ReferencePair) -> Settlement {
+        let (reply, settlement) = Settlement::pending();
+        reply.respond(Err(Unsettled::Unsupported("support two references")), None);
+        settlement
+    }
+
+    /// The handle for swaps that all parties sign, which take one transaction instead of two.
+    ///
+    /// # Errors
+    /// [`Unsettled::Unsupported`] from `naive`, `split` and `command`.
+    fn swapper(&self) -> Result<Swapper, Unsettled> {
+        Err(Unsettled::Unsupported("swap in one transaction"))
+    }
+
+    /// The party's positions as the strategy sees them, free and claimed, by asset.
+    fn stocks(&self) -> BTreeMap<AssetType, Stock>;
+
+    /// The strategy's counters so far.
+    fn metrics(&self) -> Metrics;
+}
+
+/// Options that all strategies share.
+#[derive(Debug, Clone)]
+pub struct StrategyOptions {
+    /// The most requests that may be open, that is, without a result. Further ones fail with [`Unsettled::TooManyOpen`].
+    pub requests_max: usize,
+    /// How many times a request is retried after lost races before it fails.
+    pub retries_max: u32,
+    /// How long a request waits for positions that other transactions have claimed, before it fails as locked.
+    pub patience: Duration,
+    /// How often the ledger is read to see how others changed this party's positions. It is also read whenever the funds
+    /// seem too low for a request, or a race is lost.
+    pub refresh_every: Duration,
+    /// Stores open transactions, so that a later process can find out their outcomes. `None` stores nothing.
+    pub outbox: Option<Outbox>,
+    /// The pipeline to the nodes; `None` starts a new one. Strategies of one process should share a pipeline: then their
+    /// transactions share messages.
+    pub submitter: Option<Submitter>,
+    /// Obtains the other payers' signatures. [`StrategyConfig::Command`] needs it.
+    pub co_signer: Option<Arc<dyn CoSigner>>,
+    /// The cost of transactions on this ledger, for the plans of [`StrategyConfig::Split`]. `seriatim bench strategies
+    /// --mode native` measures it.
+    pub cost_model: CostModel,
+}
+
+impl Default for StrategyOptions {
+    /// The retries outlast the time that a process needs to get positions of its own from others with the same key.
+    /// Half a minute is also the client's default deadline.
+    fn default() -> Self {
+        Self {
+            requests_max: REQUESTS_MAX,
+            retries_max: 32,
+            patience: Duration::from_secs(30),
+            refresh_every: Duration::from_secs(15),
+            outbox: None,
+            submitter: None,
+            co_signer: None,
+            cost_model: CostModel::SLOW_LEDGER,
+        }
+    }
+}
+
+impl StrategyOptions {
+    /// Has one permit for each request that may be open.
+    fn permits(&self) -> Arc<Semaphore> {
+        Arc::new(Semaphore::new(self.requests_max.min(Semaphore::MAX_PERMITS)))
+    }
+}
+
+/// Why a strategy cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenFault {
+    /// No node answered.
+    #[error(transparent)]
+    Problem(#[from] Problem),
+    /// The outbox cannot be read.
+    #[error(transparent)]
+    Outbox(#[from] OutboxFault),
+    /// The command lane needs a co-signer, which obtains the other payers' signatures.
+    #[error("the strategy `command` needs a co-signer, because every payer signs a command")]
+    NoCoSigner,
+}
+
+/// Opens a strategy for a key. Before that, resolves the transactions that an earlier process left in the outbox, and
+/// removes those with a definite outcome. An application that wants to know the outcomes calls [`Outbox::recover`] first.
+///
+/// # Errors
+/// If no node responds before the client's deadline, or the outbox cannot be read.
+pub async fn open(
+    client: &Client,
+    key: Key,
+    config: &StrategyConfig,
+    options: &StrategyOptions,
+) -> Result<Arc<dyn Strategy>, OpenFault> {
+    open_for(client, StrategyOwner { signer: Arc::new(key), assets: AssetScope::ALL }, config, options).await
+}
+
+/// As [`open`], for a key that may be kept elsewhere, and for some of its party's assets.
+///
+/// # Errors
+/// As [`open`].
+pub async fn open_for(
+    client: &Client,
+    owner: StrategyOwner,
+    config: &StrategyConfig,
+    options: &StrategyOptions,
+) -> Result<Arc<dyn Strategy>, OpenFault> {
+    client.read_for(Arc::clone(&owner.signer));
+    if let Some(outbox) = &options.outbox {
+        // if no node answers, fail here and not only after each transaction's deadline
+        client.cluster().await?;
+        for (transaction, outcome) in outbox.recover_earlier(client).await? {
+            let (transaction, committed) = (transaction.id(), outcome.is_committed());
+            tracing::info!(%transaction, committed, "outcome of a transaction that an earlier process submitted");
+        }
+    }
+    let submitter = options.submitter.clone();
+    let sender = Arc::new(TransactionSender {
+        client: client.clone(),
+        submitter: submitter.unwrap_or_else(|| Submitter::start(client, SubmitterOptions::default())),
+        owner,
+        outbox: options.outbox.clone(),
+        metrics: SharedMetrics::default(),
+    });
+    let merge_down_to = |keep: usize| Some(Merging { at: keep.saturating_add(SURPLUS_POSITIONS_MAX), keep });
+    let one_by_one = EngineOptions {
+        batch_max: 1,
+        linger: Duration::ZERO,
+        open_max: 1,
+        by_asset: false,
+        merging: merge_down_to(1),
+        retries_max: options.retries_max,
+        funds_timeout: bounded(options.patience),
+        refresh_every: bounded(options.refresh_every),
+    };
+    let batched = |batch: usize, linger: Duration| EngineOptions {
+        batch_max: batch.max(1),
+        linger: bounded(linger),
+        ..one_by_one
+    };
+    let concurrent = |batch, linger| EngineOptions { open_max: OPEN_MAX, by_asset: true, ..batched(batch, linger) };
+    let (selector, engine) = match config {
+        StrategyConfig::Command => {
+            let co_signer = options.co_signer.clone().ok_or(OpenFault::NoCoSigner)?;
+            return Ok(Arc::new(command::CommandLane::open(sender, co_signer, options).await?));
+        }
+        StrategyConfig::Split { plan, gather } => {
+            let planner = split::Planner { plan: plan.clone(), model: options.cost_model, gather: bounded(*gather) };
+            return Ok(Arc::new(split::open(sender, planner, options).await?));
+        }
+        StrategyConfig::Naive => (
+            Selector::Unclaimed,
+            EngineOptions { retries_max: 0, merging: None, ..concurrent(1, Duration::ZERO) },
+        ),
+        StrategyConfig::Serial => (Selector::Everything, one_by_one),
+        StrategyConfig::Batching { batch, linger } => (Selector::Everything, batched(*batch, *linger)),
+        StrategyConfig::PerPosition { batch, linger } => {
+            (Selector::Everything, EngineOptions { by_asset: true, ..batched(*batch, *linger) })
+        }
+        StrategyConfig::Bookkeeping { batch, linger, net_at } => {
+            let merging = Some(Merging { at: *net_at, keep: 0 });
+            (Selector::Bookkeeping, EngineOptions { merging, ..concurrent(*batch, *linger) })
+        }
+        StrategyConfig::Shards { target, batch, linger } => {
+            let engine = EngineOptions { merging: merge_down_to(*target), ..concurrent(*batch, *linger) };
+            (Selector::Shards { target: *target }, engine)
+        }
+        StrategyConfig::P99 { target, batch, linger } => {
+            let pool = SizedPool { target: *target, sizes: SizeEstimate::new() };
+            (
+                Selector::Sized(pool),
+                EngineOptions { merging: merge_down_to(*target), ..concurrent(*batch, *linger) },
+            )
+        }
+    };
+    let funds = SharedFunds::default();
+    let engine = Engine::open(Arc::clone(&sender), selector, engine, funds.clone()).await?;
+    let pacing = engine.pacing().ok_or("swap in one transaction: `naive` claims no positions");
+    let (intake, arrivals) = RequestIntake::open(sender, funds, options, pacing);
+    drop(seams::tasks::spawn(engine.run(arrivals)));
+    Ok(Arc::new(intake))
+}

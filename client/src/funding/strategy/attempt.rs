@@ -1,0 +1,411 @@
+//! One transaction of a strategy: builds it, signs it, sends it, and interprets its outcome.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Body, Contract, OutputId, Party, Quantity, Rejection, TransactionId};
+use proto::{Problem, ProblemKind};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::metrics::SharedMetrics;
+use super::outbox::{Outbox, OutboxFault, PendingDelivery};
+use super::request::{Item, Unsettled};
+use super::scope::StrategyOwner;
+use crate::connection::client::Client;
+use crate::connection::rebuild::Rebuilds;
+use crate::connection::signer::Signer;
+use crate::connection::submitter::Submitter;
+use crate::funding::legs::refundable_prefix;
+use crate::transaction::outcome::{Outcome, Unresolved, lost_input};
+use crate::transaction::outputs::filtered_outputs_of;
+use crate::transaction::prepared::{Prepared, SignedTransaction};
+
+/// How many times an unknown outcome is resolved, each time until the client's deadline. Together, that is longer than a
+/// transaction is valid, and after that the answer is definite.
+const RESOLVES_MAX: u32 = 12;
+/// The most allocations that one transaction returns.
+const EXPIRED_MAX: usize = 200;
+/// The pause before an unknown outcome is resolved again.
+const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
+
+/// Everything that is needed to make and send transactions.
+#[derive(Debug, Clone)]
+pub(super) struct TransactionSender {
+    pub(super) client: Client,
+    pub(super) submitter: Submitter,
+    pub(super) owner: StrategyOwner,
+    pub(super) outbox: Option<Outbox>,
+    pub(super) metrics: SharedMetrics,
+}
+
+/// A transaction to be built.
+#[derive(Debug, Default)]
+pub(super) struct Draft {
+    /// The positions to consume, which are already claimed.
+    pub(super) claim: Vec<LiveOutput>,
+    /// The grants to use.
+    pub(super) grants: Vec<LiveOutput>,
+    /// The requests to carry out.
+    pub(super) items: Vec<Item>,
+    /// Positions to create for the party itself, in addition to its change.
+    pub(super) pieces: Vec<(AssetType, Quantity)>,
+    /// Expired allocations of the party, to be returned.
+    pub(super) expired: Vec<LiveOutput>,
+    /// Set once the transaction has happened. Keeps it in the outbox until every request has its result.
+    pub(super) delivery: Option<PendingDelivery>,
+    /// Of a loan: dropped with the draft, which tells the borrower that the funds show the result.
+    pub(super) taken_in: Option<oneshot::Sender<()>>,
+}
+
+/// The result of a transaction, as far as it matters to its strategy.
+#[derive(Debug)]
+pub(super) enum AttemptResult {
+    /// It happened, and created the positions `own` for its own party.
+    Committed {
+        transaction: TransactionId,
+        batch: u64,
+        /// The allocations of its proposals, in the order of the requests and their legs.
+        locked: Vec<LiveOutput>,
+        own: Vec<LiveOutput>,
+    },
+    /// Another transaction consumed a position of its claim.
+    LostRace(OutputId, Rejection),
+    /// One request cannot be carried out: its terms have settled, its reference is used, or an allocation that it needs is gone or has expired.
+    ItemFailed(usize, Rejection),
+    /// It cannot happen, for a reason that does not point to a single request.
+    Failed(Unsettled),
+    /// The outcome is unknown.
+    Unknown(Box<Unresolved>, Problem),
+}
+
+impl TransactionSender {
+    pub(super) fn party(&self) -> Party {
+        self.owner.signer.party()
+    }
+
+    /// Adds the party's signature, if the transaction needs it.
+    pub(super) async fn sign(&self, prepared: Prepared) -> Result<Prepared, Unsettled> {
+        if !prepared.required_signers().contains(&self.party()) {
+            return Ok(prepared);
+        }
+        let signed = self.client.sign_with(&*self.owner.signer, prepared).await.map_err(Unsettled::Refused)?;
+        signed.check_size()?;
+        Ok(signed)
+    }
+
+    /// The party's live outputs within the scope. Each was live at some time between the first page and now.
+    pub(super) async fn read_ledger(&self) -> Result<Vec<LiveOutput>, Problem> {
+        let mut outputs = self.client.all_holdings(&self.party()).await?;
+        outputs.retain(|output| self.owner.assets.contains(&output.contract.asset()));
+        Ok(outputs)
+    }
+
+    /// Returns the request if the ledger may still carry it out. Otherwise, fails it as expired.
+    pub(super) fn unless_expired(&self, item: Item) -> Option<Item> {
+        let Some(rejection) = item.request.expired_at(self.client.time_lower_bound()) else { return Some(item) };
+        self.metrics.lock().failed += 1;
+        item.respond(Unsettled::Rejected(rejection));
+        None
+    }
+
+    /// The expired allocations among these outputs that return to this party.
+    pub(super) fn expired_of(&self, live: &[LiveOutput]) -> Vec<LiveOutput> {
+        let (now, party) = (self.client.now(), self.party());
+        let expired = |output: &&LiveOutput| match &output.contract {
+            Contract::Allocation(locked) => locked.return_to == party && locked.expires_at <= now,
+            Contract::Position(_) | Contract::Grant(_) => false,
+        };
+        live.iter().filter(expired).copied().collect()
+    }
+
+    /// The allocations of each transaction that returns these. An allocation does not say who its counterparties are.
+    pub(super) fn refunds_of(&self, mut expired: Vec<LiveOutput>) -> Vec<Vec<LiveOutput>> {
+        let separates = self.client.separates_counterparties();
+        let terms = |output: &LiveOutput| match output.contract {
+            Contract::Allocation(locked) if separates => Some(locked.terms),
+            Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => None,
+        };
+        expired.sort_by_key(terms);
+        let mut refunds = Vec::new();
+        for mut rest in expired.chunk_by(|one, next| terms(one) == terms(next)).flat_map(|it| it.chunks(EXPIRED_MAX)) {
+            while let batch @ [_, ..] = refundable_prefix(rest) {
+                refunds.push(batch.to_vec());
+                rest = &rest[batch.len()..];
+            }
+        }
+        refunds
+    }
+
+    /// Returns this party's expired allocations. If one cannot be returned, tries again without it.
+    pub(super) async fn return_expired(
+        self: &Arc<Self>,
+        live: &[LiveOutput],
+        mut on_result: impl FnMut(Draft, AttemptResult),
+    ) {
+        for mut expired in self.refunds_of(self.expired_of(live)) {
+            while !expired.is_empty() {
+                let (draft, result) = Arc::clone(self).execute(Draft { expired, ..Draft::default() }).await;
+                expired = match &result {
+                    AttemptResult::Failed(Unsettled::Rejected(rejection)) => returnable(&draft.expired, rejection),
+                    AttemptResult::Committed { .. }
+                    | AttemptResult::LostRace(..)
+                    | AttemptResult::ItemFailed(..)
+                    | AttemptResult::Failed(_)
+                    | AttemptResult::Unknown(..) => Vec::new(),
+                };
+                on_result(draft, result);
+            }
+        }
+    }
+
+    /// Builds and sends the transaction, and waits for its outcome. Rebuilds it if its validity or its head is outdated.
+    pub(super) async fn execute(self: Arc<Self>, mut draft: Draft) -> (Draft, AttemptResult) {
+        let mut rebuilds = Rebuilds::default();
+        loop {
+            let (signed, body) = match self.build_and_sign(&draft).await {
+                Ok(built) => built,
+                Err(fault) => return (draft, AttemptResult::Failed(fault)),
+            };
+            let (outcome, delivery) = self.send(signed, draft.items.len()).await;
+            if rebuilds.should_rebuild(&self.client, &outcome) {
+                continue;
+            }
+            draft.delivery = delivery;
+            let result = self.interpret(&draft, &body, outcome);
+            if let AttemptResult::ItemFailed(position, rejection) = &result
+                && let Some(item) = draft.items.get_mut(*position)
+                && item.use_spare_allocations(&self.client, rejection).await
+            {
+                continue;
+            }
+            return (draft, result);
+        }
+    }
+
+    async fn build_and_sign(&self, draft: &Draft) -> Result<(SignedTransaction, Body), Unsettled> {
+        let party = self.party();
+        let mut transaction = self.client.begin().await.map_err(Unsettled::Refused)?;
+        let not_after = draft.items.iter().filter_map(|item| item.not_after).min();
+        transaction.renew(transaction.context().not_after(not_after));
+        transaction.spend_all(&draft.claim);
+        for grant in &draft.grants {
+            transaction.under_grant(grant);
+        }
+        for item in &draft.items {
+            item.request.add_to(&item.legs, &mut transaction);
+            for reference in item.references() {
+                transaction.reference(party, reference.clone());
+            }
+        }
+        for (asset, quantity) in &draft.pieces {
+            transaction.transfer(party, party, *asset, *quantity);
+        }
+        for allocation in &draft.expired {
+            transaction.expire(allocation);
+        }
+        Ok(self.sign(transaction.into_prepared()?).await?.into_signed()?)
+    }
+
+    /// Submits until the outcome is definite, or can no longer be found out. A transaction that happened stays in the outbox
+    /// until all `waiters` have received and dropped its result.
+    pub(super) async fn send(
+        &self,
+        transaction: SignedTransaction,
+        waiters: usize,
+    ) -> (Outcome, Option<PendingDelivery>) {
+        let (outcome, delivery) = self.send_as(std::slice::from_ref(&self.owner.signer), transaction, waiters).await;
+        match outcome.awaited_signature() {
+            Some(token) => self.await_other_signer(token, waiters).await,
+            None => (outcome, delivery),
+        }
+    }
+
+    /// As [`Self::send`], for a transaction that these signers have signed. If a policy refuses it and they cannot sign it again,
+    /// returns at once, and the caller must call [`Self::await_other_signer`].
+    pub(super) async fn send_as(
+        &self,
+        signers: &[Arc<dyn Signer>],
+        transaction: SignedTransaction,
+        waiters: usize,
+    ) -> (Outcome, Option<PendingDelivery>) {
+        let kept = self.outbox.as_ref().map(|outbox| (outbox, transaction.clone()));
+        if let Some((outbox, kept)) = &kept
+            && let Err(fault) = outbox.keep(kept).await
+        {
+            return (outbox_failure(kept, &fault), None);
+        }
+        {
+            let mut metrics = self.metrics.lock();
+            metrics.transactions += 1;
+            metrics.in_flight += 1;
+        }
+        let mut outcome = self.submitter.submit(transaction.clone()).await;
+        outcome = self.client.reauthorize(&transaction, signers, outcome).await;
+        for _ in 0..RESOLVES_MAX {
+            let (Outcome::Unknown { token, .. }, false) = (&outcome, outcome.is_unauthorised()) else { break };
+            let token = token.clone();
+            sleep(RESOLVE_PAUSE).await;
+            outcome = self.client.resolve_own(&token, signers).await;
+        }
+        let mut delivery = None;
+        if let Some((outbox, kept)) = kept {
+            match &outcome {
+                Outcome::Committed { .. } => delivery = Some(outbox.remove_after_delivery(&kept.id(), waiters)),
+                Outcome::Rejected { .. } if !outcome.is_unauthorised() => outbox.drop_known(&kept.id()),
+                // a later process must not send or sign a transaction that was reported as never having happened
+                Outcome::Rejected { .. } | Outcome::Refused { .. } => {
+                    if let Err(fault) = outbox.withdraw(&kept.id()).await {
+                        outcome = outbox_failure(&kept, &fault);
+                    }
+                }
+                Outcome::Unknown { .. } => {}
+            }
+        }
+        self.client.learn_time(&outcome);
+        self.metrics.lock().in_flight -= 1;
+        if let Outcome::Rejected { rejection, record } = &outcome {
+            self.metrics.count_rejection(rejection, record.is_some());
+        }
+        (outcome, delivery)
+    }
+
+    /// Waits for the outcome of a transaction in the outbox that another party has to sign and submit. Gives up only if no
+    /// node tells it for long after the transaction has expired.
+    pub(super) async fn await_other_signer(
+        &self,
+        token: &Unresolved,
+        waiters: usize,
+    ) -> (Outcome, Option<PendingDelivery>) {
+        let mut outcome = self.client.resolve(token).await;
+        let mut overdue = 0;
+        while !outcome.is_definite() && overdue < RESOLVES_MAX {
+            overdue += u32::from(self.client.now() >= token.valid_until());
+            sleep(RESOLVE_PAUSE).await;
+            outcome = self.client.resolve(token).await;
+        }
+        self.client.learn_time(&outcome);
+        let delivery = self.outbox.as_ref().and_then(|outbox| {
+            if outcome.rejection().is_some() {
+                outbox.drop_known(&token.transaction());
+            }
+            outcome.is_committed().then(|| outbox.remove_after_delivery(&token.transaction(), waiters))
+        });
+        (outcome, delivery)
+    }
+
+    pub(super) fn interpret(&self, draft: &Draft, body: &Body, outcome: Outcome) -> AttemptResult {
+        match outcome {
+            Outcome::Committed { record, batch } => {
+                // the outputs of other parties do not matter here
+                let is_own = |created: &Contract| match created {
+                    Contract::Position(held) => held.owner == self.party() && self.owner.assets.contains(&held.asset),
+                    Contract::Allocation(_) => true,
+                    Contract::Grant(_) => false,
+                };
+                let created = filtered_outputs_of(&record, body, is_own);
+                let (locked, own) =
+                    created.into_iter().partition(|output| matches!(output.contract, Contract::Allocation(_)));
+                AttemptResult::Committed { transaction: record.transaction, batch, locked, own }
+            }
+            Outcome::Rejected { rejection, .. } => draft.blame(rejection),
+            Outcome::Refused { problem } => AttemptResult::Failed(Unsettled::Refused(problem)),
+            Outcome::Unknown { token, problem } => AttemptResult::Unknown(Box::new(token), problem),
+        }
+    }
+}
+
+/// The outcome if the outbox fails: no node accepted the transaction, and it could not be stored or not be removed.
+fn outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outcome {
+    let problem = Problem::new(ProblemKind::Cancelled, fault.to_string());
+    if fault.may_be_found {
+        Outcome::unknown(Unresolved::of_one(transaction), problem)
+    } else {
+        Outcome::Refused { problem }
+    }
+}
+
+impl Draft {
+    /// Finds what caused a rejection: a claimed position, a request, or neither. Inputs are in the order in which the
+    /// transaction was built.
+    fn blame(&self, rejection: Rejection) -> AttemptResult {
+        if let Rejection::TermsSettled { terms, .. } = &rejection
+            && let Some(item) = self.items.iter().position(|item| item.request.terms().id() == *terms)
+        {
+            return AttemptResult::ItemFailed(item, rejection);
+        }
+        let mut with_note = self.items.iter().enumerate().flat_map(|(at, item)| item.references().map(move |_| at));
+        if let Rejection::NoteRepeated { note, .. } = &rejection
+            && let Some(item) = with_note.nth(usize::from(*note))
+        {
+            return AttemptResult::ItemFailed(item, rejection);
+        }
+        let by_output = |id: &OutputId| {
+            if self.claim.iter().any(|output| output.id == *id) {
+                return Some(Culprit::Claim);
+            }
+            self.items.iter().position(|item| item.request.allocations().any(|used| used == *id)).map(Culprit::Item)
+        };
+        let mut output = lost_input(&rejection);
+        if let Rejection::AllocationExpired { input, .. } = &rejection {
+            let position = usize::from(*input).checked_sub(self.claim.len());
+            let mut used = self.items.iter().flat_map(|item| item.request.allocations());
+            output = position.and_then(|position| used.nth(position));
+        }
+        let blamed = output.as_ref().and_then(by_output);
+        match (blamed, output) {
+            (Some(Culprit::Claim), Some(output)) => AttemptResult::LostRace(output, rejection),
+            (Some(Culprit::Item(item)), _) => AttemptResult::ItemFailed(item, rejection),
+            (Some(Culprit::Claim) | None, _) => AttemptResult::Failed(Unsettled::Rejected(rejection)),
+        }
+    }
+
+    /// Ends all requests as carried out, with the allocations that they locked. Returns how many there are.
+    pub(super) fn settle(self, transaction: TransactionId, batch: u64, locked: Vec<LiveOutput>) -> u64 {
+        let mut settled = 0;
+        let delivery = self.delivery.map(Arc::new);
+        let mut locked = locked.into_iter();
+        for item in self.items {
+            item.respond_settled(transaction, batch, &mut locked, delivery.clone());
+            settled += 1;
+        }
+        settled
+    }
+}
+
+enum Culprit {
+    Claim,
+    Item(usize),
+}
+
+/// After a rejection, the allocations that can still be returned without the one at fault. This clock may be ahead of the
+/// ledger's, or somebody else may have returned one.
+pub(super) fn returnable(expired: &[LiveOutput], rejection: &Rejection) -> Vec<LiveOutput> {
+    let returns = |output: &&LiveOutput| match (rejection, lost_input(rejection)) {
+        (Rejection::NotYetExpired { expires_at: too_late, .. }, _) => {
+            matches!(&output.contract, Contract::Allocation(locked) if locked.expires_at < *too_late)
+        }
+        (_, Some(gone)) => output.id != gone,
+        (_, None) => false,
+    };
+    expired.iter().filter(returns).copied().collect()
+}
+
+/// Whether the same request may succeed in a new transaction.
+pub(super) fn may_succeed_later(fault: &Unsettled) -> bool {
+    match fault {
+        Unsettled::Rejected(Rejection::Expired { .. }) => true,
+        Unsettled::Rejected(_)
+        | Unsettled::Shortage(_)
+        | Unsettled::Build(_)
+        | Unsettled::Signature(_)
+        | Unsettled::Unfunded { .. }
+        | Unsettled::NothingToFund
+        | Unsettled::Unsupported(_)
+        | Unsettled::TooManyOpen
+        | Unsettled::Refused(_)
+        | Unsettled::Stopped
+        | Unsettled::Unknown { .. } => false,
+    }
+}

@@ -1,0 +1,241 @@
+//! The command lane: the ledger chooses the inputs after ordering, so no request ever loses a race. In return, every payer
+//! has to sign, nobody knows beforehand which positions pay, and the ledger applies commands one after another.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Command, Leg, Limits, Quantity, Rejection, SettlementReference, Terms};
+use proto::Problem;
+use proto::convert::Proposal;
+use tokio::sync::{Mutex, Semaphore};
+
+use super::attempt::{AttemptResult, Draft, TransactionSender};
+use super::funds::{Funds, Stock, sum};
+use super::metrics::Metrics;
+use super::outbox::PendingDelivery;
+use super::request::{Kept, Request, Settled, Settlement, Unsettled};
+use super::{Strategy, StrategyOptions, Swapper};
+use crate::connection::holdings::{quantity_of, summable};
+use crate::connection::rebuild::Rebuilds;
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::faults::Shortage;
+use crate::transaction::key::Key;
+use crate::transaction::outcome::Outcome;
+use crate::transaction::prepared::{Prepared, SignatureFault};
+
+/// Obtains the signatures of a command's other payers.
+pub trait CoSigner: Send + Sync + Debug + 'static {
+    /// Checks a prepared transaction, and adds signatures or refuses. [`crate::ClientBuilder::signer_timeout`] applies.
+    fn co_sign(&self, prepared: Prepared) -> BoxFuture<'static, Result<Prepared, Unsettled>>;
+}
+
+/// Signs everything without looking at it, for applications that hold the keys of several payers.
+#[derive(Debug)]
+pub struct SignsAll(pub Key);
+
+impl CoSigner for SignsAll {
+    fn co_sign(&self, prepared: Prepared) -> BoxFuture<'static, Result<Prepared, Unsettled>> {
+        let signed = prepared.sign(&self.0).map_err(Unsettled::from);
+        async move { signed }.boxed()
+    }
+}
+
+/// Sends each request as a command of its own.
+#[derive(Debug)]
+pub(super) struct CommandLane {
+    lane: Arc<CommandWorker>,
+    permits: Arc<Semaphore>,
+}
+
+#[derive(Debug)]
+struct CommandWorker {
+    sender: Arc<TransactionSender>,
+    co_signer: Arc<dyn CoSigner>,
+    limits: Limits,
+    retries_max: u32,
+    /// If there are too many positions, one request merges them, and the others wait for that.
+    merging: Mutex<()>,
+}
+
+impl CommandLane {
+    /// Opens the lane. Funds in the party's expired proposals are returned first.
+    pub(super) async fn open(
+        sender: Arc<TransactionSender>,
+        co_signer: Arc<dyn CoSigner>,
+        options: &StrategyOptions,
+    ) -> Result<Self, Problem> {
+        let limits = sender.client.cluster().await?.limits;
+        let live = sender.read_ledger().await?;
+        sender.return_expired(&live, |_, _| ()).await;
+        let lane =
+            CommandWorker { sender, co_signer, limits, retries_max: options.retries_max, merging: Mutex::default() };
+        Ok(Self { lane: Arc::new(lane), permits: options.permits() })
+    }
+
+    fn begin(&self, request: Request, reference: Option<SettlementReference>) -> Settlement {
+        let (reply, settlement) = Settlement::pending();
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        self.lane.sender.metrics.count_request(permit.is_ok());
+        let Ok(permit) = permit else {
+            reply.respond(Err(Unsettled::TooManyOpen), None);
+            return settlement;
+        };
+        let lane = Arc::clone(&self.lane);
+        drop(seams::tasks::spawn(async move {
+            let (outcome, delivery) = match lane.execute(&request, reference.clone()).await {
+                Ok((settled, delivery)) => (Ok(settled), delivery),
+                Err(fault) => {
+                    let reference = reference.map(|reference| (lane.sender.party(), reference));
+                    let keys = fault.keys_to_check(reference, [request.terms()]);
+                    (Err(fault.unless_repeated(&lane.sender.client, keys).await), None)
+                }
+            };
+            {
+                let mut metrics = lane.sender.metrics.lock();
+                match &outcome {
+                    Ok(_) => {
+                        metrics.settled += 1;
+                        metrics.committed += 1;
+                    }
+                    Err(_) => metrics.failed += 1,
+                }
+            }
+            drop(permit);
+            reply.respond(outcome, delivery.map(Arc::new));
+        }));
+        settlement
+    }
+}
+
+impl Strategy for CommandLane {
+    fn settle(&self, request: Request) -> Settlement {
+        self.begin(request, None)
+    }
+
+    fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
+        self.begin(request, Some(reference))
+    }
+
+    fn swapper(&self) -> Result<Swapper, Unsettled> {
+        Err(Unsettled::Unsupported(
+            "offer positions: `command` does not select positions, and settles swaps through its co-signer",
+        ))
+    }
+
+    /// Empty, because the ledger chooses which positions pay.
+    fn stocks(&self) -> BTreeMap<AssetType, Stock> {
+        BTreeMap::new()
+    }
+
+    fn metrics(&self) -> Metrics {
+        self.lane.sender.metrics.snapshot()
+    }
+}
+
+impl CommandWorker {
+    async fn execute(
+        &self,
+        request: &Request,
+        reference: Option<SettlementReference>,
+    ) -> Result<(Settled, Option<PendingDelivery>), Unsettled> {
+        let payment = request.payment().copied();
+        let Request::Settle(Proposal { terms, allocations }) = request else {
+            return Err(Unsettled::Unsupported("lock funds: commands draw on the free balance when they are applied"));
+        };
+        if !allocations.is_empty() {
+            return Err(Unsettled::Unsupported("settle with allocations: commands draw on positions"));
+        }
+        let (mut retries, mut rebuilds) = (0, Rebuilds::default());
+        loop {
+            let command = match payment {
+                Some(Leg { payer, receiver, asset, quantity }) => {
+                    Command::Transfer { asset, from: payer, to: receiver, quantity }
+                }
+                None => Command::Settle { terms: terms.clone() },
+            };
+            let (outcome, delivery) = self.send(command, reference.clone()).await?;
+            if rebuilds.should_rebuild(&self.sender.client, &outcome) {
+                continue;
+            }
+            let rejection = match outcome {
+                Outcome::Committed { record, batch } => {
+                    let transaction = record.transaction;
+                    let settled = Settled { transaction, batch, proposal: None, retries, kept: Kept::default() };
+                    return Ok((settled, delivery));
+                }
+                Outcome::Rejected { rejection, .. } => rejection,
+                Outcome::Refused { problem } => return Err(Unsettled::Refused(problem)),
+                Outcome::Unknown { token, problem } => {
+                    return Err(Unsettled::Unknown { token: Box::new(token), problem });
+                }
+            };
+            if retries >= self.retries_max || !self.make_payable(terms, &rejection).await? {
+                return Err(Unsettled::Rejected(rejection));
+            }
+            retries += 1;
+            self.sender.metrics.lock().retries += 1;
+        }
+    }
+
+    async fn send(
+        &self,
+        command: Command,
+        reference: Option<SettlementReference>,
+    ) -> Result<(Outcome, Option<PendingDelivery>), Unsettled> {
+        let (context, head) = self.sender.client.context_and_head().await.map_err(Unsettled::Refused)?;
+        let reference = reference.map(|reference| (self.sender.party(), reference));
+        let prepared = Prepared::command_observing(&context, head, command, reference).map_err(BuildFault::from)?;
+        if !prepared.required_signers().contains(&self.sender.party()) {
+            return Err(SignatureFault::NotASigner(self.sender.party()).into());
+        }
+        let signed = self.sender.sign(prepared).await?;
+        let signed = self.sender.client.call_signer(signed, |signed| self.co_signer.co_sign(signed)).await;
+        let signed = signed.map_err(Unsettled::Refused)??.finish()?;
+        Ok(self.sender.send(signed, 1).await)
+    }
+
+    /// Fixes the cause of a rejection, if this party's funds are in too many positions or in expired proposals. Returns
+    /// whether the same terms may settle now, or an error that names what is missing.
+    async fn make_payable(&self, terms: &Terms, rejection: &Rejection) -> Result<bool, Shortage> {
+        let (Rejection::TooFragmented { party, asset } | Rejection::InsufficientFunds { party, asset, .. }) = rejection
+        else {
+            return Ok(false);
+        };
+        if *party != self.sender.party() {
+            return Ok(false);
+        }
+        let _one_at_a_time = self.merging.lock().await;
+        let read = async || self.sender.read_ledger().await;
+        let Ok(mut live) = read().await else { return Ok(false) };
+        if !self.sender.expired_of(&live).is_empty() {
+            self.sender.return_expired(&live, |_, _| ()).await;
+            live = read().await.unwrap_or(live);
+        }
+        let mut funds = Funds::default();
+        live.iter().for_each(|output| funds.insert(output));
+        let own = terms.legs.iter().filter(|leg| leg.payer == *party && leg.asset == *asset);
+        let wanted = own.map(|leg| leg.quantity).fold(Quantity::ZERO, sum);
+        if funds.stock(asset).free < wanted {
+            return Err(funds.shortage(asset, wanted, self.limits.inputs_max));
+        }
+        let claim: Vec<LiveOutput> = summable(funds.free(asset).filter(|it| quantity_of(it).is_positive()).copied())
+            .take(self.limits.inputs_max)
+            .collect();
+        // with fewer positions than that, every leg can be paid: somebody has merged or spent them since the rejection
+        if claim.len() > 1
+            && funds.stock(asset).free_positions > self.limits.command_inputs_max / terms.legs.len().max(1)
+        {
+            let merged = Arc::clone(&self.sender).execute(Draft { claim, ..Draft::default() }).await;
+            if let (_, AttemptResult::Committed { .. }) = merged {
+                let mut metrics = self.sender.metrics.lock();
+                metrics.committed += 1;
+                metrics.upkeep += 1;
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,408 @@
+//! The queues: which requests go next, with which funds, and which have waited too long.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ledger::{AssetType, Quantity, Rejection};
+use tokio::time::Instant;
+
+use super::super::funds::Stock;
+use super::super::request::{Item, QueueKind, Unsettled};
+use super::super::selection::{Bounds, Demand, NotSelected, Selection, Selector, exact, positions_to_merge};
+use super::{Engine, Purpose, QueueId, REMAINDER_BATCH, RequestQueue, count};
+use crate::transaction::faults::Shortage;
+
+/// How many waiting requests are searched for those with the same parties: 40 for each of 100 counterparties.
+pub(super) const GATHERED_FROM_MAX: usize = 4_096;
+
+impl Engine {
+    /// The queue of a request, marked to be checked.
+    pub(super) fn dirty_queue(&mut self, item: &Item) -> &mut RequestQueue {
+        let id = self.queue_id(item);
+        self.dirty.insert(id);
+        self.queues.entry(id).or_default()
+    }
+
+    pub(super) fn queue_id(&self, item: &Item) -> QueueId {
+        (
+            if self.options.by_asset || item.queue == QueueKind::Loans { item.asset() } else { None },
+            item.queue,
+        )
+    }
+
+    /// Positions of an asset were created, consumed or released: marks all queues that may have waited for this.
+    pub(super) fn mark_dirty(&mut self, asset: AssetType) {
+        let key = self.options.by_asset.then_some(asset);
+        let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main), (Some(asset), QueueKind::Loans)];
+        self.dirty.extend(ids.into_iter().filter(|id| self.queues.contains_key(id)));
+        let first = |id: &QueueId| self.queues.get(id).and_then(|queue| queue.waiting.front());
+        let needs_it = |first: &Item| first.needs.iter().any(|(needed, _)| *needed == asset);
+        let (woken, others) = self.blocked_multi_asset.iter().partition(|id| first(id).is_none_or(needs_it));
+        self.blocked_multi_asset = others;
+        let mut woken: BTreeSet<QueueId> = woken;
+        self.dirty.append(&mut woken);
+    }
+
+    pub(super) fn mark_all_dirty(&mut self) {
+        self.dirty.extend(self.queues.keys().copied());
+    }
+
+    /// Sends all transactions that can be sent. Returns when something is due next.
+    pub(super) fn dispatch(&mut self, accepting: bool) -> Instant {
+        let now = Instant::now();
+        if now >= self.next_refresh_at {
+            // also if a refresh is in progress, which may take longer than the interval
+            self.next_refresh_at = now + self.options.refresh_every;
+            self.begin_refresh();
+        }
+        while let Some((_, id)) = self.timers.first().copied().filter(|(due, _)| *due <= now) {
+            self.timers.pop_first();
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.due = None;
+            }
+            self.dirty.insert(id);
+        }
+        while !self.dirty.is_empty() {
+            let mut ids: Vec<QueueId> = std::mem::take(&mut self.dirty).into_iter().collect();
+            // the oldest request chooses first
+            ids.sort_by_cached_key(|id| self.age(*id));
+            for id in ids {
+                let due = self.dispatch_queue(id, now, accepting);
+                self.schedule(id, due);
+            }
+        }
+        self.timers.first().map_or(self.next_refresh_at, |(due, _)| self.next_refresh_at.min(*due))
+    }
+
+    /// Checks a queue again at this time. A queue without requests needs no timer, and is removed once nothing of it is open.
+    pub(super) fn schedule(&mut self, id: QueueId, due: Instant) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        if let Some(before) = queue.due.take() {
+            self.timers.remove(&(before, id));
+        }
+        if !queue.waiting.is_empty() {
+            queue.due = Some(due);
+            self.timers.insert((due, id));
+        } else if queue.open == 0 {
+            self.queues.remove(&id);
+        }
+    }
+
+    pub(super) fn dispatch_queue(&mut self, id: QueueId, now: Instant, accepting: bool) -> Instant {
+        loop {
+            let next_refresh = self.next_refresh_at;
+            let Some(queue) = self.queues.get_mut(&id) else { return next_refresh };
+            let open_max = if id.1 == QueueKind::Remainder { 1 } else { self.window.limit() };
+            // rebalancing uses the remainder, too
+            let rebalanced = id.1 == QueueKind::Remainder && id.0.is_some_and(|asset| self.upkeep.contains_key(&asset));
+            queue.is_blocked = queue.open >= open_max || rebalanced;
+            if queue.is_blocked {
+                return next_refresh;
+            }
+            let Some(queue) = self.queues.get(&id) else { return next_refresh };
+            let Some(first) = queue.waiting.front() else { return next_refresh };
+            let is_multi_asset = first.needs.len() > 1;
+            if self.must_yield(id, first) {
+                if is_multi_asset {
+                    self.blocked_multi_asset.insert(id);
+                }
+                if let Some(queue) = self.queues.get_mut(&id) {
+                    // it waits for its turn and not for positions, so its timeout starts again
+                    queue.last_progress_at = Some(now);
+                }
+                // otherwise, two requests with reservations could wait for each other
+                self.release_reservations(id);
+                return next_refresh;
+            }
+            let lingers_until =
+                first.arrived + self.window.linger(self.options.linger, queue.open, queue.waiting.len(), now);
+            let full = queue.waiting.len() >= self.batch_max(id).min(first.batch_max) || first.retries > 0;
+            if !full && accepting && now < lingers_until {
+                return lingers_until;
+            }
+            if self.fail_expired(id) {
+                continue;
+            }
+            if id.1 != QueueKind::Loans && self.sender.client.separates_counterparties() {
+                self.gather(id);
+            }
+            let selection =
+                if id.1 == QueueKind::Loans { self.lend(id).map(|()| None) } else { self.select(id).map(Some) };
+            // no other queue takes the positions that the main queue of a sized pool waits for
+            let may_starve = is_multi_asset || id.1 != QueueKind::Main || !matches!(self.selector, Selector::Sized(_));
+            if selection == Err(NotSelected::Wait) && may_starve {
+                self.reserve(id);
+            } else {
+                self.release_reservations(id);
+            }
+            match selection {
+                Ok(Some(selection)) => self.launch_requests(id, selection),
+                Ok(None) => {}
+                Err(blocked @ (NotSelected::Wait | NotSelected::Merge(_) | NotSelected::Split { .. })) => {
+                    if is_multi_asset {
+                        self.blocked_multi_asset.insert(id);
+                    }
+                    if let NotSelected::Split { asset, amount, items } = blocked {
+                        self.launch_split(id, asset, amount, items);
+                    } else if let NotSelected::Merge(merge) = blocked {
+                        self.launch_upkeep(merge, Some(id));
+                    } else {
+                        self.first_needs(id).iter().for_each(|(asset, _)| self.funds.lock().miss_spare(asset));
+                    }
+                    if let Some(due) = self.wait_or_time_out(id, now) {
+                        if let Some(queue) = self.queues.get_mut(&id) {
+                            queue.is_blocked = true;
+                        }
+                        return due;
+                    }
+                }
+                Err(NotSelected::ToRemainder) => self.move_to_remainder(id),
+                Err(NotSelected::NoGrant) => {
+                    let fault = Unsettled::Unsupported("pay without a grant for the asset");
+                    if let Some(due) = self.fail_first_after_refresh(id, now, fault) {
+                        return due;
+                    }
+                }
+                Err(NotSelected::Short(shortage)) => {
+                    if let Some(due) = self.fail_first_after_refresh(id, now, Unsettled::Shortage(shortage)) {
+                        return due;
+                    }
+                }
+            }
+        }
+    }
+
+    /// The funds that the first request of a queue needs.
+    pub(super) fn first_needs(&self, id: QueueId) -> &[(AssetType, Quantity)] {
+        self.queues.get(&id).and_then(|queue| queue.waiting.front()).map_or(&[], |first| &first.needs)
+    }
+
+    /// The age of a queue's first request: the smallest value is the oldest.
+    pub(super) fn age(&self, id: QueueId) -> Option<(Instant, QueueId)> {
+        self.queues.get(&id)?.waiting.front().map(|first| (first.arrived, id))
+    }
+
+    /// Whether an asset that this request needs is reserved for an older request of another queue.
+    pub(super) fn must_yield(&self, id: QueueId, item: &Item) -> bool {
+        let is_older = |holder: QueueId| holder != id && self.age(holder).is_some_and(|age| age < (item.arrived, id));
+        item.needs.iter().any(|(asset, _)| self.reservations.get(asset).is_some_and(|holder| is_older(*holder)))
+    }
+
+    /// Reserves the assets that the first request of a queue lacks. Earlier reservations of the queue stay; all other assets are
+    /// free for everybody.
+    pub(super) fn reserve(&mut self, id: QueueId) {
+        let Some(first) = self.queues.get(&id).and_then(|queue| queue.waiting.front()) else { return };
+        let short: Vec<AssetType> = {
+            let funds = self.funds.lock();
+            let is_short = |(asset, wanted): &&(AssetType, Quantity)| funds.stock(asset).free < *wanted;
+            first.needs.iter().filter(is_short).map(|(asset, _)| *asset).collect()
+        };
+        for asset in short {
+            // this request did not have to yield, so the queue that had the reservation has a younger one
+            if let Some(holder) = self.reservations.insert(asset, id).filter(|holder| *holder != id) {
+                self.dirty.insert(holder);
+            }
+        }
+    }
+
+    /// Ends all reservations of a queue.
+    pub(super) fn release_reservations(&mut self, id: QueueId) {
+        let reserved = self.reservations.iter().filter(|(_, holder)| **holder == id);
+        let reserved: Vec<AssetType> = reserved.map(|(asset, _)| *asset).collect();
+        for asset in reserved {
+            self.reservations.remove(&asset);
+            self.mark_dirty(asset);
+        }
+    }
+
+    pub(super) fn batch_max(&self, id: QueueId) -> usize {
+        match id.1 {
+            QueueKind::Main | QueueKind::Loans => self.options.batch_max,
+            QueueKind::Remainder => self.options.batch_max.max(REMAINDER_BATCH),
+        }
+    }
+
+    /// Fails the first request, but only once the ledger has been read after everything that may have made the request payable:
+    /// others may have paid this party. Expired allocations that are being returned are waited for, too. If it is too early to
+    /// fail, returns when to check again.
+    pub(super) fn fail_first_after_refresh(&mut self, id: QueueId, now: Instant, fault: Unsettled) -> Option<Instant> {
+        let arrived = self.queues.get(&id)?.waiting.front()?.arrived;
+        let needs = self.first_needs(id);
+        let is_read =
+            self.holdings_as_of >= arrived && !needs.iter().any(|(asset, _)| self.uncertain.contains_key(asset));
+        let is_returning = self.returning.values().any(|returned| needs.iter().any(|(asset, _)| asset == returned));
+        if is_read && self.adopt(id) {
+            return None;
+        }
+        if is_read && !is_returning {
+            self.fail_first(id, fault);
+            return None;
+        }
+        let until = self.funds_deadline(id)?;
+        let is_error_recent = self.refresh.is_none() && self.refresh_started_at >= arrived;
+        if let Some(problem) = self.refresh_error.clone()
+            && (now >= until || (is_error_recent && crate::connection::policy::has_retired_keys(&problem)))
+        {
+            self.fail_first(id, Unsettled::Refused(problem));
+            return None;
+        }
+        if !is_read {
+            self.begin_refresh();
+        }
+        Some(if now < until { until.min(self.next_refresh_at) } else { self.next_refresh_at })
+    }
+
+    /// Until when the first request of a queue waits for funds. The time it waited for requests ahead of it does not count.
+    pub(super) fn funds_deadline(&self, id: QueueId) -> Option<Instant> {
+        Some(self.waiting_since(id)? + self.options.funds_timeout)
+    }
+
+    pub(super) fn waiting_since(&self, id: QueueId) -> Option<Instant> {
+        let queue = self.queues.get(&id)?;
+        queue.last_progress_at.max(Some(queue.waiting.front()?.arrived))
+    }
+
+    /// Moves requests that have the parties of the first one up behind it, in their order. They overtake only as far as the free
+    /// funds pay for all, so that no older request fails because of them.
+    fn gather(&mut self, id: QueueId) {
+        let batch_max = self.batch_max(id);
+        let Some(RequestQueue { waiting, .. }) = self.queues.get_mut(&id) else { return };
+        let Some(first) = waiting.front() else { return };
+        let (funds, mut left) = (self.funds.lock(), BTreeMap::new());
+        let mut is_paid = |(asset, wanted): &(AssetType, Quantity)| {
+            let left = left.entry(*asset).or_insert_with(|| funds.stock(asset).free);
+            *left = left.checked_sub(*wanted).unwrap_or(Quantity::new(i128::MIN));
+            !left.is_negative() || matches!(self.selector, Selector::Bookkeeping)
+        };
+        let paid = waiting.iter().take(GATHERED_FROM_MAX).take_while(|item| item.needs.iter().all(&mut is_paid));
+        let alike = paid.enumerate().filter(|(_, item)| item.request.terms().has_parties_of(first.request.terms()));
+        let places: Vec<usize> = alike.map(|(place, _)| place).take(batch_max).collect();
+        let Some(end) = places.last().map(|last| last + 1).filter(|end| *end > places.len()) else { return };
+        let (gathered, overtaken): (Vec<_>, Vec<_>) =
+            waiting.drain(..end).enumerate().partition(|(place, _)| places.binary_search(place).is_ok());
+        gathered.into_iter().chain(overtaken).rev().for_each(|(_, item)| waiting.push_front(item));
+    }
+
+    pub(super) fn select(&self, id: QueueId) -> Result<Selection, NotSelected> {
+        let waiting = self.queues.get(&id).map(|queue| &queue.waiting);
+        let (mut items, separates) = (Vec::<&Item>::new(), self.sender.client.separates_counterparties());
+        let mut inputs = 0;
+        let mut items_max = self.batch_max(id);
+        for item in waiting.into_iter().flatten() {
+            if separates
+                && items.first().is_some_and(|first| !first.request.terms().has_parties_of(item.request.terms()))
+            {
+                break;
+            }
+            items_max = items_max.min(item.batch_max);
+            inputs += item.request.allocations().count();
+            // half of the inputs are reserved for positions
+            let is_full = items.len() >= items_max || inputs > self.limits.inputs_max / 2 || self.must_yield(id, item);
+            if is_full && !items.is_empty() {
+                break;
+            }
+            items.push(item);
+        }
+        let allocations: usize = items.iter().map(|item| item.request.allocations().count()).sum();
+        let bounds = Bounds { items_max, inputs_max: self.limits.inputs_max.saturating_sub(allocations) };
+        let funds = self.funds.lock();
+        let demands: Vec<Demand<'_>> = items.iter().map(|item| Demand { needs: &item.needs }).collect();
+        if self.conceals_balance() {
+            return exact(&funds, &demands, bounds);
+        }
+        let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
+        let together = items.iter().take(selection.items);
+        // after a lost race, claim nothing that is not needed; nor show it to a counterparty
+        let may_merge = |item: &&Item| {
+            // the proceeds are added to the merged positions, and the sum must not overflow
+            item.retries == 0
+                && item.request.terms().legs.iter().all(|leg| leg.quantity.checked_add(leg.quantity).is_some())
+        };
+        if matches!(self.selector, Selector::Everything) && !separates && together.clone().all(may_merge) {
+            let party = self.sender.party();
+            let received = together.flat_map(|item| item.request.assets_received_by(&party));
+            let received = received.filter(|asset| !self.reservations.contains_key(asset)).collect();
+            selection.claim.extend(positions_to_merge(&funds, &received, &selection, bounds));
+        }
+        Ok(selection)
+    }
+
+    pub(super) fn launch_requests(&mut self, id: QueueId, mut selection: Selection) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let items: Vec<Item> = queue.waiting.drain(..selection.items.min(queue.waiting.len())).collect();
+        queue.open += 1;
+        queue.last_progress_at = Some(Instant::now());
+        if id.1 == QueueKind::Remainder {
+            self.sender.metrics.lock().on_remainder += count(items.len());
+        }
+        self.split_for_spare(&items, &mut selection);
+        self.launch(Purpose::Requests(id), items, selection);
+    }
+
+    /// Lets the first request wait for claimed positions, and fails it at its deadline. Returns when that will be.
+    pub(super) fn wait_or_time_out(&mut self, id: QueueId, now: Instant) -> Option<Instant> {
+        if let Some(at) = self.adoption_time(id) {
+            return (now < at || !self.adopt(id)).then_some(at);
+        }
+        let until = self.funds_deadline(id)?;
+        let first = self.queues.get(&id)?.waiting.front()?;
+        if now < until {
+            return Some(until.min(self.next_refresh_at));
+        }
+        let mut upkeep = first.needs.iter().filter_map(|(asset, _)| self.upkeep.get(asset));
+        if upkeep.any(|needed_by| needed_by.is_some() || self.pays_exactly(id)) {
+            // it waits for the ledger's response to a merge or a split, and not for funds
+            return Some(self.next_refresh_at);
+        }
+        let shortage = {
+            let funds = self.funds.lock();
+            let inputs_max = self.limits.inputs_max.saturating_sub(first.request.allocations().count());
+            // the funds would suffice, but the positions of its queue are claimed
+            let locked = || {
+                let stock = first.asset().map(|asset| funds.stock(&asset)).unwrap_or_default();
+                let Stock { free, claimed, allocated, .. } = stock;
+                Shortage::Locked { wanted: first.size(), free, claimed, allocated }
+            };
+            funds.shortage_of(&first.needs, inputs_max).unwrap_or_else(locked)
+        };
+        self.fail_first(id, Unsettled::Shortage(shortage));
+        None
+    }
+
+    /// Fails the next requests whose proposals have expired, and returns whether there were any. The ledger would reject only
+    /// one of them at a time, and each time the whole transaction with it.
+    pub(super) fn fail_expired(&mut self, id: QueueId) -> bool {
+        let (time_lower_bound, together) = (self.sender.client.time_lower_bound(), self.batch_max(id));
+        let Some(queue) = self.queues.get_mut(&id) else { return false };
+        let next = queue.waiting.iter().take(together).enumerate();
+        let expired = next.filter_map(|(position, item)| Some((position, item.request.expired_at(time_lower_bound)?)));
+        let expired: Vec<(usize, Rejection)> = expired.collect();
+        if expired.is_empty() {
+            return false;
+        }
+        let remove = |(position, rejection)| Some((queue.waiting.remove(position)?, rejection));
+        let failed: Vec<(Item, Rejection)> = expired.into_iter().rev().filter_map(remove).collect();
+        self.release_reservations(id);
+        failed.into_iter().rev().for_each(|(item, rejection)| self.fail(item, Unsettled::Rejected(rejection)));
+        true
+    }
+
+    pub(super) fn fail_first(&mut self, id: QueueId, fault: Unsettled) {
+        self.release_reservations(id);
+        if let Some(item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting.pop_front()) {
+            self.fail(item, fault);
+        }
+    }
+
+    pub(super) fn fail(&self, item: Item, fault: Unsettled) {
+        // a borrower counts its swaps itself
+        self.sender.metrics.lock().failed += u64::from(item.loan().is_none());
+        item.respond(fault);
+    }
+
+    pub(super) fn move_to_remainder(&mut self, id: QueueId) {
+        if let Some(mut item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting.pop_front()) {
+            item.queue = QueueKind::Remainder;
+            self.dirty_queue(&item).waiting.push_back(item);
+        }
+    }
+}

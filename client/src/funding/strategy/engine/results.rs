@@ -1,0 +1,197 @@
+//! The end of a transaction: its requests are answered, or retried in another one.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::FutureExt;
+use ledger::view::LiveOutput;
+use ledger::{AssetType, OutputId, Rejection};
+use tokio::time::{Instant, sleep};
+
+use super::super::attempt::{AttemptResult, Draft, may_succeed_later, returnable};
+use super::super::request::{Item, Request, Unsettled};
+use super::{Engine, Purpose, count};
+use crate::transaction::outcome::lost_input;
+
+impl Engine {
+    pub(super) fn finish(&mut self, purpose: Purpose, mut draft: Draft, result: AttemptResult, latency: Duration) {
+        if let Purpose::Requests(id) = purpose
+            && let Some(queue) = self.queues.get_mut(&id)
+        {
+            queue.open -= 1;
+            queue.last_progress_at = Some(Instant::now());
+            self.dirty.insert(id);
+        }
+        let mut touched: BTreeSet<AssetType> = draft.claim.iter().map(|output| output.contract.asset()).collect();
+        if let Purpose::Upkeep(asset) = purpose {
+            self.finish_upkeep(asset, &result);
+        }
+        for allocation in &draft.expired {
+            self.returning.remove(&allocation.id);
+            touched.insert(allocation.contract.asset());
+        }
+        if let AttemptResult::Failed(Unsettled::Rejected(rejection)) = &result {
+            if lost_input(rejection).is_some() {
+                // another process has returned an allocation, to a position that is not known here
+                draft.expired.iter().for_each(|allocation| self.doubt(allocation.contract.asset()));
+            }
+            let others = returnable(&draft.expired, rejection);
+            if !others.is_empty() {
+                self.return_expired(others);
+            }
+        }
+        match result {
+            AttemptResult::Committed { transaction, batch, locked, own } => {
+                self.count_committed(purpose);
+                {
+                    let mut funds = self.funds.lock();
+                    funds.spend(&draft.claim);
+                    funds.spend(&draft.expired);
+                    for item in &draft.items {
+                        if let Request::Settle(proposal) = &item.request {
+                            funds.spend(&proposal.allocations);
+                        }
+                    }
+                    own.iter().chain(&locked).for_each(|output| funds.insert(output));
+                }
+                if matches!(purpose, Purpose::Requests(_) | Purpose::Loan) {
+                    let is_paid = |asset: &&AssetType| {
+                        purpose == Purpose::Loan
+                            || draft.items.iter().flat_map(|item| &item.needs).any(|(needed, _)| needed == *asset)
+                    };
+                    touched.iter().filter(is_paid).for_each(|asset| self.note_spending(*asset, latency));
+                    for output in &own {
+                        self.used.entry(output.contract.asset()).or_default();
+                    }
+                }
+                touched.extend(own.iter().map(|output| output.contract.asset()));
+                let settled = draft.settle(transaction, batch, locked);
+                self.sender.metrics.lock().settled += settled;
+            }
+            AttemptResult::LostRace(lost, rejection) => self.handle_lost_race(draft, lost, &rejection),
+            AttemptResult::ItemFailed(position, rejection) => {
+                self.release(&draft);
+                if position < draft.items.len() {
+                    let failed = draft.items.remove(position);
+                    self.fail(failed, Unsettled::Rejected(rejection));
+                }
+                self.retry_now(draft.items);
+            }
+            AttemptResult::Failed(fault) => {
+                self.release(&draft);
+                if let Unsettled::Rejected(
+                    Rejection::ReferenceSpent { output, .. } | Rejection::ReferenceUnknown { output, .. },
+                ) = fault
+                {
+                    self.handle_revoked_grant(draft, output, &fault);
+                } else {
+                    self.handle_failure(draft.items, fault);
+                }
+            }
+            AttemptResult::Unknown(token, problem) => {
+                // the next refresh shows which of these positions still exist
+                self.funds.lock().spend(&draft.claim);
+                touched.iter().for_each(|asset| self.doubt(*asset));
+                self.begin_refresh();
+                for item in draft.items {
+                    self.fail(item, Unsettled::Unknown { token: token.clone(), problem: problem.clone() });
+                }
+            }
+        }
+        self.run_upkeep(&touched);
+    }
+
+    pub(super) fn count_committed(&self, purpose: Purpose) {
+        if purpose == Purpose::Loan {
+            // whoever has sent it counts it
+            return;
+        }
+        let mut metrics = self.sender.metrics.lock();
+        metrics.committed += 1;
+        metrics.upkeep += u64::from(!matches!(purpose, Purpose::Requests(_)));
+    }
+
+    pub(super) fn release(&self, draft: &Draft) {
+        if self.uses_claims() {
+            self.funds.lock().release(&draft.claim);
+        }
+    }
+
+    /// Somebody else consumed a position of this party. Forgets it, and retries the requests with other positions.
+    pub(super) fn handle_lost_race(&mut self, draft: Draft, lost: OutputId, rejection: &Rejection) {
+        self.sender.metrics.lock().lost_races += 1;
+        let (gone, kept): (Vec<LiveOutput>, Vec<LiveOutput>) =
+            draft.claim.into_iter().partition(|output| output.id == lost);
+        let fault = Unsettled::Rejected(rejection.clone());
+        if !self.uses_claims() {
+            draft.items.into_iter().for_each(|item| self.fail(item, fault.clone()));
+            return;
+        }
+        {
+            let mut funds = self.funds.lock();
+            funds.spend(&gone);
+            funds.release(&kept);
+        }
+        for asset in gone.iter().map(|output| output.contract.asset()) {
+            self.doubt(asset);
+            self.note_sharing(asset, &kept);
+        }
+        self.begin_refresh();
+        self.retry(draft.items, &fault);
+    }
+
+    /// A grant was revoked: fails the requests that pay under it, and retries the others.
+    pub(super) fn handle_revoked_grant(&mut self, draft: Draft, grant: OutputId, fault: &Unsettled) {
+        self.begin_refresh();
+        let asset = draft.grants.iter().find(|used| used.id == grant).map(|used| used.contract.asset());
+        let pays = |item: &Item| item.needs.iter().any(|(needed, _)| Some(*needed) == asset);
+        let (failed, others): (Vec<Item>, Vec<Item>) = draft.items.into_iter().partition(pays);
+        failed.into_iter().for_each(|item| self.fail(item, fault.clone()));
+        self.retry_now(others);
+    }
+
+    /// A whole transaction failed. If it expired, retries its requests. If no node accepted it, fails them. Otherwise one of
+    /// them is at fault: retries them in smaller transactions, until that one is alone and fails.
+    pub(super) fn handle_failure(&mut self, mut items: Vec<Item>, fault: Unsettled) {
+        if may_succeed_later(&fault) {
+            self.retry(items, &fault);
+        } else if items.len() > 1 && !fault.is_node_failure() && !fault.has_retired_keys() {
+            let half = items.len() / 2;
+            items.iter_mut().for_each(|item| item.batch_max = half);
+            self.retry_now(items);
+        } else {
+            items.into_iter().for_each(|item| self.fail(item, fault.clone()));
+        }
+    }
+
+    /// Retries requests without a pause: the one that stopped them is gone, or fewer of them share a transaction.
+    pub(super) fn retry_now(&mut self, items: Vec<Item>) {
+        self.sender.metrics.lock().retries += count(items.len());
+        self.requeue(items);
+    }
+
+    /// Retries requests after a pause with jitter. Those that were retried too often fail with `fault`.
+    pub(super) fn retry(&mut self, items: Vec<Item>, fault: &Unsettled) {
+        let mut left = Vec::with_capacity(items.len());
+        let mut most = 0;
+        for mut item in items {
+            if item.retries >= self.options.retries_max || item.is_overdue(fault) {
+                self.fail(item, fault.clone());
+                continue;
+            }
+            item.retries += 1;
+            most = most.max(item.retries);
+            left.push(item);
+        }
+        if left.is_empty() {
+            return;
+        }
+        self.sender.metrics.lock().retries += count(left.len());
+        let pause = self.sender.client.jittered_pause(most);
+        let backoff = async move {
+            sleep(pause).await;
+            left
+        };
+        self.backing_off.push(backoff.boxed());
+    }
+}

@@ -1,0 +1,202 @@
+//! Upkeep: reading the ledger for changes by others, merging and rebalancing positions, returning expired allocations.
+
+use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Quantity};
+use proto::Problem;
+use tokio::time::Instant;
+
+use super::super::attempt::{AttemptResult, Draft, may_succeed_later};
+use super::super::funds::{Funds, Stock, is_paid_by, quantity_of, sum};
+use super::super::request::{Item, QueueKind};
+use super::super::selection::{Selection, Selector};
+use super::{Engine, HoldingsTask, Merging, Purpose, QueueId};
+use crate::connection::holdings::summable;
+
+/// Parked positions are not merged, up to the pools of this many other processes.
+const OTHER_POOLS: usize = 8;
+/// Parked positions beyond those pools are merged from this number on. It exceeds what a process prepares to conceal its balance.
+const PARKED_SURPLUS_MAX: usize = 512;
+
+impl Engine {
+    /// Sends a transaction without requests. The first request of the queue `needed_by` cannot be paid without it.
+    pub(super) fn launch_upkeep(&mut self, selection: Selection, needed_by: Option<QueueId>) {
+        let Some(asset) = selection.claim.first().map(|output| output.contract.asset()) else { return };
+        // a single position needs no merging, and upkeep that failed would fail again until the ledger has been read
+        if (selection.claim.len() > 1 || !selection.pieces.is_empty())
+            && !self.upkeep_suspended.contains(&asset)
+            && let Entry::Vacant(upkeep) = self.upkeep.entry(asset)
+        {
+            upkeep.insert(needed_by);
+            self.launch(Purpose::Upkeep(asset), Vec::new(), selection);
+        }
+    }
+
+    /// If a request has waited for this upkeep, restarts its timeout, retries soon, or fails it with the cause.
+    pub(super) fn finish_upkeep(&mut self, asset: AssetType, result: &AttemptResult) {
+        let needs_asset = |id: &QueueId| self.first_needs(*id).iter().any(|(needed, _)| *needed == asset);
+        let needed_by = self.upkeep.get(&asset).copied().flatten().filter(needs_asset);
+        self.upkeep.remove(&asset);
+        if matches!(result, AttemptResult::Committed { .. }) {
+            if let Some(queue) = needed_by.and_then(|id| self.queues.get_mut(&id)) {
+                queue.last_progress_at = Some(Instant::now());
+            }
+            return;
+        }
+        self.upkeep_suspended.insert(asset);
+        if self.awaits_pieces(&asset) {
+            self.split_failed(asset, result);
+        } else if let Some(id) = needed_by {
+            self.refresh_soon();
+            if let AttemptResult::Failed(fault) = result
+                && !may_succeed_later(fault)
+            {
+                self.fail_first(id, fault.clone());
+            }
+        }
+    }
+
+    pub(super) fn refresh_soon(&mut self) {
+        self.next_refresh_at = self.next_refresh_at.min(Instant::now() + self.sender.client.jittered_pause(1));
+    }
+
+    /// No request fails for lack of this asset until a new refresh has completed.
+    pub(super) fn doubt(&mut self, asset: AssetType) {
+        self.uncertain.insert(asset, self.refreshes + 1);
+    }
+
+    pub(super) fn doubt_needs(&mut self, item: &Item) {
+        item.needs.iter().for_each(|(asset, _)| self.doubt(*asset));
+    }
+
+    /// Merges and rebalances these assets if necessary. Uses only free positions, so requests do not wait for it.
+    pub(super) fn run_upkeep(&mut self, assets: &BTreeSet<AssetType>) {
+        for asset in assets {
+            self.mark_dirty(*asset);
+            if !self.used.contains_key(asset)
+                || self.upkeep.contains_key(asset)
+                || self.upkeep_suspended.contains(asset)
+            {
+                continue;
+            }
+            let selection = {
+                let mut funds = self.funds.lock();
+                self.upkeep_of(&funds, asset, &funds.stock(asset)).or_else(|| self.parked_surplus(&mut funds, asset))
+            };
+            if let Some(selection) = selection {
+                self.launch_upkeep(selection, None);
+            }
+        }
+    }
+
+    /// Frees small parked positions for a merge, because the payments that a shared asset receives are parked too.
+    fn parked_surplus(&self, funds: &mut Funds, asset: &AssetType) -> Option<Selection> {
+        let surplus = funds.parked(asset).len().saturating_sub(self.options.merging?.keep.saturating_mul(OTHER_POOLS));
+        (surplus >= PARKED_SURPLUS_MAX).then(|| Selection {
+            claim: summable(funds.unpark_smallest(asset, surplus.min(self.limits.inputs_max))).collect(),
+            ..Selection::default()
+        })
+    }
+
+    /// Whether a request needs more than half of the asset. It merges for itself, which does not count towards its timeout.
+    fn is_awaited(&self, asset: &AssetType, stock: &Stock) -> bool {
+        let mut needs = self.queues.keys().flat_map(|id| self.first_needs(*id));
+        !matches!(self.selector, Selector::Bookkeeping)
+            && needs.any(|(needed, wanted)| needed == asset && wanted.minor_units() > stock.total().minor_units() / 2)
+    }
+
+    pub(super) fn upkeep_of(&self, funds: &Funds, asset: &AssetType, stock: &Stock) -> Option<Selection> {
+        if let Some(Merging { at, keep }) = self.options.merging
+            && stock.free_positions >= at
+            && !self.awaits_pieces(asset)
+            && !self.is_awaited(asset, stock)
+        {
+            let count = stock.free_positions.saturating_sub(keep).min(self.limits.inputs_max);
+            let claim = funds.smallest(asset, count);
+            if claim.len() <= count / 2 {
+                // most are too large to merge, so the number of positions would stay above the threshold
+                return None;
+            }
+            let total = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum);
+            let grants = if total.is_negative() { vec![funds.grant(asset)?] } else { Vec::new() };
+            return Some(Selection { claim, grants, ..Selection::default() });
+        }
+        match &self.selector {
+            Selector::Sized(pool) => {
+                let remainder = self.queues.get(&(Some(*asset), QueueKind::Remainder));
+                let idle = remainder.is_none_or(|queue| queue.open == 0 && queue.waiting.is_empty());
+                if idle { pool.rebalance(funds, asset, self.limits.inputs_max) } else { None }
+            }
+            Selector::Everything | Selector::Unclaimed | Selector::Shards { .. } | Selector::Bookkeeping => None,
+        }
+    }
+
+    pub(super) fn begin_refresh(&mut self) {
+        if self.refresh.is_some() {
+            return;
+        }
+        self.next_refresh_at = Instant::now() + self.options.refresh_every;
+        self.funds.lock().begin_refresh();
+        let sender = Arc::clone(&self.sender);
+        self.refreshes += 1;
+        self.refresh_started_at = Instant::now();
+        self.refresh = Some(seams::tasks::spawn(async move { sender.read_ledger().await }));
+    }
+
+    pub(super) fn finish_refresh(&mut self, live: Result<Vec<LiveOutput>, Problem>) {
+        self.refresh = None;
+        match live {
+            Ok(live) => {
+                self.holdings_as_of = self.refresh_started_at;
+                self.uncertain.retain(|_, refresh| *refresh > self.refreshes);
+                self.refresh_error = None;
+                self.apply_holdings(&live);
+            }
+            Err(problem) => {
+                tracing::debug!(%problem, "the party's outputs could not be read");
+                self.funds.lock().abandon_refresh();
+                if crate::connection::policy::has_retired_keys(&problem) {
+                    // waiting does not help, so the requests that need this read fail now
+                    self.mark_all_dirty();
+                }
+                self.refresh_error = Some(problem);
+                self.next_refresh_at = Instant::now() + self.sender.client.jittered_pause(3);
+            }
+        }
+    }
+
+    pub(super) fn return_expired(&mut self, expired: Vec<LiveOutput>) {
+        self.returning.extend(expired.iter().map(|output| (output.id, output.contract.asset())));
+        self.spawn_attempt(Purpose::Return, Draft { expired, ..Draft::default() });
+    }
+
+    /// Applies the holdings that were read from the ledger, and returns expired allocations.
+    pub(super) fn apply_holdings(&mut self, live: &[LiveOutput]) {
+        self.funds.lock().end_refresh(live);
+        self.end_parking();
+        self.upkeep_suspended.clear();
+        let mut expired = self.sender.expired_of(live);
+        let party = self.sender.party();
+        expired.retain(|output| is_paid_by(output, &party) || self.used.contains_key(&output.contract.asset()));
+        expired.retain(|output| !self.returning.contains_key(&output.id));
+        for refund in self.sender.refunds_of(expired) {
+            self.return_expired(refund);
+        }
+        self.mark_all_dirty();
+        let assets = self.used.keys().copied().collect();
+        self.run_upkeep(&assets);
+    }
+}
+
+/// Waits for the refresh in progress to end; for ever if there is none.
+pub(super) async fn refresh_result(refresh: &mut Option<HoldingsTask>) -> Result<Vec<LiveOutput>, Problem> {
+    match refresh {
+        Some(refresh) => refresh
+            .await
+            .unwrap_or_else(|_aborted| Err(Problem::new(proto::ProblemKind::Cancelled, "the read was cancelled"))),
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,509 @@
+//! The positions that a strategy can use, free or claimed. A claim is made in one step, all or nothing, before anything is
+//! sent. It ends with its transaction: then the positions are spent or free again.
+//!
+//! A parked position is left to other processes with the same key. Only [`Funds::stocks`] counts it as free.
+
+use std::collections::btree_map::Values;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Contract, OutputId, Party, Quantity};
+use seams::{Entropy, next_u64};
+
+use crate::connection::holdings;
+pub(super) use crate::connection::holdings::quantity_of;
+use crate::transaction::faults::Shortage;
+use crate::transaction::total::Total;
+
+/// How many free positions of the largest size class one is drawn from: enough that processes which share a key rarely
+/// draw the same one.
+const CANDIDATES_MAX: usize = 8;
+
+/// The positions of one asset, summed up. A sum beyond the range of [`Quantity`] is capped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Stock {
+    /// The sum of the free positions.
+    pub free: Quantity,
+    /// The sum of the positions that open transactions may consume.
+    pub claimed: Quantity,
+    /// The number of free positions.
+    pub free_positions: usize,
+    /// The number of claimed positions.
+    pub claimed_positions: usize,
+    /// The sum of the funds in open proposals, as far as known: the other parties may settle them at any time.
+    pub allocated: Quantity,
+}
+
+impl Stock {
+    /// The number of positions, free and claimed.
+    #[must_use]
+    pub const fn positions(&self) -> usize {
+        self.free_positions + self.claimed_positions
+    }
+
+    /// The sum of the positions, free and claimed.
+    #[must_use]
+    pub fn total(&self) -> Quantity {
+        sum(self.free, self.claimed)
+    }
+}
+
+#[derive(Debug, Default)]
+struct AssetFunds {
+    free: BTreeMap<PositionKey, LiveOutput>,
+    parked: BTreeMap<PositionKey, LiveOutput>,
+    claimed: BTreeMap<OutputId, LiveOutput>,
+    free_sum: Total,
+    claimed_sum: Total,
+    /// Whether positions that a refresh discovers are parked.
+    is_shared: bool,
+    /// The position that was last parked as a spare.
+    spare: Option<PositionKey>,
+    /// Whether a request has had to wait since then. The pool then grows by a position to replace the spare.
+    is_spare_missed: bool,
+}
+
+/// Orders positions by ascending quantity.
+type PositionKey = (Quantity, OutputId);
+
+fn key_of(position: &LiveOutput) -> PositionKey {
+    (quantity_of(position), position.id)
+}
+
+/// One party's positions by asset, and its grants.
+#[derive(Debug, Default)]
+pub(super) struct Funds {
+    assets: BTreeMap<AssetType, AssetFunds>,
+    /// The asset and quantity of each free position, which are its keys in `assets`.
+    free: HashMap<OutputId, (AssetType, Quantity)>,
+    /// The asset of each claimed position.
+    claimed: HashMap<OutputId, AssetType>,
+    allocated: Allocated,
+    grants: BTreeMap<AssetType, LiveOutput>,
+    refresh: Option<PendingRefresh>,
+}
+
+/// The funds in the party's proposals. Other parties settle these without notice, so a busy party may have half a million
+/// entries here, and hardly any after the next refresh from the ledger. That is why it is a tree, which grows without pauses,
+/// and is replaced as a whole.
+#[derive(Debug, Default)]
+struct Allocated {
+    outputs: BTreeMap<OutputId, (AssetType, Quantity)>,
+    sums: BTreeMap<AssetType, Total>,
+}
+
+impl Allocated {
+    fn insert(&mut self, id: OutputId, asset: AssetType, quantity: Quantity) {
+        if self.outputs.insert(id, (asset, quantity)).is_none() {
+            self.sums.entry(asset).or_default().add(quantity);
+        }
+    }
+
+    fn remove(&mut self, id: &OutputId) {
+        if let Some((asset, quantity)) = self.outputs.remove(id) {
+            self.sums.entry(asset).or_default().subtract(quantity);
+        }
+    }
+
+    fn sum_of(&self, asset: &AssetType) -> Quantity {
+        self.sums.get(asset).copied().unwrap_or_default().saturated()
+    }
+}
+
+/// A refresh from the ledger that is in progress.
+#[derive(Debug)]
+struct PendingRefresh {
+    /// The positions that were free or parked when it started.
+    free: BTreeSet<OutputId>,
+    /// The allocations that existed when it started and have not been consumed since.
+    allocated: Allocated,
+    /// The outputs that were consumed since it started. The refresh may still show them.
+    consumed: BTreeSet<OutputId>,
+}
+
+impl Funds {
+    /// Adds a live output, unless it is known already. A parked position becomes free.
+    pub(super) fn insert(&mut self, output: &LiveOutput) {
+        match &output.contract {
+            Contract::Position(held) => {
+                if !self.claimed.contains_key(&output.id)
+                    && self.free.insert(output.id, (held.asset, held.quantity)).is_none()
+                {
+                    let of_asset = self.assets.entry(held.asset).or_default();
+                    of_asset.free.insert((held.quantity, output.id), *output);
+                    of_asset.parked.remove(&key_of(output));
+                    of_asset.free_sum.add(held.quantity);
+                }
+            }
+            Contract::Grant(grant) => {
+                self.grants.insert(grant.asset, *output);
+            }
+            Contract::Allocation(locked) => {
+                let before =
+                    self.refresh.as_ref().is_some_and(|refresh| refresh.allocated.outputs.contains_key(&output.id));
+                if !before {
+                    self.allocated.insert(output.id, locked.asset, locked.quantity);
+                }
+            }
+        }
+    }
+
+    /// Notes that a refresh from the ledger starts.
+    pub(super) fn begin_refresh(&mut self) {
+        self.abandon_refresh();
+        let parked = self.assets.values().flat_map(|of_asset| of_asset.parked.keys().map(|(_, id)| id));
+        self.refresh = Some(PendingRefresh {
+            free: self.free.keys().chain(parked).copied().collect(),
+            allocated: std::mem::take(&mut self.allocated),
+            consumed: BTreeSet::new(),
+        });
+    }
+
+    /// Ends a refresh that failed, if there is one. The funds stay as they are.
+    pub(super) fn abandon_refresh(&mut self) {
+        if let Some(refresh) = self.refresh.take() {
+            let since = std::mem::replace(&mut self.allocated, refresh.allocated);
+            for (id, (asset, quantity)) in since.outputs {
+                self.allocated.insert(id, asset, quantity);
+            }
+        }
+    }
+
+    /// Ends a refresh. A position that was free when it started, but does not show, was spent elsewhere. An unknown one that
+    /// shows was created elsewhere.
+    pub(super) fn end_refresh(&mut self, live: &[LiveOutput]) {
+        let Some(PendingRefresh { free, consumed, .. }) = self.refresh.take() else { return };
+        let live_ids: BTreeSet<OutputId> = live.iter().map(|output| output.id).collect();
+        for gone in free.difference(&live_ids) {
+            self.remove_free(gone);
+        }
+        for of_asset in self.assets.values_mut() {
+            of_asset.parked.retain(|(_, id), _| live_ids.contains(id) || !free.contains(id));
+        }
+        self.grants.retain(|_, grant| live_ids.contains(&grant.id));
+        for output in live.iter().filter(|output| !consumed.contains(&output.id)) {
+            let Contract::Position(held) = &output.contract else {
+                self.insert(output);
+                continue;
+            };
+            if self.free.contains_key(&output.id) || self.claimed.contains_key(&output.id) {
+                continue;
+            }
+            let of_asset = self.assets.entry(held.asset).or_default();
+            if (of_asset.is_shared && held.quantity.is_positive()) || of_asset.parked.contains_key(&key_of(output)) {
+                of_asset.parked.insert(key_of(output), *output);
+            } else {
+                self.insert(output);
+            }
+        }
+    }
+
+    fn park(&mut self, position: &LiveOutput) {
+        if self.free.contains_key(&position.id) && quantity_of(position).is_positive() {
+            self.remove_free(&position.id);
+            self.assets.entry(position.contract.asset()).or_default().parked.insert(key_of(position), *position);
+        }
+    }
+
+    /// Parks the positions of an asset that another process may be using: at first all free ones, and later the `suspect` ones.
+    pub(super) fn share(&mut self, asset: &AssetType, suspect: &[LiveOutput]) {
+        let was_shared = std::mem::replace(&mut self.assets.entry(*asset).or_default().is_shared, true);
+        let positions = if was_shared { suspect.to_vec() } else { self.free(asset).copied().collect() };
+        positions
+            .iter()
+            .filter(|position| position.contract.asset() == *asset)
+            .for_each(|position| self.park(position));
+    }
+
+    pub(super) fn unshare(&mut self, asset: &AssetType) {
+        self.assets.entry(*asset).and_modify(|of_asset| of_asset.is_shared = false);
+        self.unpark_smallest(asset, usize::MAX);
+    }
+
+    /// Frees up to `count` parked positions, and returns them.
+    pub(super) fn unpark_smallest(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
+        let positions: Vec<LiveOutput> = self.parked(asset).take(count).copied().collect();
+        positions.iter().for_each(|position| self.insert(position));
+        positions
+    }
+
+    /// Parked positions of an asset, ascending by quantity.
+    pub(super) fn parked(&self, asset: &AssetType) -> Values<'_, PositionKey, LiveOutput> {
+        self.assets.get(asset).map(|of_asset| of_asset.parked.values()).unwrap_or_default()
+    }
+
+    /// Parks a free position that holds at most half of the funds, and at least a quarter of the average.
+    pub(super) fn park_spare(&mut self, asset: &AssetType) {
+        let stock = self.stock(asset);
+        let total = stock.total().minor_units();
+        let average = total / i128::try_from(stock.positions().max(1)).unwrap_or(i128::MAX);
+        let largest = self.free(asset).rev().find(|position| quantity_of(position).minor_units() <= total / 2);
+        if let Some(spare) = largest.filter(|position| quantity_of(position).minor_units() >= average / 4).copied() {
+            self.park(&spare);
+            let of_asset = self.assets.entry(*asset).or_default();
+            (of_asset.spare, of_asset.is_spare_missed) = (Some(key_of(&spare)), false);
+        }
+    }
+
+    pub(super) fn has_spare(&self, asset: &AssetType) -> bool {
+        self.assets.get(asset).is_some_and(|funds| funds.spare.is_some_and(|spare| funds.parked.contains_key(&spare)))
+    }
+
+    /// Records that a request waits for claimed positions of this asset.
+    pub(super) fn miss_spare(&mut self, asset: &AssetType) {
+        self.assets.entry(*asset).and_modify(|of_asset| of_asset.is_spare_missed = true);
+    }
+
+    /// The number of positions that count towards the size of a pool.
+    pub(super) fn pool_size(&self, asset: &AssetType) -> usize {
+        let Some(funds) = self.assets.get(asset) else { return 0 };
+        funds.free.len() + funds.claimed.len() + usize::from(!funds.is_spare_missed && self.has_spare(asset))
+    }
+
+    fn remove_free(&mut self, id: &OutputId) {
+        let Some((asset, quantity)) = self.free.remove(id) else { return };
+        if let Some(of_asset) = self.assets.get_mut(&asset) {
+            of_asset.free.remove(&(quantity, *id));
+            of_asset.free_sum.subtract(quantity);
+        }
+    }
+
+    fn remove_allocated(&mut self, id: &OutputId) {
+        self.allocated.remove(id);
+        if let Some(refresh) = &mut self.refresh {
+            refresh.allocated.remove(id);
+        }
+    }
+
+    pub(super) fn grant(&self, asset: &AssetType) -> Option<LiveOutput> {
+        self.grants.get(asset).copied()
+    }
+
+    pub(super) fn stock(&self, asset: &AssetType) -> Stock {
+        let before = self.refresh.as_ref().map(|refresh| refresh.allocated.sum_of(asset)).unwrap_or_default();
+        let allocated = sum(self.allocated.sum_of(asset), before);
+        let Some(of_asset) = self.assets.get(asset) else { return Stock { allocated, ..Stock::default() } };
+        Stock {
+            free: of_asset.free_sum.saturated(),
+            claimed: of_asset.claimed_sum.saturated(),
+            free_positions: of_asset.free.len(),
+            claimed_positions: of_asset.claimed.len(),
+            allocated,
+        }
+    }
+
+    pub(super) fn stocks(&self) -> BTreeMap<AssetType, Stock> {
+        let with_parked = |asset: &AssetType| {
+            let mut stock = self.stock(asset);
+            stock.free = self.parked(asset).map(quantity_of).fold(stock.free, sum);
+            stock.free_positions += self.parked(asset).len();
+            (*asset, stock)
+        };
+        self.assets.keys().map(with_parked).filter(|(_, stock)| stock.positions() > 0).collect()
+    }
+
+    /// Free positions of an asset, ascending by quantity.
+    pub(super) fn free(&self, asset: &AssetType) -> impl DoubleEndedIterator<Item = &LiveOutput> {
+        self.assets.get(asset).into_iter().flat_map(|of_asset| of_asset.free.values())
+    }
+
+    /// Claimed positions of an asset.
+    pub(super) fn claimed(&self, asset: &AssetType) -> impl Iterator<Item = &LiveOutput> {
+        self.assets.get(asset).into_iter().flat_map(|of_asset| of_asset.claimed.values())
+    }
+
+    /// Claims these positions, which have to be free.
+    pub(super) fn claim(&mut self, outputs: &[LiveOutput]) {
+        for output in outputs {
+            assert!(self.free.remove(&output.id).is_some(), "only what is free is claimed");
+            let quantity = quantity_of(output);
+            if let Some(of_asset) = self.assets.get_mut(&output.contract.asset()) {
+                of_asset.free.remove(&(quantity, output.id));
+                of_asset.free_sum.subtract(quantity);
+                of_asset.claimed_sum.add(quantity);
+                of_asset.claimed.insert(output.id, *output);
+            }
+            self.claimed.insert(output.id, output.contract.asset());
+        }
+    }
+
+    /// Ends a claim: the outputs are free again.
+    pub(super) fn release(&mut self, outputs: &[LiveOutput]) {
+        for output in outputs {
+            if self.unclaim(&output.id) {
+                self.insert(output);
+            }
+        }
+    }
+
+    /// Ends a claim: the outputs are gone.
+    pub(super) fn spend(&mut self, outputs: &[LiveOutput]) {
+        for output in outputs {
+            match &output.contract {
+                Contract::Position(held) => {
+                    if !self.unclaim(&output.id) {
+                        self.assets.entry(held.asset).and_modify(|funds| _ = funds.parked.remove(&key_of(output)));
+                        self.remove_free(&output.id);
+                    }
+                }
+                Contract::Allocation(_) => self.remove_allocated(&output.id),
+                Contract::Grant(_) => {}
+            }
+            if let Some(refresh) = &mut self.refresh {
+                refresh.consumed.insert(output.id);
+            }
+        }
+    }
+
+    fn unclaim(&mut self, id: &OutputId) -> bool {
+        let Some(asset) = self.claimed.remove(id) else { return false };
+        if let Some(of_asset) = self.assets.get_mut(&asset)
+            && let Some(output) = of_asset.claimed.remove(id)
+        {
+            of_asset.claimed_sum.subtract(quantity_of(&output));
+        }
+        true
+    }
+
+    /// The fewest free positions that cover `wanted`, largest first; at most `inputs_max`.
+    pub(super) fn cover(
+        &self,
+        asset: &AssetType,
+        wanted: Quantity,
+        inputs_max: usize,
+    ) -> Result<Vec<LiveOutput>, Shortage> {
+        holdings::cover(self.free(asset).rev().copied(), wanted, inputs_max)
+            .ok_or_else(|| self.shortage(asset, wanted, inputs_max))
+    }
+
+    /// The largest free positions that one transaction can spend together.
+    pub(super) fn largest(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+        holdings::summable(self.free(asset).rev().copied()).take(inputs_max).collect()
+    }
+
+    /// The smallest free positions that one transaction can spend together.
+    pub(super) fn smallest(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+        holdings::summable(self.free(asset).take(inputs_max).copied()).collect()
+    }
+
+    /// A random one of the largest free positions: those of more than half the size of the largest.
+    pub(super) fn random_largest(&self, asset: &AssetType, entropy: &dyn Entropy) -> Option<LiveOutput> {
+        let largest = quantity_of(self.free(asset).next_back()?).minor_units();
+        let class = |output: &&LiveOutput| quantity_of(output).minor_units() > largest / 2;
+        let candidates: Vec<&LiveOutput> = self.free(asset).rev().take_while(class).take(CANDIDATES_MAX).collect();
+        let index = next_u64(entropy) % u64::try_from(candidates.len().max(1)).unwrap_or(1);
+        candidates.get(usize::try_from(index).unwrap_or_default()).copied().copied()
+    }
+
+    /// The smallest free position that holds at least `wanted`.
+    pub(super) fn smallest_holding(&self, asset: &AssetType, wanted: Quantity) -> Option<LiveOutput> {
+        let from = (wanted, OutputId::from_bytes([0; 32]));
+        self.assets.get(asset)?.free.range(from..).next().map(|(_, output)| *output)
+    }
+
+    /// Why these needs cannot be covered together: the most severe of their shortages.
+    pub(super) fn shortage_of(&self, needs: &[(AssetType, Quantity)], inputs_max: usize) -> Option<Shortage> {
+        let severity = |shortage: &Shortage| match shortage {
+            Shortage::Fragmented { .. } => 0,
+            Shortage::Locked { .. } => 1,
+            Shortage::Insufficient { .. } => 2,
+        };
+        let mut inputs_left = inputs_max;
+        let mut shortages = Vec::new();
+        for (asset, wanted) in needs {
+            match self.cover(asset, *wanted, inputs_left) {
+                Ok(claim) => inputs_left = inputs_left.saturating_sub(claim.len()),
+                Err(shortage) => shortages.push(shortage),
+            }
+        }
+        shortages.into_iter().max_by_key(severity)
+    }
+
+    /// Why the free positions do not cover a need.
+    pub(super) fn shortage(&self, asset: &AssetType, wanted: Quantity, inputs_max: usize) -> Shortage {
+        let Stock { free, claimed, allocated, .. } = self.stock(asset);
+        if free >= wanted {
+            Shortage::Fragmented { wanted, inputs_max }
+        } else if sum(sum(free, claimed), allocated) >= wanted {
+            Shortage::Locked { wanted, free, claimed, allocated }
+        } else {
+            Shortage::Insufficient { wanted, free, claimed }
+        }
+    }
+}
+
+/// Whether an allocation funds a leg of this party. Others can lock their own funds so that they return to the party.
+pub(super) fn is_paid_by(output: &LiveOutput, party: &Party) -> bool {
+    matches!(&output.contract, Contract::Allocation(locked) if locked.payer == *party)
+}
+
+/// Adds for choosing positions. Saturates, because the exact value does not matter beyond 128 bits.
+pub(super) fn sum(a: Quantity, b: Quantity) -> Quantity {
+    Quantity::new(a.minor_units().saturating_add(b.minor_units()))
+}
+
+pub(super) fn difference(a: Quantity, b: Quantity) -> Quantity {
+    Quantity::new(a.minor_units().saturating_sub(b.minor_units()))
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger::view::Place;
+    use ledger::{Allocation, LogTime, Origin, Sequence, TermsId, TransactionId};
+
+    use super::*;
+    use crate::transaction::key::Key;
+
+    /// An allocation of this party that locks as many units as its number says.
+    fn locked(number: u8) -> LiveOutput {
+        let party = Key::from_seed([1; 32]).party();
+        let contract = Contract::Allocation(Allocation {
+            terms: TermsId::from_bytes([number; 32]),
+            leg: 0,
+            asset: cash(),
+            quantity: Quantity::new(i128::from(number)),
+            payer: party,
+            return_to: party,
+            expires_at: LogTime::ZERO,
+        });
+        let origin = Origin { transaction: TransactionId::from_bytes([number; 32]), index: 0 };
+        let place = Place { sequence: Sequence::default(), index: 0 };
+        LiveOutput { id: origin.output_id(&contract), origin, place, contract }
+    }
+
+    fn cash() -> AssetType {
+        AssetType { issuer: Key::from_seed([2; 32]).party(), symbol: "CASH".parse().expect("letters") }
+    }
+
+    fn allocated(funds: &Funds) -> i128 {
+        funds.stock(&cash()).allocated.minor_units()
+    }
+
+    /// 1 and 2 are locked before a refresh. During it, 1 is consumed, 4 is locked, and 2 is added again.
+    fn during_refresh() -> Funds {
+        let mut funds = Funds::default();
+        [1, 2].map(locked).iter().for_each(|output| funds.insert(output));
+        funds.begin_refresh();
+        funds.spend(&[locked(1)]);
+        [2, 4].map(locked).iter().for_each(|output| funds.insert(output));
+        assert_eq!(allocated(&funds), 2 + 4);
+        funds
+    }
+
+    #[test]
+    fn a_failed_refresh_keeps_all_allocations() {
+        let mut funds = during_refresh();
+        funds.abandon_refresh();
+        assert_eq!(allocated(&funds), 2 + 4);
+        funds.spend(&[locked(2), locked(4)]);
+        assert_eq!(allocated(&funds), 0);
+    }
+
+    #[test]
+    fn a_refresh_drops_settled_allocations_and_does_not_restore_consumed_ones() {
+        let mut funds = during_refresh();
+        // 2 was settled by others, 8 was locked by another process, 1 was read before it was consumed
+        funds.end_refresh(&[1, 8].map(locked));
+        assert_eq!(allocated(&funds), 4 + 8);
+    }
+}

@@ -1,0 +1,323 @@
+//! Swaps among parties whose strategies all run in this process. Many share one transaction, which every party signs.
+//!
+//! ```text
+//! swaps ─► queue ─► batch ─► a loan of each party, in the order of the parties ─► transaction ─► results
+//!            ▲                       │                                                │
+//!            └── not covered ◄───────┘◄─────── after a lost race, or another's failure ┘
+//! ```
+//! Every batch borrows in ascending order of the parties, whichever way its swaps run. So it waits only for a party after those
+//! whose funds it holds, and no batches can wait for each other in a circle.
+
+mod batch;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::future::{Future, ready};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::StreamExt;
+use futures::future::{BoxFuture, Shared};
+use futures::stream::FuturesUnordered;
+use ledger::{Party, Rejection, SettlementReference, Terms};
+use seams::compiled_once;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+
+use super::loan::Needs;
+use super::request::{Reply, Settled, Settlement, Unsettled, report_failure};
+use super::swapper::{Pacing, Swapper};
+use super::window::CongestionWindow;
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::prepared::SignatureFault;
+use crate::transaction::swap::check_terms;
+
+pub(super) use batch::owner_of_cause;
+use batch::{BatchEnd, SwapBatch};
+
+/// Settles swaps among some parties of this process. Keep one for each set of strategies: only its own swaps share transactions.
+/// The transactions go through the outbox and the pipeline of one strategy, so give all the same. After its last clone is
+/// dropped, it still finishes the swaps that it has accepted.
+#[derive(Debug, Clone)]
+pub struct JointSwaps {
+    parties: Arc<JointParties>,
+    // bounded: every swap holds a permit until it has its result
+    swaps: mpsc::UnboundedSender<JointSwap>,
+}
+
+/// Why a swap of [`JointSwaps`] was not carried out.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{reason}")]
+#[non_exhaustive]
+pub struct JointFault {
+    /// The party whose funds, grant, key or reference is the cause, if it is one party's.
+    pub party: Option<Party>,
+    /// The cause.
+    pub reason: Unsettled,
+}
+
+/// Resolves to the result of a swap of [`JointSwaps`].
+#[derive(Debug)]
+#[must_use = "a swap's result arrives here"]
+pub struct JointSettlement(Settlement);
+
+impl Future for JointSettlement {
+    type Output = Result<Settled, JointFault>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll_with_cause(context).map(|(result, party)| result.map_err(|reason| JointFault { party, reason }))
+    }
+}
+
+#[derive(Debug)]
+struct JointParties {
+    /// In ascending order of their parties.
+    swappers: Vec<Swapper>,
+    /// The one that stores and sends the transactions, and whose limit of open requests applies.
+    sending: Swapper,
+    /// What all of them allow.
+    pacing: Pacing,
+}
+
+/// A swap that has no result yet.
+#[derive(Debug)]
+struct JointSwap {
+    terms: Terms,
+    references: Vec<(Party, SettlementReference)>,
+    /// What it needs of each party, in their order.
+    needs: Vec<Needs>,
+    arrived: Instant,
+    retries: u32,
+    /// The most swaps that its next transaction may have. Lowered when it may have made a transaction fail.
+    batch_max: usize,
+    /// The results of its earlier transactions that a policy has refused. Until they expire, they can still be signed again.
+    abandoned: Vec<Shared<BoxFuture<'static, Result<Settled, Unsettled>>>>,
+    reply: Reply,
+    permit: OwnedSemaphorePermit,
+}
+
+impl JointSwaps {
+    /// Starts to settle swaps among these parties. Must be called on a runtime.
+    ///
+    /// # Errors
+    /// If they are not two or more different parties.
+    pub fn open(swappers: impl IntoIterator<Item = Swapper>) -> Result<Self, Unsettled> {
+        let mut swappers: Vec<Swapper> = swappers.into_iter().collect();
+        swappers.sort_by_key(Swapper::party);
+        let are_different = swappers.is_sorted_by(|one, next| one.party() < next.party());
+        let ([first, _, ..], true) = (swappers.as_slice(), are_different) else {
+            return Err(Unsettled::Unsupported("swap, except among two or more different parties"));
+        };
+        let sending = swappers.iter().find(|swapper| swapper.sender.outbox.is_some()).unwrap_or(first).clone();
+        let pacing = swappers.iter().fold(first.pacing, |all, Swapper { pacing, .. }| Pacing {
+            limits: all.limits,
+            batch_max: all.batch_max.min(pacing.batch_max),
+            linger: all.linger.min(pacing.linger),
+            open_max: all.open_max.min(pacing.open_max),
+            retries_max: all.retries_max.min(pacing.retries_max),
+        });
+        let parties = Arc::new(JointParties { swappers, sending, pacing });
+        let (swaps, arrivals) = mpsc::unbounded_channel();
+        let queue = JointQueue {
+            parties: Arc::clone(&parties),
+            waiting: VecDeque::new(),
+            in_flight: FuturesUnordered::new(),
+            window: CongestionWindow::new(pacing.batch_max, pacing.open_max),
+        };
+        drop(seams::tasks::spawn(queue.run(arrivals)));
+        Ok(Self { parties, swaps })
+    }
+
+    /// Accepts a swap, as [`super::Strategy::settle_as`] accepts a request. Every payer, and every party with a reference, has to be
+    /// one of those that this was opened with. Events show the references in this order.
+    pub fn settle(&self, terms: Terms, references: Vec<(Party, SettlementReference)>) -> JointSettlement {
+        let (reply, settlement) = Settlement::pending();
+        let admitted = self.parties.admit(&terms, &references);
+        self.parties.swappers.iter().for_each(|swapper| swapper.sender.metrics.count_request(admitted.is_ok()));
+        match admitted {
+            Ok((needs, permit)) => {
+                let (arrived, batch_max) = (Instant::now(), self.parties.pacing.batch_max);
+                // if the task is gone, dropping the swap ends its future with an error
+                let _sent = self.swaps.send(JointSwap {
+                    terms,
+                    references,
+                    needs,
+                    arrived,
+                    retries: 0,
+                    batch_max,
+                    abandoned: Vec::new(),
+                    reply,
+                    permit,
+                });
+            }
+            Err(fault) => reply.respond(Err(fault), None),
+        }
+        JointSettlement(settlement)
+    }
+}
+
+impl JointParties {
+    fn admit(
+        &self,
+        terms: &Terms,
+        references: &[(Party, SettlementReference)],
+    ) -> Result<(Vec<Needs>, OwnedSemaphorePermit), Unsettled> {
+        check_terms(terms, &self.pacing.limits).map_err(BuildFault::from)?;
+        let is_here = |party: &Party| self.swappers.iter().any(|swapper| swapper.party() == *party);
+        if let Some((leg, absent)) = (0..).zip(&terms.legs).find(|(_, leg)| !is_here(&leg.payer)) {
+            return Err(Unsettled::Unfunded { leg, payer: absent.payer });
+        }
+        for (note, (party, _)) in (0..).zip(references) {
+            if !terms.names(party) {
+                return Err(BuildFault::from(Rejection::NoteInvalid { note }).into());
+            }
+            if !is_here(party) {
+                return Err(SignatureFault::Missing(vec![*party]).into());
+            }
+        }
+        let needs = self.swappers.iter().map(|swapper| swapper.needs_of(terms)).collect::<Result<_, _>>()?;
+        let permit = Arc::clone(&self.sending.permits).try_acquire_owned().map_err(|_full| Unsettled::TooManyOpen)?;
+        Ok((needs, permit))
+    }
+
+    /// Reports a failure once no earlier transaction can settle the swap any more.
+    fn fail(self: &Arc<Self>, mut swap: JointSwap, party: Option<Party>, mut reason: Unsettled) {
+        if swap.abandoned.is_empty() {
+            return self.fail_now(swap, party, reason);
+        }
+        let parties = Arc::clone(self);
+        drop(seams::tasks::spawn(async move {
+            while let Some(earlier) = swap.abandoned.pop() {
+                match earlier.await {
+                    Ok(settled) => return SwapBatch { parties, swaps: vec![swap] }.respond_settled(&settled, None),
+                    Err(Unsettled::Rejected(_)) => {}
+                    Err(unknown) => reason = unknown,
+                }
+            }
+            parties.fail_now(swap, party, reason);
+        }));
+    }
+
+    fn fail_now(&self, swap: JointSwap, party: Option<Party>, reason: Unsettled) {
+        self.swappers.iter().for_each(|swapper| swapper.sender.metrics.lock().failed += 1);
+        let keys = reason.keys_to_check(swap.references.iter().cloned(), [&swap.terms]);
+        let code = reason.code();
+        report_failure(&self.sending.sender.client, reason, keys, move |reason| {
+            let party = if reason.code() == code {
+                party
+            } else if let Unsettled::Rejected(Rejection::NoteRepeated { note, .. }) = &reason {
+                swap.references.get(usize::from(*note)).map(|(party, _)| *party)
+            } else {
+                None
+            };
+            drop(swap.permit);
+            swap.reply.blame(party, reason);
+        });
+    }
+}
+
+/// The task that forms the batches.
+struct JointQueue {
+    parties: Arc<JointParties>,
+    waiting: VecDeque<JointSwap>,
+    in_flight: FuturesUnordered<JoinHandle<BatchEnd>>,
+    window: CongestionWindow,
+}
+
+impl JointQueue {
+    /// Runs until no further swaps can arrive and all have their results.
+    #[compiled_once]
+    async fn run(mut self, mut swaps: mpsc::UnboundedReceiver<JointSwap>) {
+        let batch_max = self.parties.pacing.batch_max;
+        let mut arrivals = Vec::new();
+        let mut accepting = true;
+        while accepting || !self.waiting.is_empty() || !self.in_flight.is_empty() {
+            let now = Instant::now();
+            let due = self.due(now, accepting);
+            // cancelling a branch loses nothing; a batch is formed only once all that has happened is taken in
+            tokio::select! {
+                biased;
+                Some(ended) = self.in_flight.next() => {
+                    let BatchEnd { swaps, latency, again } = ended.expect("a transaction's task neither panics nor is aborted alone");
+                    self.window.ended(swaps, self.in_flight.len() + 1, latency, Instant::now());
+                    self.requeue(again);
+                }
+                count = swaps.recv_many(&mut arrivals, batch_max), if accepting && self.waiting.len() < batch_max => {
+                    accepting = count > 0;
+                    self.waiting.extend(arrivals.drain(..));
+                }
+                // not a timer, which would wait for its next tick
+                () = ready(()), if due.is_some_and(|due| due <= now) => self.launch().await,
+                () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
+            }
+        }
+    }
+
+    /// When to form the next batch; `None` if something has to happen first.
+    fn due(&self, now: Instant, accepting: bool) -> Option<Instant> {
+        let (first, open) = (self.waiting.front()?, self.in_flight.len());
+        if open >= self.window.limit() {
+            return None;
+        }
+        if self.waiting.len() >= first.batch_max || first.retries > 0 || !accepting {
+            return Some(now);
+        }
+        Some(first.arrived + self.window.linger(self.parties.pacing.linger, open, self.waiting.len(), now))
+    }
+
+    /// Puts swaps back at the head of the queue, in their order.
+    fn requeue(&mut self, swaps: Vec<JointSwap>) {
+        swaps.into_iter().rev().for_each(|swap| self.waiting.push_front(swap));
+    }
+
+    /// The next swaps that may share a transaction. Equal terms may not: they would be paid twice, and settle once.
+    fn take_batch(&mut self) -> Vec<JointSwap> {
+        let (mut batch, mut nonces) = (Vec::<JointSwap>::new(), BTreeSet::new());
+        let (mut batch_max, separates) = (usize::MAX, self.parties.sending.sender.client.separates_counterparties());
+        while let Some(swap) = self.waiting.pop_front() {
+            batch_max = batch_max.min(swap.batch_max);
+            let is_repeated = !nonces.insert(swap.terms.nonce) && batch.iter().any(|other| other.terms == swap.terms);
+            let has_other_parties =
+                separates && batch.first().is_some_and(|first| !first.terms.has_parties_of(&swap.terms));
+            if is_repeated || has_other_parties || batch.len() >= batch_max {
+                self.waiting.push_front(swap);
+                break;
+            }
+            batch.push(swap);
+        }
+        batch
+    }
+
+    /// Borrows the funds for a batch and sends it. Its first swap is either sent or fails.
+    async fn launch(&mut self) {
+        let parties = Arc::clone(&self.parties);
+        let mut swaps = self.take_batch();
+        let mut loans = Vec::with_capacity(parties.swappers.len());
+        for (place, swapper) in parties.swappers.iter().enumerate() {
+            let Some(first) = swaps.first() else { return };
+            let needs = swaps.iter().map(|swap| swap.needs.get(place).cloned().unwrap_or_default()).collect();
+            match swapper.borrow(&first.terms, needs, parties.swappers.len(), first.arrived).await {
+                Ok(loan) => {
+                    if loan.covered.len() < swaps.len() {
+                        let mut places = 0..;
+                        let is_left = |_: &mut JointSwap| {
+                            places.next().is_some_and(|place| loan.covered.binary_search(&place).is_err())
+                        };
+                        let left = swaps.extract_if(.., is_left).collect();
+                        self.requeue(left);
+                    }
+                    loans.push(loan);
+                }
+                Err(reason) => {
+                    for loan in loans {
+                        loan.release().await;
+                    }
+                    parties.fail(swaps.remove(0), Some(swapper.party()), reason);
+                    return self.requeue(swaps);
+                }
+            }
+        }
+        self.in_flight.push(seams::tasks::spawn(SwapBatch { parties, swaps }.execute(loans)));
+    }
+}

@@ -1,0 +1,565 @@
+//! Open transactions, stored in a folder: if a client is killed, the next one finds out what became of them.
+//!
+//! ```text
+//! keep ─► queue ─► a thread that may block on the disk: one file and one sync for all that wait ─► replies
+//! ```
+//! Invariants:
+//! 1. A transaction is on disk before it is sent.
+//! 2. A transaction that never happened is gone from the disk before anybody is told so.
+//! 3. A transaction that happened is removed some time after every waiter has dropped the result ([`PendingDelivery`]), and
+//!    a rejected one some time after its outcome. If one is still found after a crash, sending it again is safe: the same
+//!    bytes happen at most once.
+
+mod disk;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use borsh::BorshDeserialize;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream;
+use ledger::TransactionId;
+use ledger::identifier::canonical_bytes;
+use seams::compiled_once;
+use tokio::runtime::Handle;
+use tokio::sync::{OnceCell, oneshot};
+
+use crate::connection::client::Client;
+use crate::transaction::outcome::{Outcome, Unresolved};
+use crate::transaction::prepared::SignedTransaction;
+
+use disk::LockedFolder;
+pub use disk::OutboxDisk;
+
+/// The extension of the files. Each holds the transactions that were stored together.
+const EXTENSION: &str = "transactions";
+/// How many outcomes a recovery resolves at once: few compared with what a node has open, and much faster than one by one.
+const RECOVERY_CONCURRENCY: usize = 64;
+
+/// A folder of transactions whose outcome is not known yet. Only one process can use it at a time. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Outbox {
+    shared: Arc<OutboxInner>,
+}
+
+/// Why a transaction could not be stored, found or removed.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{path}: {source}")]
+pub struct OutboxFault {
+    /// The file or folder.
+    pub path: PathBuf,
+    /// The error that the operating system reported.
+    pub source: Arc<io::Error>,
+    /// Whether a later process may find the transaction here and send it.
+    pub may_be_found: bool,
+}
+
+#[derive(Debug)]
+struct OutboxInner {
+    folder: PathBuf,
+    disk: Box<dyn OutboxDisk>,
+    queue: Mutex<OutboxQueue>,
+    /// Locked only by threads that may block on the disk.
+    files: Mutex<OutboxFiles>,
+    /// Set when the first strategy is opened: the transactions of an earlier process that the application has yet to learn
+    /// about. All others in the folder are open in this process, and somebody waits for them.
+    recovered: OnceCell<BTreeSet<TransactionId>>,
+    /// The transactions whose outcomes [`Outbox::recover`] has reported; `None` if it was never called.
+    reported: Mutex<Option<BTreeSet<TransactionId>>>,
+}
+
+/// Changes that wait for the thread. Never longer than the number of open transactions, each of which has one at most.
+#[derive(Debug, Default)]
+struct OutboxQueue {
+    waiting: Vec<OutboxChange>,
+    /// Whether a thread is applying changes.
+    writer_running: bool,
+}
+
+/// A transaction that happened, while one of its waiters has not received the result or still holds it. If the
+/// process ends before that, the next one finds the transaction in the outbox. Afterwards, dropping this value removes the
+/// transaction from there, some time later.
+#[derive(Debug)]
+pub(super) struct PendingDelivery {
+    /// Weak, so that a result which somebody holds does not keep the folder locked.
+    outbox: Weak<OutboxInner>,
+    transaction: TransactionId,
+    runtime: Handle,
+    waiters: AtomicUsize,
+}
+
+impl PendingDelivery {
+    /// Decrements the waiters: one has received and dropped the result, or does not want it.
+    pub(super) fn release_waiter(&self) {
+        self.waiters.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Drop for PendingDelivery {
+    fn drop(&mut self) {
+        if *self.waiters.get_mut() == 0
+            && let Some(shared) = self.outbox.upgrade()
+        {
+            Outbox { shared }.enqueue(&self.runtime, OutboxChange::DropKnown(self.transaction));
+        }
+    }
+}
+
+type OutboxReply = oneshot::Sender<Result<(), OutboxFault>>;
+
+#[derive(Debug)]
+enum OutboxChange {
+    Keep(TransactionId, Bytes, OutboxReply),
+    /// Does not wait for the disk: if the transaction reappears after a crash, it is resolved again.
+    DropKnown(TransactionId),
+    Withdraw(TransactionId, OutboxReply),
+}
+
+#[derive(Debug, Default)]
+struct OutboxFiles {
+    /// For each file, the transactions in it that are still needed.
+    contents: BTreeMap<PathBuf, BTreeMap<TransactionId, Bytes>>,
+    file_of: BTreeMap<TransactionId, PathBuf>,
+}
+
+impl Outbox {
+    /// Opens the outbox in this folder, and makes the folder if necessary.
+    ///
+    /// # Errors
+    /// If the folder cannot be made, or is already in use: two users would find and send each other's open transactions.
+    pub fn open(folder: impl Into<PathBuf>) -> Result<Self, OutboxFault> {
+        let folder = folder.into();
+        let disk = LockedFolder::open(&folder).map_err(|source| fault(&folder, source, false))?;
+        Ok(Self::on_disk(folder, disk))
+    }
+
+    /// The outbox in a folder of another disk than the machine's. The caller ensures that no other outbox uses the folder.
+    pub fn on_disk(folder: impl Into<PathBuf>, disk: impl OutboxDisk) -> Self {
+        let shared = OutboxInner {
+            folder: folder.into(),
+            disk: Box::new(disk),
+            queue: Mutex::default(),
+            files: Mutex::default(),
+            recovered: OnceCell::new(),
+            reported: Mutex::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Stores a transaction, and returns once it is synced to disk. Must be called on a runtime.
+    ///
+    /// # Errors
+    /// If the transaction cannot be written.
+    #[compiled_once]
+    pub async fn keep(&self, transaction: &SignedTransaction) -> Result<(), OutboxFault> {
+        let (id, bytes) = (transaction.id(), transaction.bytes().clone());
+        self.enqueue_and_wait(|reply| OutboxChange::Keep(id, bytes, reply)).await
+    }
+
+    /// Removes a transaction whose outcome is in the ledger, some time later. Must be called on a runtime.
+    pub fn drop_known(&self, transaction: &TransactionId) {
+        self.enqueue(&Handle::current(), OutboxChange::DropKnown(*transaction));
+    }
+
+    /// Removes a transaction that happened, once this many waiters have received and dropped its result. Must be called on a runtime.
+    pub(super) fn remove_after_delivery(&self, transaction: &TransactionId, waiters: usize) -> PendingDelivery {
+        let (outbox, waiters) = (Arc::downgrade(&self.shared), AtomicUsize::new(waiters));
+        PendingDelivery { outbox, transaction: *transaction, runtime: Handle::current(), waiters }
+    }
+
+    /// Removes a transaction, and returns once it is gone from the disk: nobody can find and send it any more. Must be called
+    /// on a runtime.
+    ///
+    /// # Errors
+    /// If its file cannot be changed.
+    #[compiled_once]
+    pub async fn withdraw(&self, transaction: &TransactionId) -> Result<(), OutboxFault> {
+        self.enqueue_and_wait(|reply| OutboxChange::Withdraw(*transaction, reply)).await
+    }
+
+    /// The stored transactions, in ascending order of their identifiers. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If a file cannot be read or holds something else.
+    pub fn kept(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
+        self.shared.kept()
+    }
+
+    /// Resolves all stored transactions, and sends those again that have not been ordered yet. They stay stored until a
+    /// strategy is opened, so an application that is killed before it has recorded the outcomes gets them again. Those whose
+    /// outcome is still unknown stay for the next process, even if it becomes known in this one.
+    ///
+    /// If a policy change has retired a sole signer's signatures, the signer from [`Client::read_for`] signs the transaction again.
+    /// Other transactions with retired signatures stay unknown until they expire.
+    ///
+    /// # Errors
+    /// If the folder cannot be read.
+    pub async fn recover(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
+        // from here on, only reported outcomes may be removed, even if this call is cancelled half-way
+        self.shared.report([]);
+        let found = self.resolve_stored(client).await?;
+        self.shared.report(definite(&found));
+        Ok(found)
+    }
+
+    #[compiled_once]
+    async fn resolve_stored(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
+        let shared = Arc::clone(&self.shared);
+        let (reply, kept) = oneshot::channel();
+        let read = move || {
+            let kept = shared.kept();
+            // before the reply, so that the caller can release the folder
+            drop(shared);
+            drop(reply.send(kept));
+        };
+        self.shared.disk.execute(&Handle::current(), Box::new(read));
+        let kept = kept.await;
+        let mut kept = kept.map_err(|stopped| fault(&self.shared.folder, io::Error::other(stopped), true))??;
+        if let Some(earlier) = self.shared.recovered.get() {
+            kept.retain(|transaction| earlier.contains(&transaction.id()));
+        }
+        let resolving = stream::iter(kept).map(|transaction| async move {
+            let outcome = client.resolve_recovered(&Unresolved::of_one(&transaction)).await;
+            (transaction, outcome)
+        });
+        Ok(resolving.buffered(RECOVERY_CONCURRENCY).collect().await)
+    }
+
+    /// As [`Self::recover`], but only for the first caller among all clones: transactions that are stored later are open in
+    /// this process, and somebody waits for them. Removes those with a definite outcome. If the application has called
+    /// `recover`, removes only those that were reported to it.
+    pub(super) async fn recover_earlier(
+        &self,
+        client: &Client,
+    ) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
+        let mut found = Vec::new();
+        let recovering = async {
+            found = self.resolve_stored(client).await?;
+            let reported = self.shared.reported.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let is_done = |id: &TransactionId| reported.as_ref().is_none_or(|reported| reported.contains(id));
+            let done: BTreeSet<TransactionId> = definite(&found).filter(is_done).collect();
+            let withdrawn = join_all(done.iter().map(|id| self.withdraw(id))).await;
+            withdrawn.into_iter().collect::<Result<(), OutboxFault>>()?;
+            Ok::<_, OutboxFault>(
+                found.iter().map(|(transaction, _)| transaction.id()).filter(|id| !done.contains(id)).collect(),
+            )
+        };
+        self.shared.recovered.get_or_try_init(|| recovering).await?;
+        Ok(found)
+    }
+
+    async fn enqueue_and_wait(&self, change: impl FnOnce(OutboxReply) -> OutboxChange) -> Result<(), OutboxFault> {
+        let (reply, answer) = oneshot::channel();
+        self.enqueue(&Handle::current(), change(reply));
+        let stopped = |_dropped| Err(fault(&self.shared.folder, io::ErrorKind::Interrupted.into(), true));
+        answer.await.unwrap_or_else(stopped)
+    }
+
+    fn enqueue(&self, runtime: &Handle, change: OutboxChange) {
+        let was_running = {
+            let mut queue = self.shared.queue();
+            queue.waiting.push(change);
+            std::mem::replace(&mut queue.writer_running, true)
+        };
+        if !was_running {
+            let writer = WriterGuard { shared: Arc::clone(&self.shared), finished: false };
+            self.shared.disk.execute(runtime, Box::new(move || writer.run()));
+        }
+    }
+}
+
+fn definite(found: &[(SignedTransaction, Outcome)]) -> impl Iterator<Item = TransactionId> {
+    found.iter().filter(|(_, outcome)| outcome.is_definite()).map(|(transaction, _)| transaction.id())
+}
+
+/// Held by the thread that applies changes. Clears `writer_running` even if the runtime ends before the thread has started.
+struct WriterGuard {
+    shared: Arc<OutboxInner>,
+    finished: bool,
+}
+
+impl WriterGuard {
+    /// Applies the queued changes, in groups, until the queue is empty.
+    fn run(mut self) {
+        loop {
+            let changes = {
+                let mut queue = self.shared.queue();
+                if queue.waiting.is_empty() {
+                    queue.writer_running = false;
+                    self.finished = true;
+                    break;
+                }
+                std::mem::take(&mut queue.waiting)
+            };
+            self.shared.apply(changes);
+        }
+    }
+}
+
+impl Drop for WriterGuard {
+    fn drop(&mut self) {
+        if !self.finished {
+            let mut queue = self.shared.queue();
+            queue.writer_running = false;
+            // drop the replies, so that their callers get an error now instead of waiting for the next change
+            queue.waiting.retain(|change| matches!(change, OutboxChange::DropKnown(_)));
+        }
+    }
+}
+
+impl OutboxInner {
+    fn report(&self, received: impl IntoIterator<Item = TransactionId>) {
+        self.reported.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().extend(received);
+    }
+
+    fn queue(&self) -> MutexGuard<'_, OutboxQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn files(&self) -> MutexGuard<'_, OutboxFiles> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn apply(&self, changes: Vec<OutboxChange>) {
+        let mut files = self.files();
+        let (mut kept, mut keep_replies) = (BTreeMap::new(), Vec::new());
+        let (mut rewritten, mut withdraw_replies) = (BTreeSet::new(), Vec::new());
+        for change in changes {
+            match change {
+                OutboxChange::Keep(transaction, bytes, reply) => {
+                    kept.insert(transaction, bytes);
+                    keep_replies.push(reply);
+                }
+                OutboxChange::DropKnown(transaction) => {
+                    if let Some(path) = files.remove(&transaction)
+                        && files.forget_empty(&path)
+                        && let Err(source) = self.disk.remove(&path)
+                    {
+                        // it is resolved again after a restart, which is safe
+                        tracing::warn!(path = %path.display(), %source, "known outcomes could not be deleted from the outbox");
+                    }
+                }
+                OutboxChange::Withdraw(transaction, reply) => {
+                    let path = files.remove(&transaction);
+                    rewritten.extend(path.clone());
+                    withdraw_replies.push((path, reply));
+                }
+            }
+        }
+        let faults: BTreeMap<PathBuf, OutboxFault> = rewritten
+            .into_iter()
+            .filter_map(|path| {
+                let source = self.rewrite(&mut files, &path).err()?;
+                let fault = fault(&path, source, true);
+                Some((path, fault))
+            })
+            .collect();
+        for (path, reply) in withdraw_replies {
+            let fault = path.and_then(|path| faults.get(&path).cloned());
+            // the caller may have been aborted
+            let _sent = reply.send(fault.map_or(Ok(()), Err));
+        }
+        if let Some(first) = kept.keys().next() {
+            let unused = |path: &PathBuf| !files.contents.contains_key(path) && !self.disk.exists(path);
+            let mut names = (0_u64..).map(|number| self.folder.join(format!("{first}-{number}.{EXTENSION}")));
+            let path = names.find(unused).expect("one of all numbers is not in use");
+            let written = self.disk.replace(&path, &encode(&kept)).map_err(|source| {
+                let gone = self.erase(&path).is_ok();
+                fault(&path, source, !gone)
+            });
+            if written.is_ok() {
+                files.insert(path, kept);
+            }
+            for reply in keep_replies {
+                let _sent = reply.send(written.clone());
+            }
+        }
+    }
+
+    /// Replaces a file by one with only the transactions that are still needed, and syncs it.
+    fn rewrite(&self, files: &mut OutboxFiles, path: &Path) -> io::Result<()> {
+        match files.contents.get(path) {
+            Some(left) if !left.is_empty() => self.disk.replace(path, &encode(left)),
+            Some(_) | None => {
+                files.forget_empty(path);
+                self.erase(path)
+            }
+        }
+    }
+
+    /// Removes a file, and syncs the folder.
+    fn erase(&self, path: &Path) -> io::Result<()> {
+        self.disk.remove(path)?;
+        self.disk.sync(&self.folder)
+    }
+
+    fn kept(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
+        let mut files = self.files();
+        for path in self.disk.list(&self.folder).map_err(|source| fault(&self.folder, source, true))? {
+            if path.extension().is_some_and(|extension| extension == EXTENSION) && !files.contents.contains_key(&path) {
+                let contents = self.disk.read(&path).and_then(|bytes| decode(&bytes));
+                let contents = contents.map_err(|source| fault(&path, source, true))?;
+                files.insert(path, contents);
+            }
+        }
+        let mut kept = BTreeMap::new();
+        for (path, contents) in &files.contents {
+            for (id, bytes) in contents {
+                let transaction = decoded(bytes.clone()).map_err(|source| fault(path, source, true))?;
+                kept.insert(*id, transaction);
+            }
+        }
+        Ok(kept.into_values().collect())
+    }
+}
+
+impl OutboxFiles {
+    fn insert(&mut self, path: PathBuf, contents: BTreeMap<TransactionId, Bytes>) {
+        self.file_of.extend(contents.keys().map(|id| (*id, path.clone())));
+        self.contents.insert(path, contents);
+    }
+
+    /// Returns the file that the transaction was in.
+    fn remove(&mut self, transaction: &TransactionId) -> Option<PathBuf> {
+        let path = self.file_of.remove(transaction)?;
+        if let Some(contents) = self.contents.get_mut(&path) {
+            contents.remove(transaction);
+        }
+        Some(path)
+    }
+
+    /// Forgets a file if none of its transactions is needed any more. Returns whether it did.
+    fn forget_empty(&mut self, path: &Path) -> bool {
+        let empty = self.contents.get(path).is_some_and(BTreeMap::is_empty);
+        if empty {
+            self.contents.remove(path);
+        }
+        empty
+    }
+}
+
+fn encode(contents: &BTreeMap<TransactionId, Bytes>) -> Vec<u8> {
+    canonical_bytes(&contents.values().map(Bytes::as_ref).collect::<Vec<&[u8]>>())
+}
+
+fn decode(content: &[u8]) -> io::Result<BTreeMap<TransactionId, Bytes>> {
+    let members = Vec::<Vec<u8>>::try_from_slice(content)?;
+    members.into_iter().map(|bytes| decoded(bytes.into()).map(|it| (it.id(), it.bytes().clone()))).collect()
+}
+
+fn decoded(bytes: Bytes) -> io::Result<SignedTransaction> {
+    SignedTransaction::decode(bytes)
+        .map_err(|rejection| io::Error::new(io::ErrorKind::InvalidData, rejection.to_string()))
+}
+
+fn fault(path: &Path, source: io::Error, may_be_found: bool) -> OutboxFault {
+    OutboxFault { path: path.to_owned(), source: Arc::new(source), may_be_found }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use std::fs;
+
+    use super::*;
+    use crate::Key;
+    use crate::testkit::LocalLedger;
+
+    async fn transactions(count: usize) -> Vec<SignedTransaction> {
+        let client = LocalLedger::new("outbox").client();
+        let key = Key::from_seed([1; 32]);
+        let mut signed = Vec::new();
+        for _ in 0..count {
+            let mut issue = client.begin().await.unwrap();
+            let asset = ledger::AssetType { issuer: key.party(), symbol: "USD".parse().unwrap() };
+            issue.issue(asset, key.party(), ledger::Quantity::new(1));
+            signed.push(issue.prepare().unwrap().sign(&key).unwrap().finish().unwrap());
+        }
+        signed
+    }
+
+    fn files_in(folder: &Path) -> Vec<PathBuf> {
+        let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        files.filter(|path| path.file_name().is_some_and(|name| name != disk::LOCK_FILE)).collect()
+    }
+
+    /// The transactions that a later process would find.
+    fn found_in(folder: &Path) -> BTreeSet<TransactionId> {
+        files_in(folder).iter().flat_map(|path| decode(&fs::read(path).unwrap()).unwrap().into_keys()).collect()
+    }
+
+    #[test]
+    fn an_outbox_cannot_be_opened_twice() {
+        let folder = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(folder.path()).unwrap();
+        let refused = Outbox::open(folder.path()).unwrap_err();
+        assert!(refused.to_string().contains("is in use"), "{refused}");
+        let clone = outbox.clone();
+        drop(outbox);
+        assert!(Outbox::open(folder.path()).is_err());
+        drop(clone);
+        assert!(Outbox::open(folder.path()).is_ok());
+    }
+
+    #[tokio::test]
+    async fn queued_transactions_share_a_file_that_is_deleted_with_the_last_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(folder.path()).unwrap();
+        let transactions = transactions(5).await;
+        // pretend that a thread is busy with other changes
+        outbox.shared.queue().writer_running = true;
+        let writer = WriterGuard { shared: Arc::clone(&outbox.shared), finished: false };
+        let (kept, ()) = tokio::join!(join_all(transactions.iter().map(|one| outbox.keep(one))), async {
+            tokio::task::spawn_blocking(move || writer.run()).await.unwrap();
+        });
+        assert!(kept.iter().all(Result::is_ok), "{kept:?}");
+        assert_eq!(files_in(folder.path()).len(), 1);
+        assert_eq!(found_in(folder.path()).len(), 5);
+        outbox.withdraw(&transactions[0].id()).await.unwrap();
+        let found = found_in(folder.path());
+        assert!(found.len() == 4 && !found.contains(&transactions[0].id()), "a withdrawn one is not found again");
+        transactions[1..4].iter().for_each(|known| outbox.drop_known(&known.id()));
+        outbox.withdraw(&transactions[4].id()).await.unwrap();
+        assert_eq!(files_in(folder.path()), Vec::<PathBuf>::new());
+    }
+
+    #[test]
+    fn an_outbox_outlives_the_runtime_that_used_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(folder.path()).unwrap();
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let first = runtime();
+        let transaction = first.block_on(transactions(1)).remove(0);
+        first.block_on(outbox.keep(&transaction)).unwrap();
+        let [received, delivery] =
+            first.block_on(async { [0, 1].map(|waiters| outbox.remove_after_delivery(&transaction.id(), waiters)) });
+        drop(first);
+        drop(delivery);
+        assert!(outbox.shared.queue().waiting.is_empty(), "an undelivered result stays in the outbox");
+        drop(received);
+        assert_eq!(found_in(folder.path()).len(), 1);
+        runtime().block_on(outbox.withdraw(&transaction.id())).unwrap();
+        assert_eq!(files_in(folder.path()), Vec::<PathBuf>::new());
+    }
+
+    #[tokio::test]
+    async fn a_failed_withdrawal_reports_that_the_transaction_may_be_found() {
+        let folder = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(folder.path()).unwrap();
+        let one = transactions(1).await.remove(0);
+        outbox.keep(&one).await.unwrap();
+        let path = files_in(folder.path()).remove(0);
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        assert!(outbox.withdraw(&one.id()).await.unwrap_err().may_be_found);
+        // a folder that is gone can store nothing, and holds nothing
+        fs::remove_dir_all(folder.path()).unwrap();
+        assert!(!outbox.keep(&one).await.unwrap_err().may_be_found);
+    }
+}

@@ -1,0 +1,503 @@
+//! Requests to a strategy, and their results.
+
+use std::fmt::{self, Debug};
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use ledger::view::LiveOutput;
+use ledger::{
+    AssetType, Contract, Leg, LogTime, OutputId, Party, Quantity, Rejection, SettlementReference, Terms, TransactionId,
+};
+use proto::convert::Proposal;
+use proto::problem::Retry;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::attempt::TransactionSender;
+use super::loan::{Loan, LoanRequest};
+use super::outbox::PendingDelivery;
+use crate::connection::client::{Client, OperationKeys};
+use crate::connection::rebuild::REBUILDS_MAX;
+use crate::funding::legs::{allocations_to_settle, needs_of, open_legs, replace_allocations};
+use crate::transaction::builder::TransactionBuilder;
+pub use crate::transaction::faults::Unsettled;
+
+/// Something that a party wants done. The strategy decides which of the party's positions pay for it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request {
+    /// Proposes terms: locks the funds of this party's legs until `expires_at`.
+    Propose {
+        /// The terms to offer to the counterparties.
+        terms: Terms,
+        /// The log time from which on the locked funds can be returned.
+        expires_at: LogTime,
+    },
+    /// Accepts terms and settles them. The proposal's allocations fund their legs, and this party funds the others. Terms
+    /// with a single leg are a plain payment ([`Self::pay`]). If a leg has several allocations, the one that expires last is used.
+    Settle(Proposal),
+}
+
+/// Two references of a party for one request, such as that of a trade and that of its own instruction. Events show them in
+/// this order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReferencePair {
+    /// The first reference.
+    pub first: SettlementReference,
+    /// Another one.
+    pub second: SettlementReference,
+}
+
+impl ReferencePair {
+    /// The pair of these references.
+    #[must_use]
+    pub const fn new(first: SettlementReference, second: SettlementReference) -> Self {
+        Self { first, second }
+    }
+}
+
+/// A request that was carried out.
+#[derive(Debug, Clone)]
+pub struct Settled {
+    /// The transaction that carried it out, perhaps together with other requests.
+    pub transaction: TransactionId,
+    /// The batch that contains the transaction.
+    pub batch: u64,
+    /// The proposal that a [`Request::Propose`] made, to be passed to the other parties.
+    pub proposal: Option<Proposal>,
+    /// How many earlier transactions with this request failed, because of a lost race or of another request in them.
+    pub retries: u32,
+    /// Keeps the transaction in the outbox until this is dropped.
+    pub kept: Kept,
+}
+
+/// Keeps a transaction in the [`Outbox`](super::Outbox), if there is one, until this value and all its clones are dropped.
+/// An application that records the settlement before it drops this never misses one, even if it is killed or panics. At
+/// worst, it learns of one twice. Note that an early return or a cancelled task drops it, too: [`std::mem::forget`] leaves
+/// the transaction to the next process.
+#[derive(Debug, Clone, Default)]
+pub struct Kept {
+    _hold: Option<Arc<OutboxHold>>,
+}
+
+#[derive(Debug)]
+struct OutboxHold(Arc<PendingDelivery>);
+
+impl Drop for OutboxHold {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.0.release_waiter();
+        }
+    }
+}
+
+impl Unsettled {
+    /// The keys that show whether an earlier execution of the same request has caused this failure.
+    pub(super) fn keys_to_check<'a>(
+        &self,
+        references: impl IntoIterator<Item = (Party, SettlementReference)>,
+        terms: impl IntoIterator<Item = &'a Terms>,
+    ) -> OperationKeys {
+        if let Self::Rejected(rejection) = self {
+            OperationKeys::after_rejection(rejection, references)
+        } else if matches!(self, Self::Shortage(_)) {
+            OperationKeys::new(references, terms)
+        } else {
+            OperationKeys::default()
+        }
+    }
+
+    /// Replaces this failure by rejection 214 or 213 if one of the keys is used, or by the lookup's own failure.
+    pub(super) async fn unless_repeated(self, client: &Client, keys: OperationKeys) -> Self {
+        client.find_repeat(&keys).await.map_or_else(Self::Refused, |repeat| repeat.map_or(self, Self::Rejected))
+    }
+
+    /// Whether the signer's keys are the cause, and not any of the transaction's requests.
+    pub(crate) fn has_retired_keys(&self) -> bool {
+        matches!(self, Self::Rejected(Rejection::SignatureInvalid { .. }))
+            || matches!(self, Self::Refused(problem) if crate::connection::policy::has_retired_keys(problem))
+    }
+
+    /// Whether no node accepted the transaction, for a reason that does not depend on its content.
+    pub(super) fn is_node_failure(&self) -> bool {
+        matches!(self, Self::Refused(problem) if problem.retry() != Retry::Never)
+    }
+}
+
+/// A result, and the hold on the outbox that ends once the result is dropped.
+#[derive(Debug)]
+pub(super) struct RequestResult {
+    outcome: Result<Settled, Unsettled>,
+    delivery: Option<Arc<PendingDelivery>>,
+    /// The party that has made a joint swap fail.
+    cause: Option<Party>,
+}
+
+impl RequestResult {
+    fn take(self) -> Result<Settled, Unsettled> {
+        let kept = Kept { _hold: self.delivery.map(|delivery| Arc::new(OutboxHold(delivery))) };
+        self.outcome.map(|settled| Settled { kept, ..settled })
+    }
+}
+
+/// Sends the result of a request, once.
+#[derive(Debug)]
+pub(super) struct Reply(oneshot::Sender<RequestResult>);
+
+impl Reply {
+    /// If the receiver is gone, by intent or because its task was stopped, the outbox keeps a transaction that happened.
+    pub(super) fn respond(self, outcome: Result<Settled, Unsettled>, delivery: Option<Arc<PendingDelivery>>) {
+        drop(self.0.send(RequestResult { outcome, delivery, cause: None }));
+    }
+
+    pub(super) fn blame(self, cause: Option<Party>, fault: Unsettled) {
+        drop(self.0.send(RequestResult { outcome: Err(fault), delivery: None, cause }));
+    }
+}
+
+/// Resolves to the result of a request.
+#[derive(Debug)]
+#[must_use = "a request's result arrives here"]
+pub struct Settlement(oneshot::Receiver<RequestResult>);
+
+impl Settlement {
+    pub(super) fn pending() -> (Reply, Self) {
+        let (reply, outcome) = oneshot::channel();
+        (Reply(reply), Self(outcome))
+    }
+
+    /// The result, and the party that [`Reply::blame`] has named.
+    pub(super) fn poll_with_cause(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<(Result<Settled, Unsettled>, Option<Party>)> {
+        Pin::new(&mut self.0).poll(context).map(|reported| match reported {
+            Ok(reported) => {
+                let cause = reported.cause;
+                (reported.take(), cause)
+            }
+            Err(_dropped) => (Err(Unsettled::Stopped), None),
+        })
+    }
+}
+
+impl Future for Settlement {
+    type Output = Result<Settled, Unsettled>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_with_cause(context).map(|(result, _)| result)
+    }
+}
+
+impl Request {
+    /// A payment without anything in return.
+    ///
+    /// **`number` does not identify the payment.** It appears in [`Self::terms`], but is not sent to the ledger, so two requests with
+    /// the same number pay twice. Use [`super::Strategy::pay_as`], which takes a reference.
+    #[must_use]
+    pub fn pay(from: Party, to: Party, asset: AssetType, quantity: Quantity, number: u64) -> Self {
+        let legs = vec![Leg { payer: from, receiver: to, asset, quantity }];
+        Self::Settle(Proposal { terms: Terms { legs, nonce: number }, allocations: Vec::new() })
+    }
+
+    /// The payment, if the request is a plain payment.
+    pub(super) fn payment(&self) -> Option<&Leg> {
+        match self {
+            Self::Settle(Proposal { terms, allocations }) if allocations.is_empty() => match terms.legs.as_slice() {
+                [payment] => Some(payment),
+                _ => None,
+            },
+            Self::Settle(_) | Self::Propose { .. } => None,
+        }
+    }
+
+    /// The terms that the request is about.
+    #[must_use]
+    pub const fn terms(&self) -> &Terms {
+        match self {
+            Self::Propose { terms, .. } => terms,
+            Self::Settle(proposal) => &proposal.terms,
+        }
+    }
+
+    /// The legs that `party` has to fund, by position. An error if another party has to fund one first.
+    pub(super) fn legs_of(&self, party: &Party) -> Result<Vec<u16>, Unsettled> {
+        match self {
+            Self::Propose { terms, .. } => {
+                let open = open_legs(terms, &[]).into_iter();
+                let own: Vec<u16> = open.filter(|(_, payer)| payer == party).map(|(leg, _)| leg).collect();
+                if own.is_empty() { Err(Unsettled::NothingToFund) } else { Ok(own) }
+            }
+            Self::Settle(Proposal { terms, allocations }) => {
+                let open = open_legs(terms, allocations);
+                match open.iter().find(|(_, payer)| payer != party) {
+                    Some((leg, payer)) => Err(Unsettled::Unfunded { leg: *leg, payer: *payer }),
+                    None => Ok(open.into_iter().map(|(leg, _)| leg).collect()),
+                }
+            }
+        }
+    }
+
+    /// The assets that `party` receives when the request is carried out.
+    pub(super) fn assets_received_by(&self, party: &Party) -> impl Iterator<Item = AssetType> {
+        let legs = match self {
+            Self::Propose { .. } => [].as_slice(),
+            Self::Settle(proposal) => &proposal.terms.legs,
+        };
+        legs.iter().filter(move |leg| leg.receiver == *party).map(|leg| leg.asset)
+    }
+
+    /// Adds the request to a transaction.
+    pub(super) fn add_to(&self, legs: &[u16], transaction: &mut TransactionBuilder) {
+        if let Some(Leg { payer, receiver, asset, quantity }) = self.payment() {
+            transaction.transfer(*payer, *receiver, *asset, *quantity);
+            return;
+        }
+        match self {
+            Self::Propose { terms, expires_at } => {
+                for leg in legs {
+                    transaction.propose(terms, *leg, *expires_at);
+                }
+            }
+            Self::Settle(proposal) => {
+                transaction.settle(&proposal.terms, &proposal.allocations);
+            }
+        }
+    }
+
+    /// Why the ledger would reject the request at this log time or later, if one of its allocations has expired by then.
+    pub(super) fn expired_at(&self, log_time: LogTime) -> Option<Rejection> {
+        let Self::Settle(proposal) = self else { return None };
+        (0..).zip(&proposal.allocations).find_map(|(input, output)| match &output.contract {
+            Contract::Allocation(locked) if locked.expires_at <= log_time => {
+                Some(Rejection::AllocationExpired { input, expires_at: locked.expires_at })
+            }
+            Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => None,
+        })
+    }
+
+    /// The allocations that the request consumes.
+    pub(super) fn allocations(&self) -> impl Iterator<Item = OutputId> + '_ {
+        let allocations = match self {
+            Self::Propose { .. } => [].as_slice(),
+            Self::Settle(proposal) => &proposal.allocations,
+        };
+        allocations.iter().map(|output| output.id)
+    }
+}
+
+/// Identifies one of an asset's queues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum QueueKind {
+    /// The asset's only queue, or the one for the pool.
+    Main,
+    /// The queue for the large remainder.
+    Remainder,
+    /// The queue for loans.
+    Loans,
+}
+
+/// Who waits for an [`Item`].
+enum Requester {
+    /// The application, with the request's permit among those that may be open. The client looks up the party's references.
+    Application { reply: Reply, permit: OwnedSemaphorePermit, client: Client, party: Party },
+    /// A task that builds a transaction of so many parties.
+    Borrower(LoanRequest, usize),
+}
+
+/// A value that is dropped when its request ends, even if nobody waits for the result.
+pub(crate) type RequestGuard = Box<dyn Send + Sync>;
+
+/// A request with the engine's state for it.
+pub(super) struct Item {
+    pub(super) request: Request,
+    pub(super) reference: Option<SettlementReference>,
+    pub(super) second_reference: Option<SettlementReference>,
+    /// Limits the validity of every transaction with this request.
+    pub(super) not_after: Option<LogTime>,
+    pub(super) guard: Option<RequestGuard>,
+    pub(super) legs: Vec<u16>,
+    pub(super) needs: Vec<(AssetType, Quantity)>,
+    pub(super) arrived: tokio::time::Instant,
+    pub(super) retries: u32,
+    /// The queue that it waits in.
+    pub(super) queue: QueueKind,
+    /// The most requests that its next transaction may have. Lowered when it may have made a transaction fail.
+    pub(super) batch_max: usize,
+    /// How many more times its allocations may be replaced. Zero unless the proposal had spare ones.
+    replacements: u32,
+    requester: Requester,
+}
+
+impl Debug for Item {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("Item")
+            .field("needs", &self.needs)
+            .field("retries", &self.retries)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Item {
+    /// Accepts a request of this party. If it is obviously wrong, its result is ready at once.
+    pub(super) fn new(
+        mut request: Request,
+        reference: Option<SettlementReference>,
+        sender: &TransactionSender,
+        permits: &Arc<Semaphore>,
+    ) -> (Option<Self>, Settlement) {
+        let (reply, settlement) = Settlement::pending();
+        let (client, party, offered) = (sender.client.clone(), sender.party(), request.allocations().count());
+        if let (Request::Settle(proposal), 1..) = (&mut request, offered) {
+            proposal.allocations = allocations_to_settle(&proposal.allocations, &party, client.now());
+        }
+        let replacements = if request.allocations().count() < offered { REBUILDS_MAX } else { 0 };
+        let admit = || -> Result<_, Unsettled> {
+            let permit = Arc::clone(permits).try_acquire_owned().map_err(|_full| Unsettled::TooManyOpen)?;
+            let legs = request.legs_of(&party)?;
+            let needs = needs_of(request.terms(), &legs)?;
+            if needs.iter().any(|(_, quantity)| !quantity.is_positive()) {
+                return Err(Unsettled::Unsupported("fund a leg with a zero or negative quantity"));
+            }
+            Ok((permit, legs, needs))
+        };
+        match admit() {
+            Ok((permit, legs, needs)) => {
+                let arrived = tokio::time::Instant::now();
+                (
+                    Some(Self {
+                        request,
+                        reference,
+                        second_reference: None,
+                        not_after: None,
+                        guard: None,
+                        legs,
+                        needs,
+                        arrived,
+                        retries: 0,
+                        queue: QueueKind::Main,
+                        batch_max: usize::MAX,
+                        replacements,
+                        requester: Requester::Application { reply, permit, client, party },
+                    }),
+                    settlement,
+                )
+            }
+            Err(fault) => {
+                reply.respond(Err(fault), None);
+                (None, settlement)
+            }
+        }
+    }
+
+    /// A request for a loan, which waits as its first swap would. That one has these terms, and came at this time.
+    pub(super) fn of_loan(terms: Terms, loan: LoanRequest, parties: usize, arrived: tokio::time::Instant) -> Self {
+        Self {
+            request: Request::Settle(Proposal { terms, allocations: Vec::new() }),
+            reference: None,
+            second_reference: None,
+            not_after: None,
+            guard: None,
+            legs: Vec::new(),
+            needs: loan.swaps.first().cloned().unwrap_or_default(),
+            arrived,
+            retries: 0,
+            queue: QueueKind::Loans,
+            batch_max: 1,
+            replacements: 0,
+            requester: Requester::Borrower(loan, parties),
+        }
+    }
+
+    /// The loan that it asks for, and the number of parties in its transaction.
+    pub(super) const fn loan(&self) -> Option<(&LoanRequest, usize)> {
+        match &self.requester {
+            Requester::Application { .. } => None,
+            Requester::Borrower(loan, parties) => Some((loan, *parties)),
+        }
+    }
+
+    /// Ends a request for a loan. If the borrower is gone, the loan is dropped, which releases it.
+    pub(super) fn lend(self, loan: Loan) {
+        if let Requester::Borrower(request, _) = self.requester {
+            drop(request.reply.send(Ok(loan)));
+        }
+    }
+
+    /// Whether this failure shows that the request's `not_after` has passed.
+    pub(super) fn is_overdue(&self, fault: &Unsettled) -> bool {
+        let Unsettled::Rejected(Rejection::Expired { log_time }) = fault else { return false };
+        self.not_after.is_some_and(|not_after| not_after <= *log_time)
+    }
+
+    pub(super) fn references(&self) -> impl Iterator<Item = &SettlementReference> {
+        self.reference.iter().chain(&self.second_reference)
+    }
+
+    /// The quantity that it needs of its first asset; zero if it needs nothing.
+    pub(super) fn size(&self) -> Quantity {
+        self.needs.first().map(|(_, quantity)| *quantity).unwrap_or_default()
+    }
+
+    pub(super) fn asset(&self) -> Option<AssetType> {
+        self.needs.first().map(|(asset, _)| *asset)
+    }
+
+    /// Switches to spare allocations if the rejection shows that a chosen one is gone. Returns whether it did.
+    pub(super) async fn use_spare_allocations(&mut self, client: &Client, rejection: &Rejection) -> bool {
+        let (Request::Settle(proposal), 1..) = (&mut self.request, self.replacements) else { return false };
+        self.replacements -= 1;
+        replace_allocations(client, &proposal.terms, &mut proposal.allocations, rejection).await
+    }
+
+    /// Ends the request with a failure, or with an unknown outcome. A repeated request is reported as repeated.
+    pub(super) fn respond(self, fault: Unsettled) {
+        let (reply, permit, client, party) = match self.requester {
+            Requester::Application { reply, permit, client, party } => (reply, permit, client, party),
+            Requester::Borrower(loan, _) => return drop(loan.reply.send(Err(fault))),
+        };
+        let references = self.reference.into_iter().chain(self.second_reference).map(|reference| (party, reference));
+        let keys = fault.keys_to_check(references, [self.request.terms()]);
+        report_failure(&client, fault, keys, move |fault| {
+            // free the permit first: the application may send its next request as soon as it has the result
+            drop(permit);
+            reply.respond(Err(fault), None);
+        });
+    }
+
+    /// Ends the request as carried out. A proposal takes its allocations from the front of `locked`, one for each leg.
+    pub(super) fn respond_settled(
+        self,
+        transaction: TransactionId,
+        batch: u64,
+        locked: &mut impl Iterator<Item = LiveOutput>,
+        delivery: Option<Arc<PendingDelivery>>,
+    ) {
+        let proposal = match self.request {
+            Request::Propose { terms, .. } => {
+                Some(Proposal { terms, allocations: locked.take(self.legs.len()).collect() })
+            }
+            Request::Settle(_) => None,
+        };
+        let Requester::Application { reply, permit, .. } = self.requester else { return };
+        drop(permit);
+        let settled = Settled { transaction, batch, proposal, retries: self.retries, kept: Kept::default() };
+        reply.respond(Ok(settled), delivery);
+    }
+}
+
+/// Reports the result of [`Unsettled::unless_repeated`]. Any lookup runs in its own task, so that other requests do not wait.
+pub(super) fn report_failure(
+    client: &Client,
+    fault: Unsettled,
+    keys: OperationKeys,
+    report: impl FnOnce(Unsettled) + Send + 'static,
+) {
+    if keys.is_empty() {
+        return report(fault);
+    }
+    let client = client.clone();
+    drop(seams::tasks::spawn(async move { report(fault.unless_repeated(&client, keys).await) }));
+}

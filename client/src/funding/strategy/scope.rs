@@ -1,0 +1,40 @@
+//! The party that a strategy acts for, and which of its assets it may use.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ledger::AssetType;
+
+use crate::connection::signer::Signer;
+
+/// The assets whose positions a strategy uses. Strategies of one party do not compete if their scopes do not overlap.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AssetScope {
+    /// These assets.
+    Only(BTreeSet<AssetType>),
+    /// All assets but these.
+    Except(BTreeSet<AssetType>),
+}
+
+impl AssetScope {
+    /// Every asset.
+    pub const ALL: Self = Self::Except(BTreeSet::new());
+
+    /// Whether the asset is in the scope.
+    #[must_use]
+    pub fn contains(&self, asset: &AssetType) -> bool {
+        match self {
+            Self::Only(assets) => assets.contains(asset),
+            Self::Except(assets) => !assets.contains(asset),
+        }
+    }
+}
+
+/// Whose funds a strategy pays with.
+#[derive(Debug, Clone)]
+pub struct StrategyOwner {
+    /// Signs for the party.
+    pub signer: Arc<dyn Signer>,
+    /// To the strategy, the party holds nothing outside this scope.
+    pub assets: AssetScope,
+}

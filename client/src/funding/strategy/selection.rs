@@ -1,0 +1,459 @@
+//! Chooses which positions pay for which requests. This is the main difference between most strategies.
+//!
+//! In: the free positions, and the requests at the head of a queue. Out: how many of these requests go into the next
+//! transaction, which positions it claims, and which it creates. Nothing here claims positions or waits.
+
+use std::collections::BTreeSet;
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, OutputId, Quantity};
+use seams::Entropy;
+
+use super::funds::{Funds, difference, quantity_of, sum};
+use super::request::{Item, QueueKind};
+use super::sizes::SizeEstimate;
+use crate::connection::holdings::{Merge, summable};
+use crate::transaction::faults::Shortage;
+
+/// The most positions that a transaction merges in addition to those that it needs.
+const EXTRA_MERGED_MAX: usize = 16;
+/// The most positions that a transaction makes of its change.
+const PIECES_MAX: usize = 1_000;
+/// The most out-of-range positions that one transaction rebalances.
+const REBALANCED_MAX: usize = 256;
+
+/// How positions are chosen.
+#[derive(Debug)]
+pub(super) enum Selector {
+    /// All positions of an asset, so that they are merged whenever one is used.
+    Everything,
+    /// The largest positions, even if another transaction is using them.
+    Unclaimed,
+    /// One of about `target` positions, which are kept about equally large.
+    Shards {
+        /// The number of positions.
+        target: usize,
+    },
+    /// The smallest sufficient position of a pool with sizes between p99 and twice that. Larger requests use one remainder.
+    Sized(SizedPool),
+    /// No positions: a grant allows a negative one.
+    Bookkeeping,
+}
+
+/// The pool of [`Selector::Sized`].
+#[derive(Debug)]
+pub(super) struct SizedPool {
+    pub(super) target: usize,
+    pub(super) sizes: SizeEstimate,
+}
+
+/// What one request or swap needs, by asset.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Demand<'a> {
+    pub(super) needs: &'a [(AssetType, Quantity)],
+}
+
+impl Demand<'_> {
+    fn size(&self) -> Quantity {
+        self.needs.first().map(|(_, quantity)| *quantity).unwrap_or_default()
+    }
+
+    fn asset(&self) -> Option<AssetType> {
+        self.needs.first().map(|(asset, _)| *asset)
+    }
+}
+
+/// Bounds of the next transaction.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Bounds {
+    /// The most requests in it.
+    pub(super) items_max: usize,
+    /// The most positions that it may claim.
+    pub(super) inputs_max: usize,
+}
+
+/// The next transaction.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Selection {
+    /// How many requests it takes from the head of the queue.
+    pub(super) items: usize,
+    pub(super) claim: Vec<LiveOutput>,
+    pub(super) grants: Vec<LiveOutput>,
+    pub(super) pieces: Vec<(AssetType, Quantity)>,
+}
+
+/// Why there is no next transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NotSelected {
+    /// Open transactions have claimed the funds. Wait until these are free again.
+    Wait,
+    /// One transaction cannot spend enough of the positions. Send this one first.
+    Merge(Selection),
+    /// Split off a position of this amount first. It pays for so many requests.
+    Split { asset: AssetType, amount: Quantity, items: usize },
+    /// The first request cannot be paid.
+    Short(Shortage),
+    /// The first request belongs in the remainder's queue.
+    ToRemainder,
+    /// There is no grant for the asset.
+    NoGrant,
+}
+
+impl Selector {
+    /// Chooses the queue for a request. The estimate of sizes learns from it.
+    pub(super) fn queue_for(&mut self, item: &Item) -> QueueKind {
+        if let Some((loan, _)) = item.loan() {
+            if let Self::Sized(pool) = self {
+                loan.swaps.iter().filter_map(|needs| needs.first()).for_each(|(_, size)| pool.sizes.observe(*size));
+            }
+            return QueueKind::Loans;
+        }
+        match self {
+            Self::Sized(pool) => {
+                let size = item.size();
+                pool.sizes.observe(size);
+                if size <= pool.sizes.upper() { QueueKind::Main } else { QueueKind::Remainder }
+            }
+            Self::Everything | Self::Unclaimed | Self::Shards { .. } | Self::Bookkeeping => QueueKind::Main,
+        }
+    }
+
+    /// Chooses positions for the requests at the head of a queue, which must not be empty.
+    pub(super) fn select(
+        &self,
+        funds: &Funds,
+        queue: QueueKind,
+        items: &[Demand<'_>],
+        bounds: Bounds,
+        entropy: &dyn Entropy,
+    ) -> Result<Selection, NotSelected> {
+        let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
+        match self {
+            Self::Everything => everything(funds, items, bounds),
+            Self::Unclaimed => covering(funds, items, bounds),
+            Self::Bookkeeping => bookkeeping(funds, items),
+            Self::Shards { target } => match of_one_asset(items) {
+                Some((asset, items)) => shards(funds, *target, asset, items, bounds, entropy),
+                None => covering(funds, items, bounds),
+            },
+            Self::Sized(pool) => match (of_one_asset(items), queue) {
+                (Some((asset, items)), QueueKind::Main | QueueKind::Loans) => {
+                    pool.select_from_pool(funds, asset, items)
+                }
+                (Some((asset, items)), QueueKind::Remainder) => pool.select_from_remainder(funds, asset, items, bounds),
+                (None, _) => covering(funds, items, bounds),
+            },
+        }
+    }
+
+    /// As [`Self::select`]. A loan stays in its queue, and draws on the remainder of a pool from there.
+    pub(super) fn select_for_loan(
+        &self,
+        funds: &Funds,
+        items: &[Demand<'_>],
+        bounds: Bounds,
+        entropy: &dyn Entropy,
+    ) -> Result<Selection, NotSelected> {
+        match self.select(funds, QueueKind::Loans, items, bounds, entropy) {
+            Err(NotSelected::ToRemainder) => self.select(funds, QueueKind::Remainder, items, bounds, entropy),
+            selected => selected,
+        }
+    }
+}
+
+/// Small positions to merge into a transaction that receives the same assets, which saves a separate transaction. Takes free
+/// positions except the largest, which stays available for payments.
+pub(super) fn positions_to_merge(
+    funds: &Funds,
+    received: &BTreeSet<AssetType>,
+    selection: &Selection,
+    bounds: Bounds,
+) -> Vec<LiveOutput> {
+    let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len()).min(EXTRA_MERGED_MAX);
+    // the asset's total may double, and has to fit in 128 bits
+    let cannot_overflow = |asset: &&AssetType| {
+        let total = funds.stock(asset).total();
+        total.checked_add(total).is_some()
+    };
+    let is_spent_from = |asset: &&AssetType| selection.claim.iter().any(|output| output.contract.asset() == **asset);
+    let all_but_largest = |asset| {
+        let count = funds.stock(asset).free_positions.saturating_sub(1);
+        funds.free(asset).take(count).filter(|output| quantity_of(output).is_positive())
+    };
+    let is_mergeable = |asset: &&AssetType| cannot_overflow(asset) && !is_spent_from(asset);
+    received.iter().filter(is_mergeable).flat_map(all_but_largest).take(inputs_left).copied().collect()
+}
+
+/// The asset of the first request, and all requests up to the first that needs anything else. `None` if the first one needs
+/// several assets, or nothing.
+fn of_one_asset<'a, 'b>(items: &'a [Demand<'b>]) -> Option<(AssetType, &'a [Demand<'b>])> {
+    let asset = items.first()?.asset()?;
+    let count = items.iter().take_while(|item| item.needs.len() == 1 && item.asset() == Some(asset)).count();
+    (count > 0).then(|| (asset, items.split_at(count).0))
+}
+
+/// The funds that these requests need together, by asset.
+fn needs_of(items: &[Demand<'_>]) -> Vec<(AssetType, Quantity)> {
+    let mut needs = std::collections::BTreeMap::new();
+    for (asset, quantity) in items.iter().flat_map(|item| item.needs) {
+        let total = needs.entry(*asset).or_insert(Quantity::ZERO);
+        *total = sum(*total, *quantity);
+    }
+    needs.into_iter().collect()
+}
+
+/// How many of these requests `funds` can pay, in order, and their sum. All have to be of the same asset.
+fn fitting(items: &[Demand<'_>], funds: Quantity) -> (usize, Quantity) {
+    let mut total = Quantity::ZERO;
+    for (count, item) in items.iter().enumerate() {
+        match total.checked_add(item.size()).filter(|more| *more <= funds) {
+            Some(more) => total = more,
+            None => return (count, total),
+        }
+    }
+    (items.len(), total)
+}
+
+pub(super) fn total_of(outputs: &[LiveOutput]) -> Quantity {
+    outputs.iter().map(quantity_of).fold(Quantity::ZERO, sum)
+}
+
+/// The next step if funds cannot be covered now: wait for open transactions, merge positions, or fail. Funds in proposals are
+/// not waited for, because the other parties decide when a proposal ends.
+fn not_covered(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: Bounds) -> NotSelected {
+    match shortage {
+        Shortage::Locked { wanted, free, claimed, .. } if sum(free, claimed) >= wanted => NotSelected::Wait,
+        Shortage::Fragmented { wanted, .. } => {
+            NotSelected::Merge(merge_towards(funds, asset, wanted, bounds.inputs_max))
+        }
+        Shortage::Locked { .. } | Shortage::Insufficient { .. } => NotSelected::Short(shortage),
+    }
+}
+
+/// The next transaction that brings fragmented funds closer to paying `wanted`.
+pub(super) fn merge_towards(funds: &Funds, asset: &AssetType, wanted: Quantity, inputs_max: usize) -> Selection {
+    let Merge { inputs, piece } = Merge::towards(funds.free(asset).rev().copied(), wanted, inputs_max.max(2));
+    Selection { claim: inputs, pieces: Vec::from_iter(piece.map(|piece| (*asset, piece))), ..Selection::default() }
+}
+
+/// The next step if the positions of earlier assets use up all inputs: merge the asset that has the most.
+fn merge_most_numerous(claim: &[LiveOutput]) -> NotSelected {
+    let by_asset = claim.chunk_by(|one, next| one.contract.asset() == next.contract.asset());
+    let claim = by_asset.max_by_key(|positions| positions.len()).unwrap_or_default().to_vec();
+    NotSelected::Merge(Selection { claim, ..Selection::default() })
+}
+
+fn everything(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
+    let payable = |count: &usize| {
+        let needs = needs_of(items.get(..*count).unwrap_or_default());
+        needs.iter().all(|(asset, needed)| funds.stock(asset).free >= *needed)
+    };
+    // usually all of them can be paid; otherwise try one more at a time
+    let count =
+        if payable(&items.len()) { items.len() } else { (1..items.len()).take_while(payable).last().unwrap_or(1) };
+    let needs = needs_of(items.get(..count).unwrap_or_default());
+    let mut selection = Selection { items: count, ..Selection::default() };
+    for (asset, needed) in needs {
+        let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len());
+        if inputs_left == 0 {
+            return Err(merge_most_numerous(&selection.claim));
+        }
+        let all = funds.largest(&asset, inputs_left);
+        if total_of(&all) < needed {
+            return Err(not_covered(funds, &asset, funds.shortage(&asset, needed, inputs_left), bounds));
+        }
+        selection.claim.extend(all);
+    }
+    Ok(selection)
+}
+
+fn bookkeeping(funds: &Funds, items: &[Demand<'_>]) -> Result<Selection, NotSelected> {
+    let granted = |needs: &[(AssetType, Quantity)]| needs.iter().all(|(asset, _)| funds.grant(asset).is_some());
+    let count = items.iter().take_while(|item| granted(item.needs)).count();
+    if count == 0 {
+        return Err(NotSelected::NoGrant);
+    }
+    let needs = needs_of(items.get(..count).unwrap_or_default());
+    let grants = needs.iter().filter_map(|(asset, _)| funds.grant(asset)).collect();
+    Ok(Selection { items: count, grants, ..Selection::default() })
+}
+
+/// Covers one request that needs several assets, with the fewest positions of each.
+fn covering(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
+    let mut selection = Selection { items: 1, ..Selection::default() };
+    for (asset, needed) in needs_of(items.get(..1).unwrap_or_default()) {
+        let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len());
+        match funds.cover(&asset, needed, inputs_left) {
+            Ok(claim) => selection.claim.extend(claim),
+            Err(Shortage::Fragmented { .. }) if inputs_left == 0 => return Err(merge_most_numerous(&selection.claim)),
+            Err(shortage) => return Err(not_covered(funds, &asset, shortage, bounds)),
+        }
+    }
+    Ok(selection)
+}
+
+fn shards(
+    funds: &Funds,
+    target: usize,
+    asset: AssetType,
+    items: &[Demand<'_>],
+    bounds: Bounds,
+    entropy: &dyn Entropy,
+) -> Result<Selection, NotSelected> {
+    let shard = funds.random_largest(&asset, entropy);
+    let (count, paid) = fitting(items, shard.as_ref().map(quantity_of).unwrap_or_default());
+    let (count, paid, mut claim) = match shard {
+        Some(shard) if count > 0 => (count, paid, vec![shard]),
+        // no single position is enough, or none is free: the first request collects free ones, and stays first until they suffice
+        _ => {
+            let needed = items.first().map(|item| item.size()).unwrap_or_default();
+            let claim = funds.cover(&asset, needed, bounds.inputs_max);
+            (1, needed, claim.map_err(|shortage| not_covered(funds, &asset, shortage, bounds))?)
+        }
+    };
+    let live = funds.pool_size(&asset);
+    let inputs_left = bounds.inputs_max.saturating_sub(claim.len()).min(EXTRA_MERGED_MAX);
+    let too_many = live.saturating_sub(target).min(inputs_left);
+    let others: Vec<LiveOutput> =
+        funds.free(&asset).filter(|output| !claim.contains(output)).take(too_many).copied().collect();
+    claim = summable(claim.into_iter().chain(others)).collect();
+    let change = difference(total_of(&claim), paid);
+    let missing = target.saturating_sub(live.saturating_sub(claim.len())).clamp(1, PIECES_MAX);
+    Ok(Selection { items: count, pieces: even_pieces(asset, change, missing), claim, grants: Vec::new() })
+}
+
+/// Chooses one position for each asset that holds exactly what is paid, so that the transaction has no change.
+pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
+    let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
+    let holding =
+        |asset: &AssetType, amount| funds.smallest_holding(asset, amount).filter(|it| quantity_of(it) == amount);
+    // reports a lack of funds
+    covering(funds, items, bounds)?;
+    let Some((asset, items)) = of_one_asset(items) else {
+        let needs = needs_of(items.get(..1).unwrap_or_default()).into_iter().filter(|(_, amount)| amount.is_positive());
+        let claim =
+            needs.map(|(asset, amount)| holding(&asset, amount).ok_or(NotSelected::Split { asset, amount, items: 1 }));
+        return Ok(Selection { items: 1, claim: claim.collect::<Result<_, _>>()?, ..Selection::default() });
+    };
+    let largest = funds.largest(&asset, bounds.inputs_max);
+    let reachable = largest.iter().map(quantity_of).filter(|it| it.is_positive()).fold(Quantity::ZERO, sum);
+    let (count, amount) = fitting(items, reachable);
+    let mut paid = amount;
+    for (index, last) in items.iter().enumerate().take(count).rev() {
+        if let Some(position) = holding(&asset, paid) {
+            return Ok(Selection { items: index + 1, claim: vec![position], ..Selection::default() });
+        }
+        paid = difference(paid, last.size());
+    }
+    Err(NotSelected::Split { asset, amount, items: count })
+}
+
+/// Divides change into `count` positions. The last one is not returned, because it is what remains.
+pub(super) fn even_pieces(asset: AssetType, change: Quantity, count: usize) -> Vec<(AssetType, Quantity)> {
+    let count = i128::try_from(count).unwrap_or(i128::MAX).min(change.minor_units()).max(1);
+    let piece = Quantity::new(change.minor_units() / count);
+    (1..count).map(|_| (asset, piece)).collect()
+}
+
+impl SizedPool {
+    /// The largest position, if it is above the range. Any others above the range belong to the pool, and are only there
+    /// because the estimate has moved.
+    fn remainder(&self, funds: &Funds, asset: &AssetType) -> Option<OutputId> {
+        let claimed = funds.claimed(asset).map(|output| (quantity_of(output), output.id));
+        let free = funds.free(asset).next_back().map(|output| (quantity_of(output), output.id));
+        let largest = claimed.chain(free).max()?;
+        (largest.0 > self.sizes.upper()).then_some(largest.1)
+    }
+
+    fn select_from_pool(
+        &self,
+        funds: &Funds,
+        asset: AssetType,
+        items: &[Demand<'_>],
+    ) -> Result<Selection, NotSelected> {
+        let remainder = self.remainder(funds, &asset);
+        let in_pool = |output: &LiveOutput| Some(output.id) != remainder;
+        let needed = |count: usize| {
+            let first = items.get(..count).unwrap_or_default();
+            first.iter().map(|item| item.size()).fold(Quantity::ZERO, sum)
+        };
+        let mut count = items.len();
+        while count > 0 {
+            if let Some(shard) = funds.smallest_holding(&asset, needed(count)).filter(in_pool) {
+                return Ok(Selection { items: count, claim: vec![shard], ..Selection::default() });
+            }
+            count /= 2;
+        }
+        // if all are claimed, one will be free again; waiting for one that is larger than the free ones would delay all behind it
+        let some_free = funds.free(&asset).any(in_pool);
+        let will_be_released = funds.claimed(&asset).any(|output| in_pool(output) && quantity_of(output) >= needed(1));
+        if will_be_released && !some_free { Err(NotSelected::Wait) } else { Err(NotSelected::ToRemainder) }
+    }
+
+    fn select_from_remainder(
+        &self,
+        funds: &Funds,
+        asset: AssetType,
+        items: &[Demand<'_>],
+        bounds: Bounds,
+    ) -> Result<Selection, NotSelected> {
+        let mut claim = self.out_of_range(funds, &asset, bounds.inputs_max);
+        let (mut count, mut paid) = fitting(items, total_of(&claim));
+        if count == 0 {
+            let needed = items.first().map(|item| item.size()).unwrap_or_default();
+            let cover = funds.cover(&asset, needed, bounds.inputs_max);
+            claim = cover.map_err(|shortage| not_covered(funds, &asset, shortage, bounds))?;
+            (count, paid) = (1, needed);
+        }
+        let pieces = self.missing_pieces(funds, &asset, &claim, difference(total_of(&claim), paid));
+        Ok(Selection { items: count, claim, pieces, grants: Vec::new() })
+    }
+
+    /// The remainder, if it is free, and free positions that are out of range, largest first. Takes at most a quarter of the
+    /// pool, so that the rest stays usable however the estimate moves.
+    fn out_of_range(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+        let remainder = self.remainder(funds, asset);
+        let in_range = |output: &LiveOutput| {
+            (self.sizes.lower()..=self.sizes.upper()).contains(&quantity_of(output)) || Some(output.id) == remainder
+        };
+        let free_remainder = funds.free(asset).next_back().filter(|output| Some(output.id) == remainder);
+        let outside = funds.free(asset).rev().filter(|output| !in_range(output)).take((self.target / 4).max(1));
+        summable(free_remainder.into_iter().chain(outside).copied()).take(inputs_max.min(REBALANCED_MAX)).collect()
+    }
+
+    /// New positions that the pool lacks, as far as the change suffices. The rest of the change becomes the remainder.
+    fn missing_pieces(
+        &self,
+        funds: &Funds,
+        asset: &AssetType,
+        claim: &[LiveOutput],
+        change: Quantity,
+    ) -> Vec<(AssetType, Quantity)> {
+        let remainder = self.remainder(funds, asset);
+        let is_usable =
+            |output: &&LiveOutput| quantity_of(output) >= self.sizes.lower() && Some(output.id) != remainder;
+        let usable = funds.free(asset).filter(is_usable).count() + funds.claimed(asset).filter(is_usable).count();
+        let left = usable.saturating_sub(claim.iter().filter(is_usable).count());
+        let missing = self.target.saturating_sub(1).saturating_sub(left);
+        let piece = self.sizes.fresh().minor_units();
+        if piece <= 0 {
+            return Vec::new();
+        }
+        let affordable = usize::try_from(change.minor_units() / piece).unwrap_or(usize::MAX);
+        // leave at least the size of one more piece for the remainder
+        let count = missing.min(affordable.saturating_sub(1)).min(PIECES_MAX);
+        vec![(*asset, Quantity::new(piece)); count]
+    }
+
+    /// A transaction that only rebalances, if enough positions are out of range or missing.
+    pub(super) fn rebalance(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Option<Selection> {
+        if !self.sizes.fresh().is_positive() {
+            return None;
+        }
+        let claim = self.out_of_range(funds, asset, inputs_max);
+        let pieces = self.missing_pieces(funds, asset, &claim, total_of(&claim));
+        let threshold = (self.target / 8).max(1);
+        let surplus = claim.len() > 1 + threshold;
+        (surplus || pieces.len() >= threshold).then_some(Selection { items: 0, claim, pieces, grants: Vec::new() })
+    }
+}

@@ -1,0 +1,436 @@
+//! Bursts of requests on one position: planned, split, and settled in parallel.
+//!
+//! A burst is a set of requests that arrive within a short time. They are distributed over the leaves of the plan's tree.
+//! Each position in the tree holds exactly what the leaves below it need, and each split is sent as soon as its parent has
+//! committed. The first transaction of the next burst merges what is left.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Limits, Quantity};
+use proto::Problem;
+use seams::compiled_once;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::StrategyOptions;
+use super::attempt::{AttemptResult, Draft, TransactionSender, may_succeed_later};
+use super::engine::SharedFunds;
+use super::funds::{difference, is_paid_by, quantity_of, sum};
+use super::intake::RequestIntake;
+use super::model::CostModel;
+use super::plan::{PlanBounds, SplitPlan, share};
+use super::request::{Item, Unsettled};
+use super::selection::{Selection, merge_towards, total_of};
+use crate::transaction::faults::Shortage;
+
+/// The most requests in one burst.
+const BURST_MAX: usize = 10_000;
+/// The most positions that one split makes, in a transaction of about 100 KiB.
+const FAN_OUT_MAX: usize = 1_000;
+/// The most requests in one transaction.
+const BATCH_MAX: usize = 200;
+
+/// How bursts are planned.
+#[derive(Debug, Clone)]
+pub(super) struct Planner {
+    /// The plan; `None` chooses the fastest according to the model.
+    pub(super) plan: Option<SplitPlan>,
+    pub(super) model: CostModel,
+    pub(super) gather: Duration,
+}
+
+/// Opens the strategy that gathers requests into bursts.
+#[compiled_once]
+pub(super) async fn open(
+    sender: Arc<TransactionSender>,
+    planner: Planner,
+    options: &StrategyOptions,
+) -> Result<RequestIntake, Problem> {
+    let limits = sender.client.cluster().await?.limits;
+    let funds = SharedFunds::default();
+    let no_swaps = Err("swap in one transaction: `split` plans its positions for whole bursts");
+    let (intake, arrivals) = RequestIntake::open(Arc::clone(&sender), funds.clone(), options, no_swaps);
+    let bursts = Bursts { sender, planner, limits, funds, retries_max: options.retries_max };
+    drop(seams::tasks::spawn(bursts.run(arrivals)));
+    Ok(intake)
+}
+
+struct Bursts {
+    sender: Arc<TransactionSender>,
+    planner: Planner,
+    limits: Limits,
+    funds: SharedFunds,
+    retries_max: u32,
+}
+
+/// The funds that are left after a part of the tree has been settled.
+#[derive(Default)]
+struct Leftover {
+    positions: Vec<LiveOutput>,
+    /// Requests to be retried.
+    items: Vec<Item>,
+}
+
+impl Leftover {
+    fn merge(mut self, other: Self) -> Self {
+        self.positions.extend(other.positions);
+        self.items.extend(other.items);
+        self
+    }
+}
+
+impl Bursts {
+    #[compiled_once]
+    async fn run(self, mut arrivals: mpsc::UnboundedReceiver<Item>) {
+        let mut burst: Vec<Item> = Vec::new();
+        loop {
+            if burst.is_empty() && arrivals.recv_many(&mut burst, BURST_MAX).await == 0 {
+                return;
+            }
+            let until = Instant::now() + self.planner.gather;
+            while burst.len() < BURST_MAX {
+                // cancelling loses nothing: received requests are already in the burst
+                match timeout_at(until, arrivals.recv_many(&mut burst, BURST_MAX)).await {
+                    Ok(0) | Err(_) => break,
+                    Ok(_) => {}
+                }
+            }
+            let mut by_asset: BTreeMap<AssetType, Vec<Item>> = BTreeMap::new();
+            for item in burst.drain(..) {
+                match item.needs.as_slice() {
+                    [(asset, _)] => by_asset.entry(*asset).or_default().push(item),
+                    _ => self.fail(
+                        item,
+                        Unsettled::Unsupported("split positions for a request that needs several assets or none"),
+                    ),
+                }
+            }
+            for (asset, items) in by_asset {
+                burst.extend(self.settle_burst(asset, items).await);
+            }
+            if let Some(most) = burst.iter().map(|item| item.retries).max().filter(|most| *most > 0) {
+                sleep(self.sender.client.jittered_pause(most)).await;
+            }
+        }
+    }
+
+    fn fail(&self, item: Item, fault: Unsettled) {
+        self.sender.metrics.lock().failed += 1;
+        item.respond(fault);
+    }
+
+    /// Settles the requests that the party's positions can pay. Returns requests for the next burst: those to be retried, and
+    /// those that wait for positions which this burst uses.
+    async fn settle_burst(&self, asset: AssetType, items: Vec<Item>) -> Vec<Item> {
+        let mut live = match self.sender.read_ledger().await {
+            Ok(live) => live,
+            Err(problem) => {
+                items.into_iter().for_each(|item| self.fail(item, Unsettled::Refused(problem.clone())));
+                return Vec::new();
+            }
+        };
+        {
+            let mut funds = self.funds.lock();
+            funds.begin_refresh();
+            funds.end_refresh(&live);
+        }
+        live.retain(|output| output.contract.asset() == asset || is_paid_by(output, &self.sender.party()));
+        self.sender.return_expired(&live, |draft, result| drop(self.apply_result(draft, result))).await;
+        let items: Vec<Item> = items.into_iter().filter_map(|item| self.sender.unless_expired(item)).collect();
+        let needed = items.iter().map(Item::size).fold(Quantity::ZERO, sum);
+        let claim = match self.claim_funds(&asset, needed).await {
+            Ok(claim) => claim,
+            Err(fault) => return self.tree(Arc::default(), 1).retry_or_fail_unsent(items, fault),
+        };
+        let available = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum);
+        let mut left = available;
+        let (mut paid, mut later) = (Vec::new(), Vec::new());
+        for item in items {
+            let wanted = item.size();
+            if wanted <= left {
+                left = difference(left, wanted);
+                paid.push(item);
+            } else if wanted <= available {
+                // requests before it may fail, and leave enough for it
+                later.push(item);
+            } else {
+                self.fail(item, Unsettled::Shortage(self.shortage(&asset, wanted)));
+            }
+        }
+        if paid.is_empty() {
+            self.funds.lock().release(&claim);
+            return Vec::new();
+        }
+        let count = paid.len();
+        let bounds =
+            PlanBounds { fan_out_max: FAN_OUT_MAX, batch_max: self.planner.model.settlements_max.min(BATCH_MAX) };
+        let plan = self.planner.plan.clone();
+        let plan = plan.unwrap_or_else(|| SplitPlan::fastest(count, &self.planner.model, &bounds));
+        tracing::debug!(?plan, count, "a burst begins");
+        let tree = self.tree(plan.widths(count).into(), plan.batch.max(1));
+        let left = Arc::new(tree).node(0, 0, claim.clone(), paid).await;
+        let mut funds = self.funds.lock();
+        funds.spend(&claim);
+        left.positions.iter().for_each(|position| funds.insert(position));
+        later.extend(left.items);
+        later
+    }
+
+    fn tree(&self, widths: Arc<[usize]>, batch: usize) -> Tree {
+        Tree { sender: Arc::clone(&self.sender), widths, batch, retries_max: self.retries_max }
+    }
+
+    /// Why a burst cannot pay for a request. Only the burst itself uses the positions, so claimed ones count as free.
+    fn shortage(&self, asset: &AssetType, wanted: Quantity) -> Shortage {
+        let stock = self.funds.lock().stock(asset);
+        let (free, claimed, allocated) = (stock.total(), Quantity::ZERO, stock.allocated);
+        if free >= wanted {
+            Shortage::Fragmented { wanted, inputs_max: self.limits.inputs_max }
+        } else if sum(free, allocated) >= wanted {
+            Shortage::Locked { wanted, free, claimed, allocated }
+        } else {
+            Shortage::Insufficient { wanted, free, claimed }
+        }
+    }
+
+    /// Claims the largest positions, but only so many that inputs are left for requests. If they are not enough, and there are
+    /// more, merges positions first.
+    async fn claim_funds(&self, asset: &AssetType, needed: Quantity) -> Result<Vec<LiveOutput>, Unsettled> {
+        loop {
+            let Selection { claim, pieces, .. } = {
+                let mut funds = self.funds.lock();
+                let (claim, payable) =
+                    (funds.largest(asset, self.limits.inputs_max / 2), needed.min(funds.stock(asset).free));
+                let merge =
+                    (total_of(&claim) < payable).then(|| merge_towards(&funds, asset, payable, self.limits.inputs_max));
+                let Some(merge) = merge.filter(|merge| merge.claim.len() + merge.pieces.len() > 1) else {
+                    funds.claim(&claim);
+                    return Ok(claim);
+                };
+                funds.claim(&merge.claim);
+                merge
+            };
+            let (draft, result) = Arc::clone(&self.sender).execute(Draft { claim, pieces, ..Draft::default() }).await;
+            self.apply_result(draft, result)?;
+        }
+    }
+
+    /// Applies the result of a transaction without requests.
+    fn apply_result(&self, draft: Draft, result: AttemptResult) -> Result<(), Unsettled> {
+        let mut funds = self.funds.lock();
+        match result {
+            AttemptResult::Committed { own, .. } => {
+                funds.spend(&draft.claim);
+                funds.spend(&draft.expired);
+                own.iter().for_each(|output| funds.insert(output));
+                let mut metrics = self.sender.metrics.lock();
+                metrics.committed += 1;
+                metrics.upkeep += 1;
+                Ok(())
+            }
+            // positions that still exist show up in the next refresh
+            AttemptResult::LostRace(..) | AttemptResult::Unknown(..) => {
+                funds.spend(&draft.claim);
+                Err(fault_of(result))
+            }
+            AttemptResult::ItemFailed(..) | AttemptResult::Failed(_) => {
+                funds.release(&draft.claim);
+                Err(fault_of(result))
+            }
+        }
+    }
+}
+
+struct Tree {
+    sender: Arc<TransactionSender>,
+    /// The number of positions on each level.
+    widths: Arc<[usize]>,
+    batch: usize,
+    retries_max: u32,
+}
+
+impl Tree {
+    /// Settles `items` with the positions in `claim`. They are node `index` of `level`; covers everything below it, too.
+    fn node(
+        self: Arc<Self>,
+        level: usize,
+        index: usize,
+        claim: Vec<LiveOutput>,
+        items: Vec<Item>,
+    ) -> BoxFuture<'static, Leftover> {
+        async move {
+            let parents = self.widths.get(level).copied().unwrap_or(1);
+            match self.widths.get(level + 1) {
+                Some(below) => {
+                    let first: usize = (0..index).map(|before| share(*below, parents, before)).sum();
+                    let children = share(*below, parents, index);
+                    self.split(level, first, children, claim, items).await
+                }
+                None => self.leaf(claim, items).await,
+            }
+        }
+        .boxed()
+    }
+
+    async fn split(
+        self: Arc<Self>,
+        level: usize,
+        first_child: usize,
+        children: usize,
+        claim: Vec<LiveOutput>,
+        items: Vec<Item>,
+    ) -> Leftover {
+        let count = items.len();
+        let mut items = items.into_iter();
+        let parts: Vec<Vec<Item>> =
+            (0..children).map(|child| items.by_ref().take(share(count, children, child)).collect()).collect();
+        let parts: Vec<Vec<Item>> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        let asset = claim.first().map(|output| output.contract.asset());
+        let needs = |part: &Vec<Item>| part.iter().map(Item::size).fold(Quantity::ZERO, sum);
+        let pieces: Vec<(AssetType, Quantity)> =
+            asset.into_iter().flat_map(|asset| parts.iter().map(move |part| (asset, needs(part)))).collect();
+        let made = pieces.len();
+        let draft = Draft { claim, pieces, ..Draft::default() };
+        match Arc::clone(&self.sender).execute(draft).await {
+            (_, AttemptResult::Committed { own, .. }) => {
+                {
+                    let mut metrics = self.sender.metrics.lock();
+                    metrics.committed += 1;
+                    metrics.upkeep += 1;
+                }
+                let mut own = own.into_iter();
+                let below: Vec<_> = own
+                    .by_ref()
+                    .take(made)
+                    .zip(parts)
+                    .zip(first_child..)
+                    .map(|((position, part), child)| {
+                        seams::tasks::spawn(Arc::clone(&self).node(level + 1, child, vec![position], part))
+                    })
+                    .collect();
+                let change = Leftover { positions: own.collect(), items: Vec::new() };
+                join_all(below).await.into_iter().flatten().fold(change, Leftover::merge)
+            }
+            // nothing was settled; the next burst starts with what the ledger shows then
+            (draft, result) => {
+                let fault = fault_of(result);
+                let positions = if is_claim_lost(&fault) { Vec::new() } else { draft.claim };
+                let items = self.retry_or_fail_unsent(parts.into_iter().flatten().collect(), fault);
+                Leftover { positions, items }
+            }
+        }
+    }
+
+    /// Settles batches one after another on one position.
+    async fn leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<Item>) -> Leftover {
+        let mut left = Leftover::default();
+        let mut waiting: std::collections::VecDeque<Item> = items.into();
+        let mut batch_max = self.batch;
+        while !waiting.is_empty() {
+            let has_other_parties = |item: &Item| !item.request.terms().has_parties_of(waiting[0].request.terms());
+            let first_other = waiting.iter().take(batch_max).position(has_other_parties);
+            let first_other = first_other.filter(|_| self.sender.client.separates_counterparties());
+            let batch = waiting.drain(..first_other.unwrap_or(batch_max).min(waiting.len()));
+            let batch: Vec<Item> = batch.filter_map(|item| self.sender.unless_expired(item)).collect();
+            let size = batch.len();
+            if size == 0 {
+                continue;
+            }
+            let draft = Draft { claim: claim.clone(), items: batch, ..Draft::default() };
+            let (mut draft, result) = Arc::clone(&self.sender).execute(draft).await;
+            match result {
+                AttemptResult::Committed { transaction, batch, locked, own } => {
+                    let asset = draft.claim.first().map(|output| output.contract.asset());
+                    let (paying, received): (Vec<LiveOutput>, Vec<LiveOutput>) =
+                        own.into_iter().partition(|output| Some(output.contract.asset()) == asset);
+                    claim = paying;
+                    left.positions.extend(received);
+                    let settled = draft.settle(transaction, batch, locked);
+                    let mut metrics = self.sender.metrics.lock();
+                    metrics.committed += 1;
+                    metrics.settled += settled;
+                }
+                AttemptResult::ItemFailed(position, rejection) => {
+                    if position < draft.items.len() {
+                        self.sender.metrics.lock().failed += 1;
+                        draft.items.remove(position).respond(Unsettled::Rejected(rejection));
+                    }
+                    draft.items.into_iter().rev().for_each(|item| waiting.push_front(item));
+                }
+                // halve the batch until the request at fault is alone
+                AttemptResult::Failed(ref fault)
+                    if size > 1 && !fault.is_node_failure() && !may_succeed_later(fault) =>
+                {
+                    batch_max = size / 2;
+                    draft.items.into_iter().rev().for_each(|item| waiting.push_front(item));
+                }
+                result @ (AttemptResult::Failed(_) | AttemptResult::LostRace(..) | AttemptResult::Unknown(..)) => {
+                    let fault = fault_of(result);
+                    let lost = is_claim_lost(&fault);
+                    left.items.extend(self.retry_or_fail(draft.items, fault.clone()));
+                    if lost {
+                        left.items.extend(self.retry_or_fail_unsent(waiting.into(), fault));
+                        return left;
+                    }
+                }
+            }
+        }
+        left.positions.extend(claim);
+        left
+    }
+
+    /// For requests whose transaction failed or has an unknown outcome: returns those that may be retried, and fails the
+    /// others.
+    fn retry_or_fail(&self, items: Vec<Item>, fault: Unsettled) -> Vec<Item> {
+        let unknown = matches!(fault, Unsettled::Unknown { .. });
+        let may_retry = !unknown && is_claim_lost(&fault) || may_succeed_later(&fault);
+        self.retry_if(may_retry, items, &fault)
+    }
+
+    /// As [`Self::retry_or_fail`], for requests that were to follow that transaction but were not in it: nothing of them happened.
+    fn retry_or_fail_unsent(&self, items: Vec<Item>, fault: Unsettled) -> Vec<Item> {
+        let may_retry = is_claim_lost(&fault) || may_succeed_later(&fault);
+        let fault = if let Unsettled::Unknown { problem, .. } = fault { Unsettled::Refused(problem) } else { fault };
+        self.retry_if(may_retry, items, &fault)
+    }
+
+    fn retry_if(&self, may_retry: bool, items: Vec<Item>, fault: &Unsettled) -> Vec<Item> {
+        let mut retried = Vec::new();
+        for mut item in items {
+            if may_retry && item.retries < self.retries_max {
+                item.retries += 1;
+                retried.push(item);
+            } else {
+                self.sender.metrics.lock().failed += 1;
+                item.respond(fault.clone());
+            }
+        }
+        self.sender.metrics.lock().retries += u64::try_from(retried.len()).unwrap_or(u64::MAX);
+        retried
+    }
+}
+
+fn fault_of(result: AttemptResult) -> Unsettled {
+    match result {
+        AttemptResult::LostRace(_, rejection) | AttemptResult::ItemFailed(_, rejection) => {
+            Unsettled::Rejected(rejection)
+        }
+        AttemptResult::Failed(fault) => fault,
+        AttemptResult::Unknown(token, problem) => Unsettled::Unknown { token, problem },
+        AttemptResult::Committed { .. } => Unsettled::Unsupported("fail what is done"),
+    }
+}
+
+/// Whether the claimed positions are gone, or may be.
+fn is_claim_lost(fault: &Unsettled) -> bool {
+    matches!(
+        fault,
+        Unsettled::Rejected(ledger::Rejection::InputSpent { .. } | ledger::Rejection::InputUnknown { .. })
+            | Unsettled::Unknown { .. }
+    )
+}

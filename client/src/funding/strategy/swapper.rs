@@ -1,0 +1,395 @@
+//! A strategy's side of swaps in one transaction, and the steps of such a swap between two processes.
+//!
+//! ```text
+//! A: offer ─► claims ─► OpenOffer ───────────────── SwapOffer ─► B: accept ─► claims, checks, signs ─► outbox
+//! A: outbox ◄─ signs ◄─ checks ◄─ OpenOffer::settle ◄─ SwapAcceptance ─┘            └─► looks the outcome up
+//! ```
+//! Invariant: claims end early only while the party has not signed. After that they end with the outcome.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ledger::{Limits, LogTime, Party, SettlementReference, Terms};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::attempt::TransactionSender;
+use super::loan::{Loan, LoanRequest, Needs};
+use super::outbox::PendingDelivery;
+use super::request::{Item, Kept, Reply, Settled, Settlement, Unsettled};
+use crate::funding::legs::needs_of;
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::context::Context;
+use crate::transaction::outcome::Outcome;
+use crate::transaction::prepared::{Prepared, SignedTransaction};
+use crate::transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare, check_terms, other_party};
+
+/// The default validity. It is shorter than the default patience, so requests outlast a counterparty that never answers.
+const VALIDITY: Duration = Duration::from_secs(20);
+/// How far the clock of the party that offers may be ahead, in milliseconds.
+const CLOCK_SKEW_MS_MAX: u64 = 5_000;
+
+/// One party's options for a swap between two processes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SwapOptions {
+    /// The party's references. If it has used one before, the swap is rejected with [`ledger::Rejection::NoteRepeated`].
+    pub references: Vec<SettlementReference>,
+    /// How long the party's funds may be claimed. An offer is valid for this long, and one that is valid for over five seconds
+    /// longer is not accepted. Default: 20 s.
+    pub validity: Duration,
+    /// The swap must not be valid beyond this log time.
+    pub(crate) not_after: Option<LogTime>,
+    /// Set if the offering caller checks acceptances against the counterparty's policy itself, and wants to learn at once that the
+    /// ledger has refused one.
+    pub(crate) handles_rotation: bool,
+}
+
+impl Default for SwapOptions {
+    fn default() -> Self {
+        Self { references: Vec::new(), validity: VALIDITY, not_after: None, handles_rotation: false }
+    }
+}
+
+impl SwapOptions {
+    /// Adds a reference.
+    #[must_use]
+    pub fn with_reference(mut self, reference: SettlementReference) -> Self {
+        self.references.push(reference);
+        self
+    }
+
+    /// Sets the validity.
+    #[must_use]
+    pub fn valid_for(self, validity: Duration) -> Self {
+        Self { validity, ..self }
+    }
+
+    /// The latest expiry that the party accepts from a counterparty.
+    pub(crate) fn latest_expiry(&self, now: LogTime) -> LogTime {
+        let latest = now.plus_millis(millis(self.validity).saturating_add(CLOCK_SKEW_MS_MAX));
+        self.not_after.map_or(latest, |not_after| not_after.min(latest))
+    }
+}
+
+/// How a strategy puts requests into transactions.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pacing {
+    pub(super) limits: Limits,
+    pub(super) batch_max: usize,
+    pub(super) linger: Duration,
+    /// How many transactions of one asset can have funds at once.
+    pub(super) open_max: usize,
+    pub(super) retries_max: u32,
+}
+
+/// Pays a party's side of swaps out of its strategy's funds ([`super::Strategy::swapper`]): with a party in another process
+/// ([`Self::offer`], [`Self::accept`]), or in this one ([`super::JointSwaps`]).
+#[derive(Debug, Clone)]
+pub struct Swapper {
+    pub(super) sender: Arc<TransactionSender>,
+    pub(super) requests: mpsc::UnboundedSender<Item>,
+    pub(super) permits: Arc<Semaphore>,
+    pub(super) pacing: Pacing,
+    pub(super) has_exact_claims: bool,
+}
+
+/// An offer whose funds are claimed. They are free again if it is released or dropped, or expires.
+#[derive(Debug)]
+#[must_use = "dropping an offer releases it"]
+pub struct OpenOffer {
+    offer: SwapOffer,
+    context: Context,
+    accepted: oneshot::Sender<(Prepared, Reply)>,
+    /// Closed once the claims have ended.
+    ended: oneshot::Receiver<()>,
+}
+
+impl Swapper {
+    /// With `shards`, splits off the exact amount of each swap first. That costs a transaction, but a slow counterparty then
+    /// blocks no other funds.
+    pub(crate) fn with_exact_claims(self) -> Self {
+        Self { has_exact_claims: true, ..self }
+    }
+
+    /// The party that it pays for.
+    #[must_use]
+    pub fn party(&self) -> Party {
+        self.sender.party()
+    }
+
+    /// Claims the funds for this party's legs, and makes the offer for the other party. Nothing is signed or sent.
+    ///
+    /// # Errors
+    /// If the terms are not between this party and one other, or it cannot pay.
+    pub async fn offer(&self, terms: Terms, options: &SwapOptions) -> Result<OpenOffer, SwapFault> {
+        let request = self.admit()?;
+        check_terms(&terms, &self.pacing.limits).map_err(BuildFault::from)?;
+        other_party(&terms, &self.party())?;
+        let loan = self.borrow_for_swap(&terms, options).await?;
+        let context = self.sender.client.context().await?;
+        // half of the ledger's maximum, as for any transaction
+        let validity = millis(options.validity).min(context.limits.validity_ms_max / 2);
+        let now = self.sender.client.now();
+        let context = Context { valid_until: now.plus_millis(validity), ..context }.not_after(options.not_after);
+        let validity = context.valid_until.unix_millis().saturating_sub(now.unix_millis());
+        let offer = SwapOffer::new(&context, terms, self.share(&loan, options))?;
+        let ((accepted, acceptance), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let expires_at = Instant::now() + Duration::from_millis(validity);
+        let handles_rotation = options.handles_rotation;
+        drop(seams::tasks::spawn(async move {
+            request.hold_offer(loan, acceptance, expires_at, handles_rotation).await;
+            drop(end);
+        }));
+        Ok(OpenOffer { offer, context, accepted, ended })
+    }
+
+    /// Claims the funds for this party's legs, checks the transaction, signs it and stores it in the outbox. `agreed` are the terms
+    /// that the application wants. Returns the answer for the other party, and the result, which needs no help from that party:
+    /// if it never submits, the result is [`ledger::Rejection::Expired`]. The claims end with the result.
+    ///
+    /// # Errors
+    /// If the offer is not as agreed, has expired or is valid for too long, or this party cannot pay.
+    pub async fn accept(
+        &self,
+        offer: &SwapOffer,
+        agreed: &Terms,
+        options: &SwapOptions,
+    ) -> Result<(SwapAcceptance, Settlement), SwapFault> {
+        let request = self.admit()?;
+        let (client, party, valid_until) = (&self.sender.client, self.party(), offer.valid_until());
+        let context = client.context().await?;
+        offer.check_for(&context, agreed, &party)?;
+        let latest = options.latest_expiry(client.now());
+        if valid_until > latest {
+            return Err(SwapFault::ValidTooLong { valid_until, latest });
+        }
+        let borrowed = self.borrow_for_swap(agreed, options);
+        let loan = timeout(self.time_until(valid_until)?, borrowed).await;
+        let loan = loan.map_err(|_elapsed| SwapFault::Expired { valid_until })??;
+        // this party does not submit, so it would not notice that its signatures are retired
+        client.refresh_policy(&party).await?;
+        let signed = self.sender.sign(offer.complete(&context, agreed, &self.share(&loan, options))?).await?;
+        let acceptance = SwapAcceptance::new(&signed, &party)?;
+        let (transaction, body) = signed.into_partly_signed();
+        if let Some(outbox) = &self.sender.outbox {
+            // a copy that may be found is harmless: nobody else has the signature
+            let kept = outbox.keep(&transaction).await;
+            kept.map_err(|fault| Problem::new(ProblemKind::Cancelled, fault.to_string()))?;
+        }
+        let (reply, settlement) = Settlement::pending();
+        drop(seams::tasks::spawn(async move {
+            let (outcome, delivery) = request.sender.await_other_signer(&transaction.unresolved(), 1).await;
+            loan.conclude(&request.sender, &body, outcome.clone()).await;
+            request.report(reply, &transaction, outcome, delivery).await;
+        }));
+        Ok((acceptance, settlement))
+    }
+
+    /// Ends a loan whose transaction waits for another party's current keys, so that this party's other requests can proceed. If
+    /// that transaction commits after all, they lose a race and are retried.
+    pub(super) async fn abandon(&self, loan: Loan) {
+        loan.release().await;
+        // if this party's keys are the retired ones, its next attempt fails before anything is sent
+        let _read = self.sender.client.policy(&self.party(), Consistency::Linearizable).await;
+    }
+
+    fn admit(&self) -> Result<OpenSwap, Unsettled> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        self.sender.metrics.count_request(permit.is_ok());
+        let permit = permit.map_err(|_full| Unsettled::TooManyOpen)?;
+        Ok(OpenSwap { sender: Arc::clone(&self.sender), is_settled: false, _permit: permit })
+    }
+
+    fn time_until(&self, valid_until: LogTime) -> Result<Duration, SwapFault> {
+        match valid_until.unix_millis().saturating_sub(self.sender.client.now().unix_millis()) {
+            0 => Err(SwapFault::Expired { valid_until }),
+            left => Ok(Duration::from_millis(left)),
+        }
+    }
+
+    fn share(&self, loan: &Loan, options: &SwapOptions) -> SwapShare {
+        let funds = loan.funds.claim.iter().chain(&loan.funds.grants);
+        SwapShare::new(self.party(), funds, options.references.clone()).with_pieces(loan.funds.pieces.clone())
+    }
+
+    /// The sum of this party's legs, by asset.
+    pub(super) fn needs_of(&self, terms: &Terms) -> Result<Needs, BuildFault> {
+        let party = self.party();
+        let own = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party).map(|(number, _)| number);
+        needs_of(terms, &own.collect::<Vec<u16>>())
+    }
+
+    /// Borrows the funds for one swap between two processes.
+    async fn borrow_for_swap(&self, terms: &Terms, options: &SwapOptions) -> Result<Loan, Unsettled> {
+        let fault = match self.borrow(terms, vec![self.needs_of(terms)?], 2, Instant::now()).await {
+            Ok(loan) => return Ok(loan),
+            Err(fault) => fault,
+        };
+        let keys = fault.keys_to_check(options.references.iter().map(|it| (self.party(), it.clone())), [terms]);
+        Err(fault.unless_repeated(&self.sender.client, keys).await)
+    }
+
+    /// Borrows funds for swaps, in a transaction of so many parties. The first swap has these terms, and came at this time.
+    pub(super) async fn borrow(
+        &self,
+        first: &Terms,
+        swaps: Vec<Needs>,
+        parties: usize,
+        arrived: Instant,
+    ) -> Result<Loan, Unsettled> {
+        let (reply, loan) = oneshot::channel();
+        // if the task is gone, the reply is dropped
+        let _sent = self.requests.send(Item::of_loan(
+            first.clone(),
+            LoanRequest { swaps, is_exact: self.has_exact_claims, reply },
+            parties,
+            arrived,
+        ));
+        loan.await.unwrap_or(Err(Unsettled::Stopped))
+    }
+}
+
+impl OpenOffer {
+    /// The message for the other party.
+    #[must_use]
+    pub const fn offer(&self) -> &SwapOffer {
+        &self.offer
+    }
+
+    /// Checks the other party's answer. If it is as offered, signs and submits it, as [`super::Strategy::settle`] does. The
+    /// transaction is not retried after a lost race: offer the same terms again.
+    ///
+    /// # Errors
+    /// If the answer is not as offered, or too late. Nothing was signed, and the offer is released.
+    pub fn settle(self, acceptance: &SwapAcceptance) -> Result<Settlement, SwapFault> {
+        let prepared = self.offer.verify(&self.context, acceptance)?;
+        let (reply, settlement) = Settlement::pending();
+        let expired = |_closed| SwapFault::Expired { valid_until: self.offer.valid_until() };
+        self.accepted.send((prepared, reply)).map_err(expired)?;
+        Ok(settlement)
+    }
+
+    /// Gives the offer up, and returns once its funds are free.
+    pub async fn release(self) {
+        drop(self.accepted);
+        let _dropped = self.ended.await;
+    }
+}
+
+/// A swap that counts as an open request. However it ends, it is counted as settled or failed.
+struct OpenSwap {
+    sender: Arc<TransactionSender>,
+    is_settled: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Drop for OpenSwap {
+    fn drop(&mut self) {
+        let mut metrics = self.sender.metrics.lock();
+        metrics.settled += u64::from(self.is_settled);
+        metrics.failed += u64::from(!self.is_settled);
+    }
+}
+
+impl OpenSwap {
+    /// Keeps an offer's claims until it is accepted and has an outcome, is given up, or expires.
+    async fn hold_offer(
+        self,
+        loan: Loan,
+        mut acceptance: oneshot::Receiver<(Prepared, Reply)>,
+        expires_at: Instant,
+        handles_rotation: bool,
+    ) {
+        let accepted = match timeout_at(expires_at, &mut acceptance).await {
+            Ok(accepted) => accepted.ok(),
+            Err(_elapsed) => {
+                // an acceptance that came in this very moment still gets its result
+                acceptance.close();
+                acceptance.try_recv().ok()
+            }
+        };
+        let Some((prepared, mut reply)) = accepted else { return loan.release().await };
+        let signing = async {
+            if !handles_rotation {
+                self.check_counterparty(&prepared).await?;
+            }
+            Ok::<_, Unsettled>(self.sender.sign(prepared).await?.into_signed()?)
+        };
+        let signed = signing.await;
+        match signed {
+            Ok((transaction, body)) => {
+                let signers = std::slice::from_ref(&self.sender.owner.signer);
+                let (mut outcome, mut delivery) = self.sender.send_as(signers, transaction.clone(), 1).await;
+                if let Some(token) = outcome.awaited_signature().cloned() {
+                    if handles_rotation {
+                        std::mem::replace(&mut reply, Settlement::pending().0).respond(result_of(outcome), None);
+                    }
+                    (outcome, delivery) = self.sender.await_other_signer(&token, 1).await;
+                }
+                self.sender.metrics.lock().committed += u64::from(outcome.is_committed());
+                loan.conclude(&self.sender, &body, outcome.clone()).await;
+                self.report(reply, &transaction, outcome, delivery).await;
+            }
+            Err(fault) => {
+                loan.release().await;
+                self.respond(reply, Err(fault), None);
+            }
+        }
+    }
+
+    /// Anyone can sign an acceptance with keys of their own, so they must be compared with the counterparty's policy.
+    async fn check_counterparty(&self, accepted: &Prepared) -> Result<(), Unsettled> {
+        for party in accepted.required_signers() {
+            if let Some(signed) = accepted.authorization_of(party)
+                && let Err(fault) = self.sender.client.check_current(party, signed).await.map_err(Unsettled::Refused)?
+            {
+                let message = SwapFault::unauthorised(&fault).to_string();
+                return Err(Unsettled::Refused(Problem::new(ProblemKind::Forbidden, message)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn report(
+        self,
+        reply: Reply,
+        transaction: &SignedTransaction,
+        outcome: Outcome,
+        delivery: Option<PendingDelivery>,
+    ) {
+        let result = match result_of(outcome) {
+            Ok(settled) => Ok(settled),
+            Err(fault) => {
+                let keys = fault.keys_to_check(transaction.references(), []);
+                Err(fault.unless_repeated(&self.sender.client, keys).await)
+            }
+        };
+        self.respond(reply, result, delivery);
+    }
+
+    fn respond(mut self, reply: Reply, result: Result<Settled, Unsettled>, delivery: Option<PendingDelivery>) {
+        self.is_settled = result.is_ok();
+        // free the permit first: the application may send its next request as soon as it has the result
+        drop(self);
+        reply.respond(result, delivery.map(Arc::new));
+    }
+}
+
+/// The result of a swap whose transaction had this outcome.
+pub(super) fn result_of(outcome: Outcome) -> Result<Settled, Unsettled> {
+    match outcome {
+        Outcome::Committed { record, batch } => {
+            Ok(Settled { transaction: record.transaction, batch, proposal: None, retries: 0, kept: Kept::default() })
+        }
+        Outcome::Rejected { rejection, .. } => Err(Unsettled::Rejected(rejection)),
+        Outcome::Refused { problem } => Err(Unsettled::Refused(problem)),
+        Outcome::Unknown { token, problem } => Err(Unsettled::Unknown { token: Box::new(token), problem }),
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,350 @@
+//! A wallet: the live outputs of some parties, kept up to date, and claims on them.
+//!
+//! ```text
+//! ListHoldings, page by page ─► index ◄─ WatchUpdates from the first page's head on
+//!                                 │
+//!             select, claim ◄─────┘      outcome ─► conclude: spent, or free again
+//! ```
+//! The pages may show different heads. So updates are applied from the first page's head on; applying one twice changes
+//! nothing. The index is correct once it reaches the last page's head, and that is when the wallet opens.
+//!
+//! A claim is exclusive within the process: concurrent builders never choose the same input. Other processes do not see
+//! claims. If they spend the same input, the ledger decides which transaction wins.
+
+mod index;
+mod follow;
+
+use seams::compiled_once;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Head, LogTime, OutputId, Party, Quantity, Sequence, TermsId};
+use proto::convert::{Consistency, Proposal};
+use proto::{Problem, ProblemKind};
+use tokio::sync::watch;
+use tokio::time::timeout_at;
+
+use crate::connection::client::Client;
+use crate::transaction::faults::AccountFault;
+use crate::transaction::faults::Shortage;
+use crate::transaction::outcome::{Outcome, lost_input};
+use crate::transaction::prepared::Prepared;
+
+use index::{Hold, Index};
+
+pub use index::Balance;
+
+/// Options of a wallet.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct WalletOptions {
+    /// Only for nodes of an older version, which cannot list open proposals: replays updates from this batch on (1 is the
+    /// first) to find the proposals made since.
+    pub proposals_since: Option<u64>,
+}
+
+/// The live outputs of some parties. Clones share their state. The wallet stops following when the last one is dropped.
+///
+/// If the ledger is restored from a backup, the wallet becomes empty, and [`Self::status`] returns the reason.
+#[derive(Debug, Clone)]
+pub struct Wallet {
+    shared: Arc<WalletInner>,
+    // aborts the task that follows the ledger, together with the last clone
+    _follower: Arc<Follower>,
+}
+
+#[derive(Debug)]
+struct WalletInner {
+    parties: Vec<Party>,
+    client: Client,
+    index: Mutex<Index>,
+    head: watch::Sender<Head>,
+    status: watch::Sender<Result<(), Problem>>,
+}
+
+#[derive(Debug)]
+struct Follower(tokio::task::JoinHandle<()>);
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl WalletInner {
+    fn index(&self) -> MutexGuard<'_, Index> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Wallet {
+    /// Opens a wallet for these parties and waits until it is up to date. On a private ledger, call [`Client::read_for`] or
+    /// [`Client::add_pass`] for each of them first.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    ///
+    /// # Panics
+    /// If `parties` is empty.
+    #[compiled_once]
+    pub async fn open(client: &Client, parties: &[Party], options: WalletOptions) -> Result<Self, Problem> {
+        assert!(!parties.is_empty(), "a wallet needs at least one party");
+        let snapshot = follow::take_snapshot(client, parties).await?;
+        let following = snapshot.first_head.batch.saturating_add(1);
+        let since = options.proposals_since.filter(|_| !snapshot.has_proposals);
+        let from = since.unwrap_or(following).clamp(1, following);
+        // while old updates are replayed, the index shows outputs that later ones consume, so report an older head
+        let unread = Head { batch: from.saturating_sub(1), size: Sequence::default(), ..snapshot.first_head };
+        let (head, _) = watch::channel(if from == following { snapshot.first_head } else { unread });
+        let shared = Arc::new(WalletInner {
+            parties: parties.to_vec(),
+            client: client.clone(),
+            index: Mutex::new(snapshot.index),
+            head,
+            status: watch::Sender::new(Ok(())),
+        });
+        let task = seams::tasks::spawn(follow::follow(client.clone(), Arc::clone(&shared), from));
+        let wallet = Self { shared, _follower: Arc::new(Follower(task)) };
+        wallet.wait_until_batch(client, snapshot.last_head.batch).await?;
+        Ok(wallet)
+    }
+
+    /// The parties whose outputs the wallet follows.
+    #[must_use]
+    pub fn parties(&self) -> &[Party] {
+        &self.shared.parties
+    }
+
+    /// Checks that the wallet's ledger has not been replaced. This makes no request.
+    ///
+    /// # Errors
+    /// [`crate::LedgerMismatch::OtherIncarnation`] if the ledger was restored from a backup. The wallet then has no outputs,
+    /// balances or proposals. Reconcile your records, and open a new wallet with a new client.
+    pub fn status(&self) -> Result<(), Problem> {
+        self.shared.status.borrow().clone()
+    }
+
+    /// The newest head that the wallet has applied.
+    #[must_use]
+    pub fn head(&self) -> Head {
+        *self.shared.head.borrow()
+    }
+
+    /// Waits until the wallet has applied a batch, at most until the client's deadline.
+    ///
+    /// # Errors
+    /// If the deadline passes first, or the ledger was restored.
+    #[compiled_once]
+    pub async fn wait_until_batch(&self, client: &Client, batch: u64) -> Result<Head, Problem> {
+        self.wait_until(client, |head| head.batch >= batch).await
+    }
+
+    /// Waits until the wallet has applied this many transactions, at most until the client's deadline.
+    ///
+    /// # Errors
+    /// If the deadline passes first, or the ledger was restored.
+    #[compiled_once]
+    pub async fn wait_until_size(&self, client: &Client, size: Sequence) -> Result<Head, Problem> {
+        self.wait_until(client, |head| head.size >= size).await
+    }
+
+    async fn wait_until(&self, client: &Client, mut reached: impl FnMut(&Head) -> bool) -> Result<Head, Problem> {
+        let (mut heads, mut status) = (self.shared.head.subscribe(), self.shared.status.subscribe());
+        let waiting = async {
+            loop {
+                self.status()?;
+                let head = self.head();
+                if reached(&head) {
+                    return Ok(head);
+                }
+                // cancelling either loses nothing, and neither fails while the wallet holds the senders
+                tokio::select! {
+                    biased;
+                    _changed = status.changed() => {}
+                    _changed = heads.changed() => {}
+                }
+            }
+        };
+        match timeout_at(client.deadline(), waiting).await {
+            Ok(result) => result,
+            Err(elapsed) => {
+                Err(Problem::new(ProblemKind::StaleRead, format!("the wallet has not caught up yet: {elapsed}")))
+            }
+        }
+    }
+
+    /// The owner's balance of an asset.
+    #[must_use]
+    pub fn balance(&self, owner: &Party, asset: &AssetType) -> Balance {
+        self.shared.index().balance(owner, asset)
+    }
+
+    /// The assets in which the owner holds any output.
+    #[must_use]
+    pub fn assets(&self, owner: &Party) -> Vec<AssetType> {
+        self.shared.index().assets(owner)
+    }
+
+    /// The owner's positions of an asset, including claimed ones, by ascending quantity.
+    #[must_use]
+    pub fn positions(&self, owner: &Party, asset: &AssetType) -> Vec<LiveOutput> {
+        self.shared.index().positions(owner, asset)
+    }
+
+    /// The allocations that would return to one of the wallet's parties, in ascending order of their identifiers.
+    #[must_use]
+    pub fn allocations(&self) -> Vec<LiveOutput> {
+        self.shared.index().allocations()
+    }
+
+    /// The grants of the wallet's parties, in ascending order of their identifiers.
+    #[must_use]
+    pub fn grants(&self) -> Vec<LiveOutput> {
+        self.shared.index().grants()
+    }
+
+    /// A live output of one of the wallet's parties.
+    #[must_use]
+    pub fn output(&self, id: &OutputId) -> Option<LiveOutput> {
+        self.shared.index().output(id)
+    }
+
+    /// The open, unexpired proposals that name one of the wallet's parties, with their allocations.
+    #[must_use]
+    pub fn proposals(&self) -> Vec<Proposal> {
+        self.shared.index().proposals()
+    }
+
+    /// The open proposal of these terms.
+    #[must_use]
+    pub fn proposal(&self, terms: &TermsId) -> Option<Proposal> {
+        self.shared.index().proposal(terms)
+    }
+
+    /// Adds a proposal that was received outside the ledger.
+    pub fn learn(&self, proposal: &Proposal) {
+        self.shared.index().learn(proposal);
+    }
+
+    /// Drops a proposal's allocations that a transaction has consumed, before the ledger's update arrives.
+    pub fn forget(&self, allocations: &[OutputId]) {
+        let mut index = self.shared.index();
+        for id in allocations {
+            index.hold(*id, Hold::Spent);
+        }
+    }
+
+    /// Claims positions of `owner` that hold at least `quantity` together: the smallest single position that is enough, or else
+    /// the largest ones. Never claims more than one transaction may consume.
+    ///
+    /// # Errors
+    /// If the owner has too little, too much of it is in use, or it is spread over too many positions.
+    /// [`Shortage::Locked`] after a restore, because the funds are then unknown.
+    pub fn select(&self, owner: &Party, asset: &AssetType, quantity: Quantity) -> Result<Claim, Shortage> {
+        let mut index = self.shared.index();
+        if self.status().is_err() {
+            let (free, claimed, allocated) = Default::default();
+            return Err(Shortage::Locked { wanted: quantity, free, claimed, allocated });
+        }
+        index.release_expired(self.shared.client.now());
+        let chosen = index.select(owner, asset, quantity)?;
+        Ok(self.claimed(&mut index, chosen))
+    }
+
+    /// Prepares a merge that `owner` must sign before it can pay `quantity`. Sign and submit it, [conclude](Claim::conclude) the
+    /// claim, and call this method again until it returns `None`.
+    ///
+    /// `None` means that the free funds are insufficient, or that [`Self::select`] needs at most half of a transaction's
+    /// inputs. The other half is left for a counterparty.
+    ///
+    /// # Errors
+    /// If no node responds in time, or the ledger was restored.
+    #[compiled_once]
+    pub async fn prepare_merge(
+        &self,
+        owner: &Party,
+        asset: &AssetType,
+        quantity: Quantity,
+    ) -> Result<Option<(Prepared, Claim)>, AccountFault> {
+        let client = &self.shared.client;
+        // the wallet must show the result of the previous merge
+        self.wait_until_size(client, client.position(Consistency::Linearizable).await?.size).await?;
+        let mut transaction = client.begin().await?;
+        let mut index = self.shared.index();
+        let Some(merge) = index.next_merge(owner, asset, quantity, transaction.context().limits.inputs_max / 2) else {
+            return Ok(None);
+        };
+        merge.add_to(&mut transaction);
+        Ok(Some((transaction.into_prepared()?, self.claimed(&mut index, merge.inputs))))
+    }
+
+    /// Claims exactly these outputs, or none if any of them is not free.
+    #[must_use]
+    pub fn claim(&self, outputs: &[OutputId]) -> Option<Claim> {
+        let mut index = self.shared.index();
+        let chosen: Option<Vec<LiveOutput>> = outputs.iter().map(|id| index.free(id)).collect();
+        chosen.map(|chosen| self.claimed(&mut index, chosen))
+    }
+
+    fn claimed(&self, index: &mut Index, outputs: Vec<LiveOutput>) -> Claim {
+        for output in &outputs {
+            index.hold(output.id, Hold::Claimed);
+        }
+        Claim { shared: Arc::clone(&self.shared), outputs }
+    }
+}
+
+/// Outputs that nothing else in this process uses. Dropping the claim frees them.
+#[derive(Debug)]
+#[must_use = "dropping a claim frees its outputs"]
+pub struct Claim {
+    shared: Arc<WalletInner>,
+    outputs: Vec<LiveOutput>,
+}
+
+impl Claim {
+    /// The claimed outputs.
+    #[must_use]
+    pub fn outputs(&self) -> &[LiveOutput] {
+        &self.outputs
+    }
+
+    /// Ends the claim with the outcome of the transaction that was to consume the outputs. If it committed, they are spent. If
+    /// it did not, they are free again, except for one that another transaction spent. If the outcome is unknown, they are held
+    /// until log time reaches `valid_until` or the ledger shows them as spent.
+    pub fn conclude(self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Committed { .. } => self.finish(|_| Some(Hold::Spent)),
+            Outcome::Rejected { rejection, .. } => {
+                let lost = lost_input(rejection);
+                self.finish(|id| (Some(*id) == lost).then_some(Hold::Spent));
+            }
+            // nothing was consumed, so dropping the claim frees the outputs
+            Outcome::Refused { .. } => {}
+            Outcome::Unknown { token, .. } => self.hold_until(token.valid_until()),
+        }
+    }
+
+    /// Holds the outputs until log time reaches `valid_until`, for a transaction that somebody else submits.
+    pub fn hold_until(self, valid_until: LogTime) {
+        self.finish(|_| Some(Hold::Until(valid_until)));
+    }
+
+    fn finish(mut self, hold: impl Fn(&OutputId) -> Option<Hold>) {
+        let mut index = self.shared.index();
+        for output in std::mem::take(&mut self.outputs) {
+            match hold(&output.id) {
+                Some(hold) => index.hold(output.id, hold),
+                None => index.release(&output.id),
+            }
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut index = self.shared.index();
+        for output in &self.outputs {
+            index.release(&output.id);
+        }
+    }
+}

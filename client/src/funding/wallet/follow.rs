@@ -1,0 +1,171 @@
+//! Keeps an index up to date: takes a snapshot, then applies every update, and survives lost connections.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::{Head, Party};
+use proto::addressee::LedgerMismatch;
+use proto::convert::{Consistency, Update};
+use proto::problem::Retry;
+use proto::{Problem, ProblemKind};
+use tokio::time::{sleep, timeout};
+
+use super::WalletInner;
+use super::index::Index;
+use crate::connection::client::{Client, Watch};
+use crate::connection::holdings::{catch_up, read_pages};
+
+/// If a stream is silent for this many attempt timeouts, the node may be cut off from the others, so the next endpoint is
+/// tried. On a quiet ledger, that costs one request each time.
+const SILENCE_ATTEMPTS: u32 = 6;
+
+/// The parties' holdings and proposals, read page by page.
+pub(super) struct WalletSnapshot {
+    pub(super) index: Index,
+    /// Whether it contains the proposals. Nodes of older versions do not list them.
+    pub(super) has_proposals: bool,
+    /// The head of the first page. Updates have to be applied from the next batch on.
+    pub(super) first_head: Head,
+    /// The newest head of all pages. The index is correct once updates up to it are applied.
+    pub(super) last_head: Head,
+}
+
+pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<WalletSnapshot, Problem> {
+    let limits = client.cluster().await?.limits;
+    let mut index = Index::new(parties, limits);
+    let mut heads: Option<(Head, Head)> = None;
+    for party in parties {
+        let consistency = heads.map_or(Consistency::Linearizable, |(_, last)| Consistency::AtLeast(last.size));
+        let (first, last) =
+            read_pages(client, party, consistency, &mut |page| page.into_iter().for_each(|it| index.insert(it)))
+                .await?;
+        heads = Some((heads.map_or(first, |(first, _)| first), last));
+    }
+    let (first_head, mut last_head) = heads.ok_or_else(|| Problem::bad_request("parties", "none"))?;
+    let mut has_proposals = true;
+    for party in parties {
+        let Some(head) = read_proposals(client, party, first_head, &mut index).await? else {
+            has_proposals = false;
+            break;
+        };
+        last_head = if head.batch > last_head.batch { head } else { last_head };
+    }
+    Ok(WalletSnapshot { index, has_proposals, first_head, last_head })
+}
+
+/// Reads all open proposals that name a party, and returns the newest page's head; `None` if the node cannot list them.
+async fn read_proposals(
+    client: &Client,
+    party: &Party,
+    first: Head,
+    index: &mut Index,
+) -> Result<Option<Head>, Problem> {
+    let (mut newest, mut after) = (first, None);
+    loop {
+        let page = match client.proposals(party, after.as_ref(), Consistency::AtLeast(first.size)).await {
+            Ok(page) => page,
+            Err(problem) if problem.kind == ProblemKind::Unsupported => return Ok(None),
+            Err(problem) => return Err(problem),
+        };
+        page.proposals.iter().for_each(|proposal| index.learn(proposal));
+        newest = if page.head.batch > newest.batch { page.head } else { newest };
+        after = page.next;
+        if after.is_none() {
+            return Ok(Some(newest));
+        }
+    }
+}
+
+/// Applies updates from batch `next` on, for ever.
+pub(super) async fn follow(client: Client, shared: Arc<WalletInner>, mut next: u64) {
+    let mut failures: u32 = 0;
+    loop {
+        let before = next;
+        let watch = Watch { from_batch: next, parties: shared.parties.clone(), with_records: false };
+        let problem = match client.updates_with_endpoint(&watch).await {
+            Ok((endpoint, updates)) => {
+                let problem = follow_stream(&client, updates, &shared, &mut next).await;
+                if problem.retry() == Retry::Elsewhere {
+                    client.leave_endpoint(endpoint);
+                }
+                problem
+            }
+            Err(problem) if LedgerMismatch::of(&problem) == Some(LedgerMismatch::OtherIncarnation) => {
+                next = Box::pin(suspend(&client, &shared, problem)).await;
+                continue;
+            }
+            Err(problem) => problem,
+        };
+        failures = if next > before { 1 } else { failures.saturating_add(1) };
+        tracing::debug!(%problem, next, "the wallet's update stream ended");
+        if problem.kind == ProblemKind::PositionUnavailable {
+            match resync(&client, &shared).await {
+                Ok(batch) => next = batch,
+                Err(problem) => tracing::debug!(%problem, "no new snapshot yet"),
+            }
+        }
+        sleep(client.pause(failures, &problem)).await;
+    }
+}
+
+async fn follow_stream(
+    client: &Client,
+    mut updates: BoxStream<'static, Result<Update, Problem>>,
+    shared: &WalletInner,
+    next: &mut u64,
+) -> Problem {
+    let silence_max = client.retry_policy().attempt_max * SILENCE_ATTEMPTS;
+    loop {
+        match timeout(silence_max, updates.next()).await {
+            Ok(Some(Ok(update))) => apply_update(shared, &update, next),
+            Ok(Some(Err(problem))) => return problem,
+            Ok(None) => return Problem::new(ProblemKind::OutcomeUnknown, "the node ended the stream"),
+            Err(elapsed) => return Problem::new(ProblemKind::Timeout, elapsed.to_string()),
+        }
+    }
+}
+
+fn apply_update(shared: &WalletInner, update: &Update, next: &mut u64) {
+    // a repeated update contains nothing new
+    if update.head.batch < *next {
+        return;
+    }
+    *next = update.head.batch.saturating_add(1);
+    shared.index().apply(update);
+    shared.head.send_if_modified(|head| {
+        let newer = update.head.batch > head.batch;
+        if newer {
+            *head = update.head;
+        }
+        newer
+    });
+}
+
+/// The ledger was restored: empties the wallet. Returns the next batch only if the client's own incarnation responds again,
+/// which happens if an endpoint led to another cluster while the right nodes were down.
+async fn suspend(client: &Client, shared: &WalletInner, problem: Problem) -> u64 {
+    tracing::warn!(%problem, "the wallet has discarded its outputs");
+    shared.status.send_modify(|status| *status = Err(problem));
+    shared.index().clear();
+    loop {
+        sleep(client.jittered_pause(u32::MAX)).await;
+        if let Ok(next) = resync(client, shared).await {
+            shared.status.send_modify(|status| *status = Ok(()));
+            return next;
+        }
+    }
+}
+
+/// Replaces the index by a new snapshot. Returns the first batch to apply to it.
+async fn resync(client: &Client, shared: &WalletInner) -> Result<u64, Problem> {
+    let WalletSnapshot { mut index, has_proposals, first_head, last_head } =
+        take_snapshot(client, &shared.parties).await?;
+    let head = catch_up(client, &shared.parties, first_head, last_head.size, &mut |update| index.apply(update)).await?;
+    let mut current = shared.index();
+    index.inherit(&mut current, has_proposals);
+    *current = index;
+    drop(current);
+    shared.head.send_replace(head);
+    Ok(head.batch.saturating_add(1))
+}

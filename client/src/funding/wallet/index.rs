@@ -1,0 +1,406 @@
+//! The wallet's data: outputs by identifier, by owner and by asset; holds on them; and open proposals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Contract, Limits, LogTime, OutputId, Party, Quantity, Terms, TermsId};
+use proto::convert::{Proposal, Update};
+
+use crate::connection::holdings::{Merge, cover};
+use crate::transaction::faults::Shortage;
+use crate::transaction::total::Total;
+
+/// How far a client's clock may be ahead of the ledger's, in milliseconds, before a hold is released too early. Then the
+/// ledger decides the race.
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
+
+/// The lowest identifier, for ranges.
+const FIRST_OUTPUT: OutputId = OutputId::from_bytes([0; 32]);
+
+/// Why an output is not free.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hold {
+    /// A builder is using it.
+    Claimed,
+    /// A transaction with an unknown outcome may still consume it until this time.
+    Until(LogTime),
+    /// A transaction consumed it, and the ledger's update has not arrived yet.
+    Spent,
+}
+
+/// An owner's balance of an asset. A sum beyond the range of [`Quantity`] is capped: for the exact sum, add the
+/// [positions](crate::Wallet::positions) to a [`Total`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Balance {
+    /// The sum of the free positions, including negative ones.
+    pub free: Quantity,
+    /// The sum of the positions that are claimed, or that an open transaction may consume.
+    pub claimed: Quantity,
+    /// The sum of the owner's funds that are locked to settlement terms, and return if those do not settle.
+    pub allocated: Quantity,
+}
+
+#[derive(Debug)]
+pub(super) struct Index {
+    parties: BTreeSet<Party>,
+    limits: Limits,
+    log_time: LogTime,
+    outputs: BTreeMap<OutputId, LiveOutput>,
+    /// Positions by owner and asset.
+    positions: BTreeMap<(Party, AssetType), SortedPositions>,
+    holds: BTreeMap<OutputId, Hold>,
+    proposals: BTreeMap<TermsId, IndexedProposal>,
+}
+
+/// The positions of one owner and asset, by ascending quantity. There may be tens of thousands, so a selection must read
+/// only the ones that it needs. A test counts them.
+#[derive(Debug, Default)]
+struct SortedPositions(BTreeSet<(Quantity, OutputId)>);
+
+impl SortedPositions {
+    fn all(&self) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
+        self.range(..)
+    }
+
+    /// The positions of at least this quantity.
+    fn of_at_least(&self, least: Quantity) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
+        self.range((least, FIRST_OUTPUT)..)
+    }
+
+    fn range(
+        &self,
+        range: impl RangeBounds<(Quantity, OutputId)>,
+    ) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
+        self.0.range(range).inspect(|_| count_read())
+    }
+}
+
+#[cfg(test)]
+use tests::count_read;
+
+#[cfg(not(test))]
+const fn count_read() {}
+
+#[derive(Debug)]
+struct IndexedProposal {
+    terms: Terms,
+    allocations: BTreeMap<OutputId, LiveOutput>,
+}
+
+impl Index {
+    pub(super) fn new(parties: &[Party], limits: Limits) -> Self {
+        Self {
+            parties: parties.iter().copied().collect(),
+            limits,
+            log_time: LogTime::ZERO,
+            outputs: BTreeMap::new(),
+            positions: BTreeMap::new(),
+            holds: BTreeMap::new(),
+            proposals: BTreeMap::new(),
+        }
+    }
+
+    /// Takes over the holds of the index that this one replaces, and its proposals if the new snapshot has none.
+    pub(super) fn inherit(&mut self, earlier: &mut Self, has_proposals: bool) {
+        self.holds = std::mem::take(&mut earlier.holds);
+        self.holds.retain(|id, hold| *hold == Hold::Claimed || self.outputs.contains_key(id));
+        if !has_proposals {
+            self.proposals = std::mem::take(&mut earlier.proposals);
+        }
+    }
+
+    /// Drops all outputs and proposals. Holds remain, in case a later snapshot has the same outputs.
+    pub(super) fn clear(&mut self) {
+        self.outputs.clear();
+        self.positions.clear();
+        self.proposals.clear();
+    }
+
+    /// Applies a batch. Applying it twice changes nothing.
+    pub(super) fn apply(&mut self, update: &Update) {
+        for output in &update.created {
+            self.insert(*output);
+        }
+        for proposal in &update.proposals {
+            self.learn(proposal);
+        }
+        for consumed in &update.consumed {
+            self.remove(&consumed.output);
+        }
+        self.log_time = self.log_time.max(update.head.log_time);
+        self.release_until(self.log_time);
+        self.drop_expired_proposals();
+    }
+
+    /// Releases outputs held for transactions that must have expired, judging by this clock. On a quiet ledger, log time does
+    /// not advance, so the holds would otherwise last for ever.
+    pub(super) fn release_expired(&mut self, now: LogTime) {
+        self.release_until(LogTime::from_unix_millis(now.unix_millis().saturating_sub(CLOCK_SKEW_MS_MAX)));
+    }
+
+    fn release_until(&mut self, time: LogTime) {
+        self.holds.retain(|_, hold| !matches!(hold, Hold::Until(valid_until) if *valid_until <= time));
+    }
+
+    pub(super) fn insert(&mut self, output: LiveOutput) {
+        if !self.parties.contains(&output.contract.holder()) {
+            return;
+        }
+        if let Contract::Position(held) = &output.contract {
+            self.positions.entry((held.owner, held.asset)).or_default().0.insert((held.quantity, output.id));
+        }
+        self.outputs.insert(output.id, output);
+    }
+
+    fn remove(&mut self, output: &LiveOutput) {
+        self.outputs.remove(&output.id);
+        // keep a claim's mark until the claim ends: a replayed creation would otherwise free the output in between
+        if self.holds.get(&output.id).is_some_and(|hold| *hold != Hold::Claimed) {
+            self.holds.remove(&output.id);
+        }
+        match &output.contract {
+            Contract::Position(held) => {
+                let key = (held.owner, held.asset);
+                if let Some(positions) = self.positions.get_mut(&key) {
+                    positions.0.remove(&(held.quantity, output.id));
+                    if positions.0.is_empty() {
+                        self.positions.remove(&key);
+                    }
+                }
+            }
+            Contract::Allocation(locked) => self.forget_allocation(&locked.terms, &output.id),
+            Contract::Grant(_) => {}
+        }
+    }
+
+    pub(super) fn learn(&mut self, proposal: &Proposal) {
+        let open = self.proposals.entry(proposal.terms.id());
+        let open =
+            open.or_insert_with(|| IndexedProposal { terms: proposal.terms.clone(), allocations: BTreeMap::new() });
+        open.allocations.extend(proposal.allocations.iter().map(|output| (output.id, *output)));
+    }
+
+    fn forget_allocation(&mut self, terms: &TermsId, allocation: &OutputId) {
+        if let Some(open) = self.proposals.get_mut(terms) {
+            open.allocations.remove(allocation);
+            if open.allocations.is_empty() {
+                self.proposals.remove(terms);
+            }
+        }
+    }
+
+    fn drop_expired_proposals(&mut self) {
+        let log_time = self.log_time;
+        let expired = |output: &LiveOutput| match &output.contract {
+            Contract::Allocation(locked) => locked.expires_at <= log_time,
+            Contract::Position(_) | Contract::Grant(_) => true,
+        };
+        self.proposals.retain(|_, open| {
+            open.allocations.retain(|_, output| !expired(output));
+            !open.allocations.is_empty()
+        });
+    }
+
+    pub(super) fn hold(&mut self, id: OutputId, hold: Hold) {
+        if hold == Hold::Spent {
+            let locked_to = self.proposals.iter().find(|(_, open)| open.allocations.contains_key(&id));
+            if let Some(terms) = locked_to.map(|(terms, _)| *terms) {
+                self.forget_allocation(&terms, &id);
+            }
+        }
+        if hold == Hold::Claimed || self.outputs.contains_key(&id) {
+            self.holds.insert(id, hold);
+        } else {
+            // the ledger's update arrived before the outcome
+            self.holds.remove(&id);
+        }
+    }
+
+    pub(super) fn release(&mut self, id: &OutputId) {
+        self.holds.remove(id);
+    }
+
+    /// An output, if it is live and free.
+    pub(super) fn free(&self, id: &OutputId) -> Option<LiveOutput> {
+        self.outputs.get(id).filter(|_| !self.holds.contains_key(id)).copied()
+    }
+
+    pub(super) fn output(&self, id: &OutputId) -> Option<LiveOutput> {
+        self.outputs.get(id).copied()
+    }
+
+    fn positions_of(&self, owner: &Party, asset: &AssetType) -> impl Iterator<Item = &(Quantity, OutputId)> {
+        self.positions.get(&(*owner, *asset)).into_iter().flat_map(SortedPositions::all)
+    }
+
+    pub(super) fn positions(&self, owner: &Party, asset: &AssetType) -> Vec<LiveOutput> {
+        self.positions_of(owner, asset).filter_map(|(_, id)| self.output(id)).collect()
+    }
+
+    pub(super) fn assets(&self, owner: &Party) -> Vec<AssetType> {
+        let held = self.outputs.values().filter(|output| output.contract.holder() == *owner);
+        held.map(|output| output.contract.asset()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    pub(super) fn allocations(&self) -> Vec<LiveOutput> {
+        self.of_kind(|contract| matches!(contract, Contract::Allocation(_)))
+    }
+
+    pub(super) fn grants(&self) -> Vec<LiveOutput> {
+        self.of_kind(|contract| matches!(contract, Contract::Grant(_)))
+    }
+
+    fn of_kind(&self, wanted: impl Fn(&Contract) -> bool) -> Vec<LiveOutput> {
+        self.outputs.values().filter(|output| wanted(&output.contract)).copied().collect()
+    }
+
+    pub(super) fn proposals(&self) -> Vec<Proposal> {
+        self.proposals.values().map(IndexedProposal::content).collect()
+    }
+
+    pub(super) fn proposal(&self, terms: &TermsId) -> Option<Proposal> {
+        self.proposals.get(terms).map(IndexedProposal::content)
+    }
+
+    pub(super) fn balance(&self, owner: &Party, asset: &AssetType) -> Balance {
+        let [mut free, mut claimed, mut allocated] = [Total::default(); 3];
+        for (quantity, id) in self.positions_of(owner, asset) {
+            match self.holds.get(id) {
+                None => free.add(*quantity),
+                Some(Hold::Claimed | Hold::Until(_)) => claimed.add(*quantity),
+                Some(Hold::Spent) => {}
+            }
+        }
+        for output in self.outputs.values() {
+            if let Contract::Allocation(locked) = &output.contract
+                && locked.return_to == *owner
+                && locked.asset == *asset
+            {
+                allocated.add(locked.quantity);
+            }
+        }
+        Balance { free: free.saturated(), claimed: claimed.saturated(), allocated: allocated.saturated() }
+    }
+
+    pub(super) fn select(
+        &self,
+        owner: &Party,
+        asset: &AssetType,
+        wanted: Quantity,
+    ) -> Result<Vec<LiveOutput>, Shortage> {
+        let least = wanted.max(Quantity::new(1));
+        if let Some(single) = self.free_from(owner, asset, least).next() {
+            return Ok(vec![single]);
+        }
+        let chosen = cover(self.free_from(owner, asset, Quantity::ZERO).rev(), least, self.limits.inputs_max);
+        chosen.ok_or_else(|| self.shortage(owner, asset, wanted))
+    }
+
+    /// The next merge, if the free positions hold `wanted` but cannot pay it with `inputs_max` inputs.
+    pub(super) fn next_merge(
+        &self,
+        owner: &Party,
+        asset: &AssetType,
+        wanted: Quantity,
+        inputs_max: usize,
+    ) -> Option<Merge> {
+        let descending = || self.free_from(owner, asset, Quantity::ZERO).rev();
+        let is_needed =
+            cover(descending(), wanted, inputs_max.max(1)).is_none() && self.balance(owner, asset).free >= wanted;
+        is_needed.then(|| Merge::towards(descending(), wanted, self.limits.inputs_max))
+    }
+
+    /// The free positions of at least this quantity, ascending.
+    fn free_from(
+        &self,
+        owner: &Party,
+        asset: &AssetType,
+        least: Quantity,
+    ) -> impl DoubleEndedIterator<Item = LiveOutput> {
+        let positions = self.positions.get(&(*owner, *asset)).into_iter();
+        positions.flat_map(move |positions| positions.of_at_least(least)).filter_map(|(_, id)| self.free(id))
+    }
+
+    fn shortage(&self, owner: &Party, asset: &AssetType, wanted: Quantity) -> Shortage {
+        let Balance { free, claimed, allocated } = self.balance(owner, asset);
+        if free >= wanted {
+            return Shortage::Fragmented { wanted, inputs_max: self.limits.inputs_max };
+        }
+        // outputs spent a moment ago may leave change whose update has not arrived yet
+        let spent = |(_, id): &&(Quantity, OutputId)| self.holds.get(id) == Some(&Hold::Spent);
+        let leaving = self
+            .positions_of(owner, asset)
+            .filter(spent)
+            .fold(Quantity::ZERO, |all, (quantity, _)| sum(all, *quantity));
+        if [claimed, leaving, allocated].into_iter().fold(free, sum) >= wanted {
+            return Shortage::Locked { wanted, free, claimed, allocated };
+        }
+        Shortage::Insufficient { wanted, free, claimed }
+    }
+}
+
+impl IndexedProposal {
+    fn content(&self) -> Proposal {
+        Proposal { terms: self.terms.clone(), allocations: self.allocations.values().copied().collect() }
+    }
+}
+
+/// Adds for display and selection. Saturates, because the exact value does not matter beyond 128 bits.
+fn sum(a: Quantity, b: Quantity) -> Quantity {
+    Quantity::new(a.minor_units().saturating_add(b.minor_units()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use ledger::view::Place;
+    use ledger::{Origin, Position, Sequence, TransactionId};
+
+    use super::*;
+    use crate::transaction::key::Key;
+
+    thread_local! {
+        /// How many positions this thread has read.
+        static READ: Cell<usize> = const { Cell::new(0) };
+    }
+
+    pub(super) fn count_read() {
+        READ.set(READ.get() + 1);
+    }
+
+    fn position(asset: AssetType, index: u16, quantity: i128) -> LiveOutput {
+        let contract = Contract::Position(Position { asset, owner: asset.issuer, quantity: Quantity::new(quantity) });
+        let origin = Origin { transaction: TransactionId::from_bytes([1; 32]), index };
+        let place = Place { sequence: Sequence::default(), index };
+        LiveOutput { id: origin.output_id(&contract), origin, place, contract }
+    }
+
+    #[test]
+    fn a_selection_reads_only_the_positions_that_it_uses() {
+        let owner = Key::from_seed([1; 32]).party();
+        let asset = AssetType { issuer: owner, symbol: "CASH".parse().expect("letters") };
+        let mut index = Index::new(&[owner], Limits::V1);
+        (0..20_000).for_each(|number| index.insert(position(asset, number, 5)));
+        for (wanted, used) in [(3, 1), (5, 1), (6, 2), (500, 100), (5_000, 1_000)] {
+            READ.set(0);
+            let chosen = index.select(&owner, &asset, Quantity::new(wanted)).expect("there is enough");
+            assert_eq!((chosen.len(), READ.get()), (used, used), "{wanted}");
+        }
+    }
+
+    #[test]
+    fn a_shortage_shows_the_number_and_name_from_the_catalogue() {
+        let (wanted, free, claimed, allocated) = Default::default();
+        for shortage in [
+            Shortage::Insufficient { wanted, free, claimed },
+            Shortage::Locked { wanted, free, claimed, allocated },
+            Shortage::Fragmented { wanted, inputs_max: 1 },
+        ] {
+            let entry = explain(shortage.code()).expect("it is listed");
+            assert!(shortage.to_string().starts_with(&format!("{} {}: ", entry.code, entry.name)), "{shortage}");
+            assert_eq!(shortage.advice(), entry.advice);
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! The address book: local names for parties, and the issuer that a bare symbol stands for. The ledger knows neither.
+//!
+//! ```toml
+//! [parties]
+//! bank = "party1…"
+//! "Société Générale" = "party1…"
+//!
+//! [assets]
+//! USD = "bank"
+//! ```
+
+mod name;
+mod file;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use ledger::{AssetType, Party, Symbol};
+
+use crate::transaction::text::{doubtful_character, quoted_text};
+use file::BookSource;
+
+/// Names of parties and assets. A party may have several names.
+///
+/// Names that people cannot tell apart are one name, and letter case does not matter. A BIC of 8 characters is the same name as
+/// that of its head office, which ends with `XXX`.
+#[derive(Debug, Clone, Default)]
+pub struct AddressBook {
+    /// Names and their parties, by the names' keys.
+    parties: BTreeMap<String, (String, Party)>,
+    /// The first name of each party.
+    names: BTreeMap<Party, String>,
+    issuers: BTreeMap<Symbol, Party>,
+    source: BookSource,
+}
+
+impl PartialEq for AddressBook {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.parties, &self.names, &self.issuers) == (&other.parties, &other.names, &other.issuers)
+    }
+}
+
+impl Eq for AddressBook {}
+
+/// Why a name cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NameFault {
+    /// The text cannot be a name.
+    #[error("{} is not a valid name: {}", quoted_text(.0), name_rule(.0))]
+    Syntax(String),
+    /// The book has no such name.
+    #[error(
+        "unknown name {}: use an address (party1…) or 64 hexadecimal digits, or add the name to the address book",
+        quoted_text(.0)
+    )]
+    Unknown(String),
+    /// The book does not say whose symbol it is.
+    #[error(
+        "{0} is ambiguous, because any party can issue that symbol: write {0}@ISSUER, or add the asset to the \
+         address book"
+    )]
+    NoIssuer(Symbol),
+    /// The name or symbol stands for something else.
+    #[error("{0} already refers to {1}")]
+    Taken(String, String),
+    /// A key, an address or a symbol is mistyped.
+    #[error("{0}")]
+    Mistyped(String),
+}
+
+/// Why the file of an address book cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("address book {path}: {reason}")]
+pub struct AddressBookFault {
+    path: PathBuf,
+    reason: String,
+}
+
+impl AddressBook {
+    /// The usual name of its file.
+    pub const FILE: &str = "address-book.toml";
+
+    /// Reads a book. Without the file, it is empty.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or an entry is invalid.
+    pub fn load(path: &Path) -> Result<Self, AddressBookFault> {
+        Self::default().extended_by(path)
+    }
+
+    /// Adds the entries of a file, if it exists. They may use the names that this book has.
+    ///
+    /// # Errors
+    /// As [`Self::load`], or if an entry contradicts this book.
+    pub fn extended_by(self, path: &Path) -> Result<Self, AddressBookFault> {
+        let fault = |reason: String| AddressBookFault { path: path.to_owned(), reason };
+        let text = match seams::files::read_text(path) {
+            Err(absent) if absent.kind() == io::ErrorKind::NotFound => String::new(),
+            text => text.map_err(|other| fault(other.to_string()))?,
+        };
+        let mut book = self.parse(&text).map_err(fault)?;
+        path.clone_into(&mut book.source.path);
+        Ok(book)
+    }
+
+    /// Writes the book to a file, which keeps its comments, order, line ends, links and permissions. If the book was read from
+    /// this file, what others have changed in it since is kept too.
+    ///
+    /// # Errors
+    /// If it cannot be written, or somebody has meanwhile given a new name another meaning.
+    pub fn save(&self, path: &Path) -> Result<(), AddressBookFault> {
+        let is_source = self.source.path == path;
+        let edit = |old: &[u8]| {
+            // UTF-16 becomes UTF-8 with a byte order mark, so that the same editor recognises the encoding
+            let converted = |_not_utf8| seams::files::read_text(path).map(|text| format!("\u{feff}{text}"));
+            let text = String::from_utf8(old.to_vec()).or_else(converted);
+            let text = if is_source { text? } else { text.unwrap_or_default() };
+            self.written_into(&text, is_source).map(String::into_bytes).map_err(io::Error::other)
+        };
+        seams::files::edit(path, 0o666, edit)
+            .map_err(|fault| AddressBookFault { path: path.to_owned(), reason: fault.to_string() })
+    }
+
+    /// The form in which a name is kept. One that has only letters, digits, `.`, `-` and `_` of ASCII, and begins with a letter, is
+    /// kept in lower case.
+    ///
+    /// # Errors
+    /// If the text cannot be a name.
+    pub fn valid_name(text: &str) -> Result<String, NameFault> {
+        name::kept(text).ok_or_else(|| NameFault::Syntax(text.chars().take(160).collect()))
+    }
+
+    /// What all spellings of a name have in common, other than the two forms of a BIC. It is for comparing, and is never shown.
+    ///
+    /// # Errors
+    /// If the text cannot be a name.
+    pub fn name_key(text: &str) -> Result<String, NameFault> {
+        Self::valid_name(text).map(|name| name::key(&name))
+    }
+
+    /// Whether two texts are one name.
+    #[must_use]
+    pub fn is_same_name(one: &str, other: &str) -> bool {
+        let (Ok(one), Ok(other)) = (Self::name_key(one), Self::name_key(other)) else { return false };
+        one == other || name::other_bic(&one) == Some(other)
+    }
+
+    /// Gives a party a name. A name never changes its meaning by this call, because payments would go elsewhere.
+    ///
+    /// # Errors
+    /// If the text cannot be a name, or names another party.
+    pub fn name_party(&mut self, name: &str, party: Party) -> Result<(), NameFault> {
+        match self.entry(name) {
+            Some((_, known)) if known == party => Ok(()),
+            Some((name, known)) => Err(NameFault::Taken(name.to_owned(), known.address())),
+            None => self.insert(Self::valid_name(name)?, party),
+        }
+    }
+
+    fn insert(&mut self, name: String, party: Party) -> Result<(), NameFault> {
+        let (name, known) = self.parties.entry(name::key(&name)).or_insert((name, party));
+        if *known != party {
+            return Err(NameFault::Taken(name.clone(), known.address()));
+        }
+        self.names.entry(party).or_insert_with(|| name.clone());
+        Ok(())
+    }
+
+    /// A name as the book spells it, and its party.
+    #[must_use]
+    pub fn entry(&self, name: &str) -> Option<(&str, Party)> {
+        let key = Self::name_key(name).ok()?;
+        let found = self.parties.get(&key).or_else(|| self.parties.get(&name::other_bic(&key)?));
+        found.map(|(name, party)| (name.as_str(), *party))
+    }
+
+    /// Lets the asset's symbol alone stand for it.
+    ///
+    /// # Errors
+    /// If the symbol stands for the asset of another issuer.
+    pub fn name_asset(&mut self, asset: AssetType) -> Result<(), NameFault> {
+        let known = *self.issuers.entry(asset.symbol).or_insert(asset.issuer);
+        if known == asset.issuer {
+            return Ok(());
+        }
+        Err(NameFault::Taken(asset.symbol.to_string(), format!("{}@{}", asset.symbol, self.party_text(&known))))
+    }
+
+    /// Reads a name, an address, or 64 hexadecimal digits.
+    ///
+    /// # Errors
+    /// If the name is not in the book, or the key is mistyped.
+    pub fn party(&self, text: &str) -> Result<Party, NameFault> {
+        if let Some((_, party)) = self.entry(text) {
+            return Ok(party);
+        }
+        match Self::valid_name(text) {
+            Ok(name) => Err(self.unknown(name)),
+            Err(no_name) => text.parse().map_err(|fault| if text.is_ascii() { mistyped(fault) } else { no_name }),
+        }
+    }
+
+    /// Nothing is guessed, but a name that differs only in zeros, accents or signs is pointed out.
+    fn unknown(&self, name: String) -> NameFault {
+        let key = name::key(&name);
+        let similar = self.parties.iter().find(|(known, _)| name::outline(known).eq(name::outline(&key)));
+        let Some((known_key, (known, _))) = similar else { return NameFault::Unknown(name) };
+        let advice = match known_key.starts_with('0') && known_key.len() > key.len() {
+            true => "a spreadsheet may have dropped the leading zero. Format the column as text",
+            false => "if you meant that name, use its spelling, or add this spelling to the address book",
+        };
+        NameFault::Mistyped(format!(
+            "unknown name {}, but the address book has {}: {advice}",
+            quoted_text(&name),
+            quoted_text(known)
+        ))
+    }
+
+    /// Reads `SYMBOL@ISSUER`, or a symbol that is in the book.
+    ///
+    /// # Errors
+    /// If the symbol is mistyped, or the issuer is not known.
+    pub fn asset(&self, text: &str) -> Result<AssetType, NameFault> {
+        let (symbol, issuer) = text.split_once('@').map_or((text, None), |(symbol, issuer)| (symbol, Some(issuer)));
+        let symbol: Symbol = symbol.trim().parse().map_err(mistyped)?;
+        let issuer = match issuer {
+            Some(issuer) => self.party(issuer)?,
+            None => *self.issuers.get(&symbol).ok_or(NameFault::NoIssuer(symbol))?,
+        };
+        Ok(AssetType { issuer, symbol })
+    }
+
+    /// The party's name, if it has one.
+    #[must_use]
+    pub fn name_of(&self, party: &Party) -> Option<&str> {
+        self.names.get(party).map(String::as_str)
+    }
+
+    /// The party's name, or else its address.
+    #[must_use]
+    pub fn party_text(&self, party: &Party) -> String {
+        self.name_of(party).map_or_else(|| party.address(), str::to_owned)
+    }
+
+    /// The shortest text that [`Self::asset`] reads as this asset.
+    #[must_use]
+    pub fn asset_text(&self, asset: &AssetType) -> String {
+        if self.issuers.get(&asset.symbol) == Some(&asset.issuer) {
+            return asset.symbol.to_string();
+        }
+        format!("{}@{}", asset.symbol, self.party_text(&asset.issuer))
+    }
+
+    /// All names with their parties, in alphabetical order.
+    pub fn parties(&self) -> impl Iterator<Item = (&str, Party)> {
+        self.parties.values().map(|(name, party)| (name.as_str(), *party))
+    }
+
+    /// All assets that their symbol alone stands for.
+    pub fn assets(&self) -> impl Iterator<Item = AssetType> {
+        self.issuers.iter().map(|(symbol, issuer)| AssetType { issuer: *issuer, symbol: *symbol })
+    }
+}
+
+fn name_rule(text: &str) -> String {
+    let rule = "use up to 140 bytes of letters, digits, spaces and & . , / ' \" - _ ( ) + : ! * #, begin with a letter or a \
+         digit, and avoid anything that resembles an address (party1…) or a key";
+    doubtful_character(text.trim())
+        .map_or_else(|| rule.to_owned(), |character| format!("it contains the character {character}"))
+}
+
+fn mistyped(fault: impl std::fmt::Display) -> NameFault {
+    NameFault::Mistyped(fault.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+    use crate::Key;
+
+    #[test]
+    fn names_are_kept_and_never_change_their_meaning() {
+        let [bank, other] = [1, 2].map(|seed| Key::from_seed([seed; 32]).party());
+        let mut book = AddressBook::default();
+        book.name_party("Bank.ch", bank).unwrap();
+        let usd = book.asset("USD@BANK.ch").unwrap();
+        assert_eq!(book.asset("USD"), Err(NameFault::NoIssuer(usd.symbol)));
+        book.name_asset(usd).unwrap();
+        let forged = AssetType { issuer: other, ..usd };
+        assert!(matches!(book.name_party("bank.ch", other), Err(NameFault::Taken(..))));
+        assert!(matches!(book.name_asset(forged), Err(NameFault::Taken(..))));
+        assert_eq!([usd, forged].map(|asset| book.asset(&book.asset_text(&asset)).unwrap()), [usd, forged]);
+        assert_eq!(book.party(&other.to_string()), Ok(other));
+        assert!(matches!(book.party("bnak"), Err(NameFault::Unknown(_))));
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(AddressBook::FILE);
+        assert_eq!(AddressBook::load(&path).unwrap(), AddressBook::default());
+        book.save(&path).unwrap();
+        assert_eq!(AddressBook::load(&path).unwrap(), book);
+    }
+
+    #[test]
+    fn the_error_names_the_invalid_entry() {
+        let bank = Key::from_seed([1; 32]).party().address();
+        assert!(AddressBook::default().parse(&format!("\u{feff}[parties]\r\nbank = \"{bank}\"\r\n")).is_ok());
+        for (text, cause) in [
+            (format!("bank = \"{bank}\""), "neither"),
+            (format!("[parties]\nbank = \"{bank}x\""), "parties.bank"),
+            ("[assets]\nUSD = \"bank\"".to_owned(), "unknown name"),
+        ] {
+            assert!(AddressBook::default().parse(&text).unwrap_err().contains(cause), "{text}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The file of an address book. It belongs to people, so saving changes only the entries that have to change.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use toml_edit::{DocumentMut, Item, TableLike};
+
+use super::{AddressBook, NameFault, mistyped, name};
+
+const BYTE_ORDER_MARK: &str = "\u{feff}";
+const SECTIONS: [&str; 2] = ["parties", "assets"];
+
+/// The file from which a book was read, and what it had then.
+#[derive(Debug, Clone, Default)]
+pub(super) struct BookSource {
+    pub(super) path: PathBuf,
+    /// Sections and keys.
+    entries: BTreeSet<(&'static str, String)>,
+}
+
+impl AddressBook {
+    pub(super) fn parse(mut self, text: &str) -> Result<Self, String> {
+        let file = document(text)?;
+        self.source = BookSource::default();
+        for section in SECTIONS {
+            let Some(entries) = file.get(section) else { continue };
+            for (name, value) in entries.as_table_like().ok_or_else(|| not_a_section(section))?.iter() {
+                let unquoted =
+                    || format!("{section}.{name}: put the value in quotes, and also the name if it contains a dot");
+                let added = self.add_entry(section, name, value.as_str().ok_or_else(unquoted)?);
+                added
+                    .map_err(|fault| format!("{section}.{}: {fault}", crate::transaction::text::visible_text(name)))?;
+                self.source.entries.insert((section, key_in(section, name)));
+            }
+        }
+        let other = file.iter().map(|(key, _)| key).find(|key| !SECTIONS.contains(key));
+        other.map_or(Ok(self), |other| Err(format!("{other} is in neither [parties] nor [assets]")))
+    }
+
+    fn add_entry(&mut self, section: &str, name: &str, text: &str) -> Result<(), NameFault> {
+        match section {
+            // a file may give the two forms of a BIC to two parties, and then each form stands for its own
+            "parties" => self.insert(Self::valid_name(name)?, text.parse().map_err(mistyped)?),
+            _ => self.name_asset(self.asset(&format!("{name}@{text}"))?),
+        }
+    }
+
+    /// The text of a file with this book's entries. If the book was read from it, only those that were added since are written.
+    pub(super) fn written_into(&self, text: &str, is_source: bool) -> Result<String, String> {
+        let mut edited = text.trim_start_matches(BYTE_ORDER_MARK).replace("\r\n", "\n");
+        if !is_source && Self::default().parse(&edited).is_err() {
+            edited.clear();
+        }
+        for section in SECTIONS {
+            if !document(&edited)?.contains_key(section) {
+                let gap = if edited.is_empty() {
+                    ""
+                } else if edited.ends_with('\n') {
+                    "\n"
+                } else {
+                    "\n\n"
+                };
+                edited = format!("{edited}{gap}[{section}]\n");
+            }
+        }
+        let mut file = document(&edited)?;
+        for section in SECTIONS {
+            let table =
+                file.get_mut(section).and_then(Item::as_table_like_mut).ok_or_else(|| not_a_section(section))?;
+            if !is_source {
+                self.remove_others(section, table);
+            }
+            self.add_missing(section, table, is_source)?;
+        }
+        let edited = file.to_string();
+        Self::default().parse(&edited).map_err(|fault| format!("the file was modified concurrently: {fault}"))?;
+        let mark = if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK } else { "" };
+        Ok(format!("{mark}{}", if text.contains("\r\n") { edited.replace('\n', "\r\n") } else { edited }))
+    }
+
+    fn remove_others(&self, section: &str, table: &mut dyn TableLike) {
+        let others = table.iter().filter(|(name, value)| !self.has_entry(section, name, value));
+        for name in others.map(|(name, _)| name.to_owned()).collect::<Vec<_>>() {
+            table.remove(&name);
+        }
+    }
+
+    fn has_entry(&self, section: &str, name: &str, value: &Item) -> bool {
+        let meant = match section {
+            "parties" => self.parties.get(&key_in(section, name)).map(|(_, party)| party),
+            _ => name.trim().parse().ok().and_then(|symbol| self.issuers.get(&symbol)),
+        };
+        meant.is_some() && meant.copied() == value.as_str().and_then(|text| self.party(text).ok())
+    }
+
+    fn add_missing(&self, section: &'static str, table: &mut dyn TableLike, is_source: bool) -> Result<(), String> {
+        let is_new = |key: &String| !is_source || !self.source.entries.contains(&(section, key.clone()));
+        let mut present = BTreeSet::new();
+        for (name, value) in table.iter() {
+            let key = key_in(section, name);
+            let is_ours = self.parties.contains_key(&key) && section == "parties"
+                || self.assets().any(|asset| section == "assets" && asset.symbol.as_str() == key);
+            if is_ours && is_new(&key) && !self.has_entry(section, name, value) {
+                return Err(format!("{section}.{name} was concurrently set to a different value"));
+            }
+            present.insert(key);
+        }
+        for (name, value) in self.entries_of(section) {
+            let key = key_in(section, &name);
+            if is_new(&key) && !present.contains(&key) {
+                table.insert(&name, toml_edit::value(value));
+            }
+        }
+        Ok(())
+    }
+
+    fn entries_of(&self, section: &str) -> Vec<(String, String)> {
+        if section == "assets" {
+            return self.assets().map(|asset| (asset.symbol.to_string(), self.party_text(&asset.issuer))).collect();
+        }
+        let mut parties: Vec<_> = self.parties().collect();
+        // a party is shown by its first name
+        parties.sort_by_key(|(name, party)| self.name_of(party) != Some(name));
+        parties.into_iter().map(|(name, party)| (name.to_owned(), party.address())).collect()
+    }
+}
+
+fn document(text: &str) -> Result<DocumentMut, String> {
+    let advice = "A name with spaces, accents or punctuation needs quotes, as in \"Bank & Co.\" = \"party1…\"";
+    text.trim_start_matches(BYTE_ORDER_MARK).parse().map_err(|fault| format!("{fault}{advice}"))
+}
+
+fn key_in(section: &str, name: &str) -> String {
+    match section {
+        "parties" => name::key(&name::kept(name).unwrap_or_default()),
+        _ => name.trim().to_owned(),
+    }
+}
+
+fn not_a_section(section: &str) -> String {
+    format!("write [{section}] on a line of its own")
+}

@@ -1,0 +1,293 @@
+//! Outcomes of transactions: definite, or unknown with a token that resolves them.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use ledger::identifier::canonical_bytes;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{LogTime, OutcomeRecord, OutputId, Rejection, TransactionId};
+use proto::convert::Decision;
+use proto::{Problem, ProblemKind};
+
+use crate::transaction::prepared::{SignedTransaction, UNSIGNED};
+
+/// The field that a problem names if a transaction is valid for too long.
+pub(crate) const VALID_UNTIL: &str = "valid_until";
+/// The kind of resource in the problem of a transaction that a signing policy does not admit.
+const AUTHORIZATION: &str = "authorization";
+
+/// The outcome of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use = "the transaction may have been rejected, or its outcome may be unknown"]
+pub enum Outcome {
+    /// It happened, and that is final.
+    Committed {
+        /// Its record in the ledger.
+        record: OutcomeRecord,
+        /// The batch that contains it.
+        batch: u64,
+    },
+    /// It did not happen and never will. Do not send it again: build another transaction.
+    Rejected {
+        /// The rule that it breaks, with number and evidence.
+        rejection: Rejection,
+        /// Its record in the ledger, if it was ordered at all.
+        record: Option<OutcomeRecord>,
+    },
+    /// No node accepted it before the deadline, so it did not happen. The same bytes may be submitted again.
+    Refused {
+        /// The last problem.
+        problem: Problem,
+    },
+    /// It may have happened, or may still happen until its `valid_until`.
+    Unknown {
+        /// Resolves the outcome with [`crate::Client::resolve`].
+        token: Unresolved,
+        /// Error 304, whose message gives the cause, or 308 if the outcome has been pruned. Its effect is always unknown.
+        problem: Problem,
+    },
+}
+
+impl Outcome {
+    /// An unknown outcome. `cause` may come from a later attempt than the one that reached a node.
+    pub(crate) fn unknown(token: Unresolved, cause: Problem) -> Self {
+        Self::Unknown { token, problem: cause.with_unknown_outcome() }
+    }
+
+    /// The outcome of a transaction that a signing policy does not admit, and that can still be signed again.
+    pub(crate) fn unauthorised(token: Unresolved, message: String) -> Self {
+        let resource = Some((AUTHORIZATION.to_owned(), token.transaction().to_string()));
+        Self::Unknown { token, problem: Problem { resource, ..Problem::new(ProblemKind::OutcomeUnknown, message) } }
+    }
+
+    /// The outcome of the member that caused a rejection, or else of the last member.
+    pub(crate) fn of_group(outcomes: Vec<Self>) -> Self {
+        let is_own = |outcome: &Self| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
+        outcomes.into_iter().max_by_key(is_own).expect("a submission has as many outcomes as members")
+    }
+
+    /// Whether the transaction got no log position because of its signatures.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unauthorised(&self) -> bool {
+        match self {
+            Self::Rejected { rejection, record: None } => {
+                matches!(
+                    rejection,
+                    Rejection::SignatureInvalid { .. } | Rejection::GroupMemberRejected { code: 126, .. }
+                )
+            }
+            Self::Unknown { problem, .. } => problem.resource.as_ref().is_some_and(|(kind, _)| kind == AUTHORIZATION),
+            Self::Committed { .. } | Self::Rejected { .. } | Self::Refused { .. } => false,
+        }
+    }
+
+    /// The token, if the outcome is unknown until a signer signs with its current keys or the transaction expires.
+    pub(crate) fn awaited_signature(&self) -> Option<&Unresolved> {
+        if let Self::Unknown { token, .. } = self { self.is_unauthorised().then_some(token) } else { None }
+    }
+
+    pub(crate) fn of_decision(decision: Decision, token: impl FnOnce() -> Unresolved) -> Self {
+        match decision {
+            Decision::Sequenced { record, batch } => match &record.outcome {
+                ledger::RecordedOutcome::Committed { .. } => Self::Committed { record, batch },
+                ledger::RecordedOutcome::Rejected(rejection) => {
+                    Self::Rejected { rejection: rejection.clone(), record: Some(record) }
+                }
+            },
+            Decision::Rejected(rejection) => Self::Rejected { rejection, record: None },
+            Decision::Unknown(problem) if problem.kind == ProblemKind::Forbidden => {
+                let message =
+                    format!("{problem}. The transaction can still commit if it is signed again before it expires");
+                Self::unauthorised(token(), message)
+            }
+            Decision::Unknown(problem) => Self::unknown(token(), problem),
+        }
+    }
+
+    /// Whether the transaction happened.
+    #[must_use]
+    pub const fn is_committed(&self) -> bool {
+        matches!(self, Self::Committed { .. })
+    }
+
+    /// Whether the outcome is known.
+    #[must_use]
+    pub const fn is_definite(&self) -> bool {
+        !matches!(self, Self::Unknown { .. })
+    }
+
+    /// Whether it was refused because it is valid for longer than the ledger allows. It did not happen, and no copy of it is under
+    /// way. The client asks for the limit again, so a transaction from a new [`crate::Client::context`] can take its place. Never send
+    /// the old bytes after that: the ledger takes them once their expiry is near enough.
+    #[must_use]
+    pub fn is_valid_for_too_long(&self) -> bool {
+        matches!(self, Self::Refused { problem } if problem.violations.iter().any(|violation| violation.field == VALID_UNTIL))
+    }
+
+    /// Whether the log records the transaction as rejected for its head. That is final, so no copy of it can commit.
+    pub(crate) const fn has_unknown_head(&self) -> bool {
+        matches!(self, Self::Rejected { rejection: Rejection::HeadUnknown { .. }, record: Some(_) })
+    }
+
+    /// The reason, if the transaction was rejected.
+    #[must_use]
+    pub const fn rejection(&self) -> Option<&Rejection> {
+        match self {
+            Self::Rejected { rejection, .. } => Some(rejection),
+            Self::Committed { .. } | Self::Refused { .. } | Self::Unknown { .. } => None,
+        }
+    }
+}
+
+/// The input that another transaction consumed, if the transaction was rejected for that. An unknown input counts, too:
+/// once history is pruned, the ledger reports spent outputs from before it as unknown.
+pub(crate) const fn lost_input(rejection: &Rejection) -> Option<OutputId> {
+    if let Rejection::InputSpent { output, .. } | Rejection::InputUnknown { output, .. } = rejection {
+        Some(*output)
+    } else {
+        None
+    }
+}
+
+/// A transaction whose outcome is unknown, with everything needed to resolve it. It can be encoded, kept in a file, and
+/// resolved after a restart.
+#[derive(Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Unresolved {
+    /// The transactions submitted together: one, or an atomic group.
+    pub(crate) members: Vec<Vec<u8>>,
+    pub(crate) ids: Vec<TransactionId>,
+    /// The position of the unresolved transaction among the members.
+    pub(crate) member: u32,
+    pub(crate) valid_until: LogTime,
+}
+
+impl Unresolved {
+    pub(crate) fn of(submission: &SignedSubmission, member: usize) -> Self {
+        Self {
+            members: submission.members.iter().map(|bytes| bytes.to_vec()).collect(),
+            ids: submission.ids.clone(),
+            member: u32::try_from(member).expect("groups are small"),
+            valid_until: submission.valid_until,
+        }
+    }
+
+    /// The token of a transaction that was submitted by itself.
+    pub(crate) fn of_one(transaction: &SignedTransaction) -> Self {
+        Self::of(&SignedSubmission::of(std::slice::from_ref(transaction)), 0)
+    }
+
+    pub(crate) fn submission(&self) -> SignedSubmission {
+        SignedSubmission {
+            members: self.members.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect(),
+            ids: self.ids.clone(),
+            valid_until: self.valid_until,
+        }
+    }
+
+    /// Whether it is an accepted swap, with zeros in the place of the other party's signature.
+    pub(crate) fn lacks_a_signature(&self) -> bool {
+        let [only] = self.members.as_slice() else { return false };
+        ReceivedTransaction::decode(only).is_ok_and(|received| received.authorizations().any(|it| *it == UNSIGNED))
+    }
+
+    /// Whether every signature was made by the key that it names. That key may have been retired.
+    pub(crate) fn has_valid_signatures(&self) -> bool {
+        let is_valid = |received: ReceivedTransaction| received.claims().all(|(_, claim)| claim.holds());
+        self.members.iter().all(|bytes| ReceivedTransaction::decode(bytes).is_ok_and(is_valid))
+    }
+
+    /// The parties that sign, or the party whose policy changes.
+    pub(crate) fn signers(&self) -> Vec<ledger::Party> {
+        let received = self.members.get(self.position()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let Some(received) = received else { return Vec::new() };
+        received.policy_change().map_or_else(|| received.transaction().body.signers.clone(), |it| vec![it.change.party])
+    }
+
+    pub(crate) fn position(&self) -> usize {
+        usize::try_from(self.member).unwrap_or(usize::MAX)
+    }
+
+    /// The unresolved transaction.
+    ///
+    /// # Panics
+    /// Never: tokens are made with their transaction, and decoding checks it.
+    #[must_use]
+    pub fn transaction(&self) -> TransactionId {
+        *self.ids.get(self.position()).expect("the constructor and the decoder make sure that it is there")
+    }
+
+    /// The log time from which on the transaction can no longer happen.
+    #[must_use]
+    pub const fn valid_until(&self) -> LogTime {
+        self.valid_until
+    }
+
+    /// Encodes the token, to be stored.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        canonical_bytes(self)
+    }
+
+    /// Decodes a token that [`Self::encode`] wrote.
+    ///
+    /// # Errors
+    /// If the bytes are not such a token.
+    pub fn decode(bytes: &[u8]) -> std::io::Result<Self> {
+        let token = Self::try_from_slice(bytes)?;
+        if token.position() >= token.ids.len() || token.ids.len() != token.members.len() {
+            return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "not an unresolved transaction"));
+        }
+        Ok(token)
+    }
+}
+
+impl std::fmt::Debug for Unresolved {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "Unresolved({:?}, valid until {})", self.transaction(), self.valid_until)
+    }
+}
+
+/// Transactions that are submitted together: one, or the members of an atomic group in order.
+#[derive(Debug, Clone)]
+pub(crate) struct SignedSubmission {
+    pub(crate) members: Vec<Bytes>,
+    pub(crate) ids: Vec<TransactionId>,
+    /// The latest `valid_until` of the members.
+    pub(crate) valid_until: LogTime,
+}
+
+impl SignedSubmission {
+    pub(crate) fn of(members: &[SignedTransaction]) -> Self {
+        Self {
+            members: members.iter().map(|member| member.bytes().clone()).collect(),
+            ids: members.iter().map(SignedTransaction::id).collect(),
+            valid_until: members.iter().map(SignedTransaction::valid_until).max().unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn last_member(&self) -> Unresolved {
+        Unresolved::of(self, self.members.len() - 1)
+    }
+
+    pub(crate) fn bytes_len(&self) -> usize {
+        self.members.iter().map(Bytes::len).sum()
+    }
+
+    /// One outcome for each member, made from its position.
+    pub(crate) fn all(&self, outcome: impl Fn(usize) -> Outcome) -> Vec<Outcome> {
+        (0..self.members.len()).map(outcome).collect()
+    }
+
+    /// The outcomes after the last attempt failed with `problem`: unknown if any attempt may have been executed, and refused
+    /// otherwise.
+    pub(crate) fn unanswered(&self, problem: &Problem, may_have_happened: bool) -> Vec<Outcome> {
+        self.all(|member| {
+            let problem = problem.clone();
+            if may_have_happened {
+                Outcome::unknown(Unresolved::of(self, member), problem)
+            } else {
+                Outcome::Refused { problem }
+            }
+        })
+    }
+}

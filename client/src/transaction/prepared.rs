@@ -1,0 +1,464 @@
+//! Prepared transactions: complete except for their signatures, which may be made elsewhere.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ledger::check::LedgerIdentity;
+use ledger::effects::Effects;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::{
+    Authorization, KeyClaim, KeySignatures, PolicyId, PublicKey, SIGNATURES_MAX, authorization_message,
+};
+use ledger::rejection::Counted;
+use ledger::signature::transaction_message;
+use ledger::transaction::{Origin, ReceivedTransaction, SIGNATURE_BYTES};
+use ledger::view::{LiveOutput, Place};
+use ledger::{
+    AtomicGroupId, Body, Command, Intent, Limits, LogTime, Note, Party, ReferenceTarget, Rejection, Sequence,
+    SettlementReference, Signature, Terms, TermsAction, TermsId, Transaction, TransactionId, check,
+};
+
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::context::{Context, ObservedHead};
+use crate::transaction::key::Key;
+use crate::transaction::outcome::Unresolved;
+
+/// Stands for a missing signature.
+pub(crate) const UNSIGNED: Authorization = Authorization::FoundingKey(Signature::from_bytes([0; SIGNATURE_BYTES]));
+/// The tag of format 2, and the length of its list of authorizations.
+const EXTENSION_HEADER_BYTES: usize = 5;
+
+/// A transaction that passes every order-free rule, but still lacks signatures.
+#[derive(Debug, Clone)]
+pub struct Prepared {
+    body: Body,
+    id: TransactionId,
+    /// The transaction's canonical bytes. The signatures are at the end, and are zeros here.
+    unsigned: Vec<u8>,
+    signatures: BTreeMap<Party, Authorization>,
+    size_bytes: usize,
+    size_bytes_max: usize,
+}
+
+/// Why a signature is not accepted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SignatureFault {
+    /// The transaction does not name this party as a signer.
+    #[error("413 NotASigner: {0} is not a signer of this transaction")]
+    NotASigner(Party),
+    /// It is not this party's signature over this transaction.
+    #[error("414 SignatureFalse: the signature is not valid for {0} and this transaction")]
+    False(Party),
+    /// Signatures are missing.
+    #[error("415 SignaturesMissing: these parties have not signed: {0:?}")]
+    Missing(Vec<Party>),
+}
+
+impl SignatureFault {
+    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
+    #[must_use]
+    pub const fn code(&self) -> u16 {
+        match self {
+            Self::NotASigner(_) => 413,
+            Self::False(_) => 414,
+            Self::Missing(_) => 415,
+        }
+    }
+}
+
+impl Prepared {
+    /// Checks every order-free rule except those about signatures.
+    pub(crate) fn check(body: Body, identity: &LedgerIdentity, limits: &Limits) -> Result<Self, Rejection> {
+        let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); body.signers.len()];
+        let (received, unsigned) = ReceivedTransaction::encode(Transaction { body, signatures });
+        check::check_structure(&received, identity, limits)?;
+        let (id, size_bytes, size_bytes_max) = (received.id(), unsigned.len(), limits.transaction_bytes_max);
+        let body = received.into_transaction().body;
+        Ok(Self { body, id, unsigned, signatures: BTreeMap::new(), size_bytes, size_bytes_max })
+    }
+
+    /// Reads a signed transaction, so that a party can replace its signatures. `None` if it is invalid or changes a policy.
+    pub(crate) fn of_signed(bytes: &[u8], limits: &Limits) -> Option<Self> {
+        let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.policy_change().is_none())?;
+        let body = &received.transaction().body;
+        let identity = LedgerIdentity { cluster: body.cluster, group: body.group };
+        let mut prepared = Self::check(body.clone(), &identity, limits).ok()?;
+        for (party, authorization) in body.signers.iter().zip(received.authorizations()) {
+            prepared = prepared.add_authorization(*party, authorization.into_owned()).ok()?;
+        }
+        Some(prepared)
+    }
+
+    /// Prepares a command: the ledger chooses its inputs when it applies it.
+    ///
+    /// # Errors
+    /// If the command breaks a rule.
+    pub fn command(context: &Context, command: Command) -> Result<Self, Rejection> {
+        Self::command_as(context, command, None)
+    }
+
+    /// As [`Self::command`], with a reference of one of its payers.
+    ///
+    /// # Errors
+    /// If the command breaks a rule.
+    pub fn command_as(
+        context: &Context,
+        command: Command,
+        reference: Option<(Party, SettlementReference)>,
+    ) -> Result<Self, Rejection> {
+        Self::command_observing(context, ObservedHead::default(), command, reference)
+    }
+
+    pub(crate) fn command_observing(
+        context: &Context,
+        head: ObservedHead,
+        command: Command,
+        reference: Option<(Party, SettlementReference)>,
+    ) -> Result<Self, Rejection> {
+        let target = match command {
+            Command::Transfer { .. } => ReferenceTarget::Payment(0),
+            Command::Settle { .. } => ReferenceTarget::Terms(0),
+        };
+        let notes = Vec::from_iter(reference.map(|(party, reference)| Note::Reference { party, reference, target }));
+        let mut signers = match &command {
+            Command::Transfer { from, .. } => vec![*from],
+            Command::Settle { terms } => terms.legs.iter().map(|leg| leg.payer).collect(),
+        };
+        signers.sort_unstable();
+        signers.dedup();
+        let body = Body { notes, ..context.body(head.for_signers(&signers), signers, Intent::Command(command)) };
+        Self::check(body, &context.identity, &context.limits)
+    }
+
+    /// Reads what [`Self::canonical_bytes`] wrote, for the ledger of this context.
+    ///
+    /// # Errors
+    /// If the bytes are not exactly one body, or it breaks a rule.
+    pub fn decode(bytes: &[u8], context: &Context) -> Result<Self, Rejection> {
+        let body = borsh::from_slice(bytes).map_err(|_reason| Rejection::Malformed {})?;
+        Self::check(body, &context.identity, &context.limits)
+    }
+
+    /// The transaction's identifier.
+    #[must_use]
+    pub const fn id(&self) -> TransactionId {
+        self.id
+    }
+
+    /// The transaction without its signatures.
+    #[must_use]
+    pub const fn body(&self) -> &Body {
+        &self.body
+    }
+
+    /// The outputs that it creates if it happens, for later members of the same group to spend. Those of a command are not
+    /// known beforehand.
+    #[must_use]
+    pub fn outputs(&self) -> Vec<LiveOutput> {
+        expected_outputs(&self.id, &self.body)
+    }
+
+    /// The canonical bytes of the body, for signing elsewhere. The signer decodes them with [`borsh`], checks what they say,
+    /// and signs [`Body::signed_message`] of the decoded body.
+    #[must_use]
+    pub fn canonical_bytes(&self) -> Vec<u8> {
+        canonical_bytes(&self.body)
+    }
+
+    /// Size of the signed transaction, in bytes. It assumes one signature for each party that has not signed yet.
+    #[must_use]
+    pub const fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
+    /// The parties that have to sign, ascending.
+    #[must_use]
+    pub fn required_signers(&self) -> &[Party] {
+        &self.body.signers
+    }
+
+    /// The parties that have not signed yet, ascending.
+    #[must_use]
+    pub fn missing_signers(&self) -> Vec<Party> {
+        self.body.signers.iter().filter(|party| !self.signatures.contains_key(party)).copied().collect()
+    }
+
+    /// Signs with a key.
+    ///
+    /// # Errors
+    /// If the key's party is not a signer.
+    pub fn sign(self, key: &Key) -> Result<Self, SignatureFault> {
+        let party = key.party();
+        self.expect_signer(&party)?;
+        let signature = key.signing_key().sign(&self.message());
+        Ok(self.with_verified(party, Authorization::FoundingKey(signature)))
+    }
+
+    /// Adds a signature that was made elsewhere.
+    ///
+    /// # Errors
+    /// If the party is not a signer, or the signature is not valid for this transaction.
+    pub fn add_signature(self, signer: Party, signature: Signature) -> Result<Self, SignatureFault> {
+        self.add_authorization(signer, Authorization::FoundingKey(signature))
+    }
+
+    /// The message that a party's spend keys sign under this policy.
+    #[must_use]
+    pub fn policy_message(&self, party: &Party, policy: &PolicyId) -> [u8; 48] {
+        authorization_message(&self.id, self.body.atomic.as_ref(), party, policy)
+    }
+
+    /// Adds one key's signature of [`Self::policy_message`], and discards the party's signatures under any other policy. The
+    /// party counts as signed from its first key on: the caller must collect a quorum.
+    ///
+    /// # Errors
+    /// If the party is not a signer, or the signature is not valid for this key and transaction.
+    pub fn add_policy_signature(
+        mut self,
+        party: Party,
+        policy: PolicyId,
+        key: PublicKey,
+        signature: Signature,
+    ) -> Result<Self, SignatureFault> {
+        self.expect_signer(&party)?;
+        let signature = key.normalize(signature);
+        if !key.verifies(&self.policy_message(&party, &policy), &signature) {
+            return Err(SignatureFault::False(party));
+        }
+        let mut signatures = match self.signatures.remove(&party) {
+            Some(Authorization::Policy { id, signatures }) if id == policy => signatures,
+            Some(_) | None => KeySignatures::new(),
+        };
+        signatures.insert(key, signature);
+        Ok(self.with_verified(party, Authorization::Policy { id: policy, signatures }))
+    }
+
+    /// Replaces a party's signatures.
+    ///
+    /// # Errors
+    /// As [`Self::add_signature`].
+    #[doc(hidden)]
+    pub fn add_authorization(self, party: Party, authorization: Authorization) -> Result<Self, SignatureFault> {
+        self.expect_signer(&party)?;
+        let claims = authorization.claims(&self.id, self.body.atomic.as_ref(), &party);
+        if claims.is_empty() || !claims.iter().all(KeyClaim::holds) {
+            return Err(SignatureFault::False(party));
+        }
+        Ok(self.with_verified(party, authorization))
+    }
+
+    /// A party's signatures so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authorization_of(&self, party: &Party) -> Option<&Authorization> {
+        self.signatures.get(party)
+    }
+
+    /// Replaces a party's signatures with ones that the caller has made or verified.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_verified(mut self, party: Party, authorization: Authorization) -> Self {
+        self.signatures.insert(party, authorization);
+        self.size_bytes = self.unsigned.len();
+        if self.uses_policies() {
+            let extra: usize = self.authorizations().map(|it| canonical_bytes(it).len() - SIGNATURE_BYTES).sum();
+            self.size_bytes += EXTENSION_HEADER_BYTES + extra;
+        }
+        self
+    }
+
+    fn uses_policies(&self) -> bool {
+        self.signatures.values().any(|authorization| matches!(authorization, Authorization::Policy { .. }))
+    }
+
+    fn authorizations(&self) -> impl Iterator<Item = &Authorization> {
+        static MISSING: Authorization = UNSIGNED;
+        self.body.signers.iter().map(|party| self.signatures.get(party).unwrap_or(&MISSING))
+    }
+
+    /// Checks the limits that the signatures of policies can make a transaction exceed.
+    pub(crate) fn check_size(&self) -> Result<(), BuildFault> {
+        let count = self.authorizations().map(Authorization::signature_count).sum();
+        let [bytes, bytes_max, count, count_max] = [self.size_bytes, self.size_bytes_max, count, SIGNATURES_MAX]
+            .map(|it| u64::try_from(it).unwrap_or(u64::MAX));
+        if bytes > bytes_max {
+            return Err(Rejection::TooLarge { bytes, bytes_max }.into());
+        }
+        if count > count_max {
+            return Err(Rejection::TooMany { counted: Counted::Signers, count, count_max }.into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn message(&self) -> [u8; 48] {
+        transaction_message(&self.id, self.body.atomic.as_ref())
+    }
+
+    pub(crate) fn expect_signer(&self, party: &Party) -> Result<(), SignatureFault> {
+        let named = self.body.signers.binary_search(party).is_ok();
+        if named { Ok(()) } else { Err(SignatureFault::NotASigner(*party)) }
+    }
+
+    /// The transaction with all its signatures.
+    ///
+    /// # Errors
+    /// If some are missing.
+    pub fn finish(self) -> Result<SignedTransaction, SignatureFault> {
+        self.into_signed().map(|(signed, _body)| signed)
+    }
+
+    /// As [`Self::finish`], but also returns the body.
+    pub(crate) fn into_signed(self) -> Result<(SignedTransaction, Body), SignatureFault> {
+        let missing = self.missing_signers();
+        if !missing.is_empty() {
+            return Err(SignatureFault::Missing(missing));
+        }
+        Ok(self.into_partly_signed())
+    }
+
+    /// The transaction with zeros in the place of missing signatures, and its body.
+    pub(crate) fn into_partly_signed(self) -> (SignedTransaction, Body) {
+        if self.uses_policies() {
+            let authorizations = self.authorizations().cloned().collect();
+            let (received, bytes) = ReceivedTransaction::encode_authorized(self.body, authorizations);
+            let body = received.into_transaction().body;
+            return (SignedTransaction { id: self.id, valid_until: body.valid_until, bytes: bytes.into() }, body);
+        }
+        let mut bytes = self.unsigned;
+        let signatures_at = bytes.len().saturating_sub(self.body.signers.len() * SIGNATURE_BYTES);
+        let slots = bytes.get_mut(signatures_at..).unwrap_or_default().chunks_exact_mut(SIGNATURE_BYTES);
+        for (slot, signer) in slots.zip(&self.body.signers) {
+            if let Some(Authorization::FoundingKey(signature)) = self.signatures.get(signer) {
+                slot.copy_from_slice(signature.as_bytes());
+            }
+        }
+        let signed = SignedTransaction { id: self.id, valid_until: self.body.valid_until, bytes: bytes.into() };
+        (signed, self.body)
+    }
+}
+
+/// Binds transactions into an atomic group: all of them happen, or none. Submit them together and in this order
+/// ([`crate::Client::submit_group`]). Later members may spend outputs of earlier ones ([`Prepared::outputs`]). Sign them
+/// after this call, because the signatures cover the group. They are worth nothing outside it.
+///
+/// # Errors
+/// If the group is empty or too large, contains a transaction twice, or a member already belongs to a group.
+pub fn group(members: Vec<Prepared>, limits: &Limits) -> Result<Vec<Prepared>, BuildFault> {
+    if members.is_empty() || members.len() > limits.group_members_max {
+        return Err(BuildFault::GroupSize { members: members.len(), members_max: limits.group_members_max });
+    }
+    let ids: Vec<TransactionId> = members.iter().map(Prepared::id).collect();
+    let twice = |position: &usize| ids.iter().take(*position).any(|id| ids.get(*position) == Some(id));
+    if let Some(member) = (0..ids.len()).find(twice) {
+        return Err(BuildFault::MemberTwice { member });
+    }
+    if let Some(position) = members.iter().position(|member| member.body.atomic.is_some()) {
+        return Err(BuildFault::GroupedTwice { member: position });
+    }
+    let group = AtomicGroupId::of(&ids);
+    let bind = |member: Prepared| {
+        let body = Body { atomic: Some(group), ..member.body };
+        let identity = LedgerIdentity { cluster: body.cluster, group: body.group };
+        // the group's identifier makes the body longer, so check the size again
+        Prepared::check(body, &identity, limits).map_err(BuildFault::from)
+    };
+    members.into_iter().map(bind).collect()
+}
+
+/// The outputs that a transaction creates if it happens. Its place in the order is not known yet, and is set to 0.
+#[must_use]
+pub fn expected_outputs(id: &TransactionId, body: &Body) -> Vec<LiveOutput> {
+    let live = |(index, (output, contract))| LiveOutput {
+        id: output,
+        origin: Origin { transaction: *id, index },
+        place: Place { sequence: Sequence::default(), index },
+        contract,
+    };
+    (0_u16..).zip(Effects::of(id, body).created).map(live).collect()
+}
+
+/// A transaction that is ready to be submitted. It may be submitted repeatedly: the same bytes happen at most once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SignedTransaction {
+    id: TransactionId,
+    valid_until: LogTime,
+    bytes: Bytes,
+}
+
+impl SignedTransaction {
+    pub(crate) fn of_encoded((received, bytes): (ReceivedTransaction, Vec<u8>)) -> Self {
+        Self { id: received.id(), valid_until: received.transaction().body.valid_until, bytes: bytes.into() }
+    }
+
+    /// Reads a transaction that was signed elsewhere.
+    ///
+    /// # Errors
+    /// [`Rejection::Malformed`] where the bytes are not exactly one canonical transaction.
+    pub fn decode(bytes: Bytes) -> Result<Self, Rejection> {
+        let received = ReceivedTransaction::decode(&bytes).map_err(|_reason| Rejection::Malformed {})?;
+        let valid_until = received.transaction().body.valid_until;
+        Ok(Self { id: received.id(), valid_until, bytes })
+    }
+
+    /// The transaction's identifier.
+    #[must_use]
+    pub const fn id(&self) -> TransactionId {
+        self.id
+    }
+
+    /// The log time from which on the transaction can no longer happen.
+    #[must_use]
+    pub const fn valid_until(&self) -> LogTime {
+        self.valid_until
+    }
+
+    /// The canonical bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// The token for [`crate::Client::resolve`], for a transaction that is submitted by itself and not in an atomic group.
+    #[must_use]
+    pub fn unresolved(&self) -> Unresolved {
+        Unresolved::of_one(self)
+    }
+
+    /// The references that the transaction uses, each with its party. After a crash, they identify the requests in a recovered
+    /// transaction, including payments.
+    #[must_use]
+    pub fn references(&self) -> Vec<(Party, SettlementReference)> {
+        let Ok(received) = ReceivedTransaction::decode(&self.bytes) else { return Vec::new() };
+        let reference = |note| match note {
+            Note::Reference { party, reference, .. } => Some((party, reference)),
+            Note::Description(_) => None,
+        };
+        received.into_transaction().body.notes.into_iter().filter_map(reference).collect()
+    }
+
+    /// The ids of the terms that the transaction settles, in order. **Payments have no terms and are not listed:** identify them
+    /// by [`Self::references`].
+    #[must_use]
+    pub fn settles(&self) -> Vec<TermsId> {
+        let Ok(received) = ReceivedTransaction::decode(&self.bytes) else { return Vec::new() };
+        match &received.transaction().body.intent {
+            Intent::Movements(movements) => {
+                let settled = movements.terms.iter().filter(|entry| entry.action == TermsAction::Settle);
+                settled.map(|entry| entry.terms.id()).collect()
+            }
+            Intent::Command(Command::Settle { terms }) => vec![terms.id()],
+            Intent::Command(Command::Transfer { .. }) => Vec::new(),
+        }
+    }
+
+    /// The terms that it proposes, in its own order.
+    #[must_use]
+    pub fn proposes(&self) -> Vec<Terms> {
+        let received = ReceivedTransaction::decode(&self.bytes).map(ReceivedTransaction::into_transaction);
+        let Ok(Transaction { body: Body { intent: Intent::Movements(movements), .. }, .. }) = received else {
+            return Vec::new();
+        };
+        let proposed = movements.terms.into_iter().filter(|entry| entry.action == TermsAction::Propose);
+        proposed.map(|entry| entry.terms).collect()
+    }
+}

@@ -1,0 +1,140 @@
+//! What a party checks before it signs a swap. A signature agrees to everything in the transaction, so every field is looked at,
+//! and only what a swap needs is allowed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flaws::{Flaw, is_planted};
+use ledger::rejection::{Counted, Part};
+use ledger::{
+    AssetType, Body, Contract, Intent, Limits, Movements, Note, Party, Quantity, ReferenceTarget, Rejection, Terms,
+    TermsAction,
+};
+
+use super::{SwapFault, SwapOffer, SwapShare};
+use crate::transaction::build_fault::BuildFault;
+
+/// Checks the ledger's rules for terms, before anything is claimed for them.
+pub(crate) fn check_terms(terms: &Terms, limits: &Limits) -> Result<(), Rejection> {
+    if terms.legs.len() > limits.legs_max {
+        let [count, count_max] =
+            [terms.legs.len(), limits.legs_max].map(|legs| u64::try_from(legs).unwrap_or(u64::MAX));
+        return Err(Rejection::TooMany { counted: Counted::Legs, count, count_max });
+    }
+    if terms.legs.iter().any(|leg| !leg.quantity.is_positive()) {
+        return Err(Rejection::QuantityOutOfRange { part: Part::Terms, index: 0 });
+    }
+    if terms.legs.len() < 2 || terms.legs.iter().any(|leg| leg.payer == leg.receiver) {
+        return Err(Rejection::TermsMalformed { terms: terms.id() });
+    }
+    Ok(())
+}
+
+/// Checks that the transaction settles the offer's terms, takes exactly `own` from its party, and does nothing else.
+pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) -> Result<(), SwapFault> {
+    // No `..`, so that a new field must be considered here. Any head is safe: a false one only causes a rejection.
+    let Body { cluster, group, valid_until, nonce: _, seen_head: _, signers, notes, intent, atomic } = body;
+    require((*cluster, *group) == (offer.cluster, offer.group), "the transaction is for another ledger")?;
+    require(*valid_until == offer.valid_until, "the transaction's expiry differs from the offer's")?;
+    require(atomic.is_none(), "the transaction belongs to an atomic group")?;
+    require(signers.iter().eq(&offer.terms.parties()), "the signers are not the two parties")?;
+    let Intent::Movements(movements) = intent else {
+        return Err(SwapFault::NotAsAgreed("the transaction is a command"));
+    };
+    let Movements { inputs, references, outputs, supply, terms } = movements;
+    require(supply.is_empty(), "the transaction issues or redeems")?;
+    let settles = matches!(terms.as_slice(), [only] if only.action == TermsAction::Settle && only.terms == offer.terms);
+    require(settles, "the transaction does not settle exactly the offer's terms")?;
+    let is_of_a_party = |contract: &Contract| signers.contains(&contract.holder());
+    let is_position = |contract: &Contract| matches!(contract, Contract::Position(_)) && is_of_a_party(contract);
+    let consumed = inputs.iter().map(|input| (input.origin, input.contract));
+    require(
+        consumed.clone().all(|(_, contract)| is_position(&contract)),
+        "an input is not a position of either party",
+    )?;
+    require(outputs.iter().all(is_position), "an output is not a position of either party")?;
+    let granted = references.iter().map(|grant| (grant.origin, grant.contract));
+    require(
+        granted.clone().all(|(_, contract)| is_of_a_party(&contract)),
+        "a grant does not belong to either party",
+    )?;
+    check_notes(notes, own)?;
+
+    let used: Vec<_> = consumed.chain(granted).filter(|(_, contract)| contract.holder() == own.party).collect();
+    let as_set = |funds: &[(ledger::Origin, Contract)]| -> BTreeSet<_> {
+        funds.iter().map(|(origin, contract)| origin.output_id(contract)).collect()
+    };
+    require(
+        as_set(&used) == as_set(&own.funds),
+        "the transaction does not use exactly the funds that this party contributed",
+    )?;
+    if is_planted(Flaw::SwapNetUnchecked) {
+        return Ok(());
+    }
+    check_net_change(movements, &offer.terms, &own.party)?;
+    check_positions(outputs, own)
+}
+
+fn check_notes(notes: &[Note], own: &SwapShare) -> Result<(), SwapFault> {
+    let mut given = Vec::new();
+    for note in notes {
+        let Note::Reference { party, reference, target: ReferenceTarget::Terms(0) } = note else {
+            return Err(SwapFault::NotAsAgreed("a note is not a reference for the terms"));
+        };
+        given.extend((*party == own.party).then_some(reference));
+    }
+    require(given.into_iter().eq(&own.references), "this party's references differ from those that it specified")
+}
+
+/// What the party gets minus what it puts in has to be what the terms say, in every asset.
+pub(crate) fn check_net_change(movements: &Movements, terms: &Terms, party: &Party) -> Result<(), SwapFault> {
+    let value = |contract: &Contract| contract.value().filter(|_| contract.holder() == *party);
+    let found = net(
+        movements.outputs.iter().filter_map(value),
+        movements.inputs.iter().filter_map(|input| value(&input.contract)),
+    )?;
+    let agreed = net(
+        terms.legs.iter().filter(|leg| leg.receiver == *party).map(|leg| (leg.asset, leg.quantity)),
+        terms.legs.iter().filter(|leg| leg.payer == *party).map(|leg| (leg.asset, leg.quantity)),
+    )?;
+    for asset in agreed.keys().chain(found.keys()) {
+        let [agreed, found] = [&agreed, &found].map(|changes| changes.get(asset).copied().unwrap_or_default());
+        if agreed != found {
+            return Err(SwapFault::NetChange { asset: *asset, agreed, found });
+        }
+    }
+    Ok(())
+}
+
+fn net(
+    gains: impl Iterator<Item = (AssetType, Quantity)>,
+    losses: impl Iterator<Item = (AssetType, Quantity)>,
+) -> Result<BTreeMap<AssetType, Quantity>, BuildFault> {
+    let mut changes = BTreeMap::<AssetType, Quantity>::new();
+    for (asset, quantity) in gains {
+        let change = changes.entry(asset).or_default();
+        *change = change.checked_add(quantity).ok_or(BuildFault::Overflow(asset))?;
+    }
+    for (asset, quantity) in losses {
+        let change = changes.entry(asset).or_default();
+        *change = change.checked_sub(quantity).ok_or(BuildFault::Overflow(asset))?;
+    }
+    Ok(changes)
+}
+
+/// The party gets the pieces that it has asked for, and the rest of each asset in one position. The right sum could also come as
+/// thousands of tiny positions, or as a huge one and a debt.
+fn check_positions(outputs: &[Contract], own: &SwapShare) -> Result<(), SwapFault> {
+    let mut pieces = own.pieces.iter().peekable();
+    let mut rests = BTreeSet::new();
+    let mut created = outputs.iter().filter(|output| output.holder() == own.party).filter_map(Contract::value);
+    let are_expected =
+        created.all(|position| pieces.next_if(|piece| **piece == position).is_some() || rests.insert(position.0));
+    require(
+        are_expected && pieces.next().is_none(),
+        "the positions that this party receives differ from those that it requested",
+    )
+}
+
+pub(crate) const fn require(holds: bool, otherwise: &'static str) -> Result<(), SwapFault> {
+    if holds { Ok(()) } else { Err(SwapFault::NotAsAgreed(otherwise)) }
+}

@@ -1,0 +1,98 @@
+//! The errors of a swap before it is signed.
+
+use ledger::policy::AuthorizationFault;
+use ledger::{AssetType, LogTime, Quantity};
+use proto::Problem;
+
+use crate::transaction::build_fault::BuildFault;
+use crate::transaction::faults::Unsettled;
+use crate::transaction::prepared::SignatureFault;
+
+/// Why a party does not offer or sign a swap. No signature of it has left the process, so this call made nothing happen.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum SwapFault {
+    /// The bytes are not the message that was expected.
+    #[error("440 SwapUnreadable: {0}")]
+    Unreadable(String),
+    /// The offer or the transaction says something else than was agreed.
+    #[error("441 SwapNotAsAgreed: {0}")]
+    NotAsAgreed(&'static str),
+    /// The transaction changes the party's balance of an asset by another amount than the terms do.
+    #[error(
+        "441 SwapNotAsAgreed: the transaction changes this party's {asset} by {found}, but the terms specify {agreed}"
+    )]
+    NetChange {
+        /// The asset.
+        asset: AssetType,
+        /// The change according to the terms.
+        agreed: Quantity,
+        /// The change that the transaction makes.
+        found: Quantity,
+    },
+    /// The offer has expired.
+    #[error("442 OfferExpired: the offer was valid until {valid_until}")]
+    Expired {
+        /// The end of its validity.
+        valid_until: LogTime,
+    },
+    /// The offer would bind the party for longer than it allows.
+    #[error(
+        "443 OfferTooLong: the offer is valid until {valid_until}, but the latest expiry that this party accepts \
+         is {latest}"
+    )]
+    ValidTooLong {
+        /// The end of its validity.
+        valid_until: LogTime,
+        /// The latest end that the party accepts.
+        latest: LogTime,
+    },
+    /// The party has too little, a rule is broken, a signature is false, or no node answers.
+    #[error(transparent)]
+    Unsettled(#[from] Unsettled),
+}
+
+impl SwapFault {
+    pub(crate) const fn unauthorised(fault: &AuthorizationFault) -> Self {
+        Self::NotAsAgreed(match fault {
+            AuthorizationFault::Retired => {
+                "the counterparty has replaced the keys that signed the acceptance: ask it to accept again with its current keys"
+            }
+            AuthorizationFault::UnknownPolicy
+            | AuthorizationFault::ForeignKey(_)
+            | AuthorizationFault::ShortQuorum(_) => {
+                "the acceptance is not signed by a quorum of the counterparty's spend keys: ask it to accept again"
+            }
+        })
+    }
+
+    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
+    #[must_use]
+    pub fn code(&self) -> u16 {
+        match self {
+            Self::Unreadable(_) => 440,
+            Self::NotAsAgreed(_) | Self::NetChange { .. } => 441,
+            Self::Expired { .. } => 442,
+            Self::ValidTooLong { .. } => 443,
+            Self::Unsettled(reason) => reason.code(),
+        }
+    }
+}
+
+impl From<BuildFault> for SwapFault {
+    fn from(fault: BuildFault) -> Self {
+        Self::Unsettled(fault.into())
+    }
+}
+
+impl From<SignatureFault> for SwapFault {
+    fn from(fault: SignatureFault) -> Self {
+        Self::Unsettled(fault.into())
+    }
+}
+
+impl From<Problem> for SwapFault {
+    fn from(problem: Problem) -> Self {
+        Self::Unsettled(Unsettled::Refused(problem))
+    }
+}

@@ -1,0 +1,537 @@
+//! Verification without trusting any single node: the checker replays the ledger's whole history with all its signatures, the end
+//! is compared with a head that trusted nodes signed, and every attestation with the evidence that it is about. No solver is needed.
+
+mod attestations;
+mod evidence;
+mod unproved;
+mod archived;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use checker::attestation::ProofStatistics;
+use checker::collect::{Collected, TestimonyFault};
+use checker::signatures::{Screened, screen};
+use checker::{Attestation, Chunk, Finding, Frontier, Replay};
+use ledger::batch::BatchRecord;
+use ledger::change::DecodedChange;
+use ledger::entry::ConfigurationChange;
+use ledger::merkle::verify_consistency;
+use ledger::{Hash, Head, LogTime, Party, SignedHead};
+use proto::convert::Consistency;
+use proto::problem::Retry;
+use proto::{Problem, ProblemKind};
+use tokio::time::sleep;
+
+use crate::connection::client::{Client, ConsistencyProof};
+use crate::verification::heads::TrustedNodes;
+use crate::verification::trust::Trust;
+
+pub use archived::{ArchiveAudit, AuditProgress};
+use attestations::{AttestedRange, ReplayedHistory};
+use evidence::EvidenceReader;
+pub use unproved::{ProverRemoval, UnprovedVerdict};
+
+/// The keys that an audit trusts, and the batches that it covers.
+#[derive(Debug, Clone)]
+pub struct AuditOptions {
+    /// The nodes whose signatures make a head trustworthy.
+    pub nodes: TrustedNodes,
+    /// The provers whose attestations count.
+    pub provers: Vec<Party>,
+    /// How many of them have to agree about a batch.
+    pub required: usize,
+    /// The first batch that has to be attested, counted from 1.
+    pub first_batch: u64,
+    /// The last batch that has to be attested; `None` for the newest.
+    pub last_batch: Option<u64>,
+}
+
+/// The report of an audit.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Audit {
+    /// Batches that were replayed.
+    pub batches: u64,
+    /// Transactions in them.
+    pub transactions: u64,
+    /// Whether enough trusted nodes signed a head that contains the end of the replay.
+    pub signed: bool,
+    /// Attestations of trusted provers with valid signatures.
+    pub attestations: u64,
+    /// Batches of the range that enough provers proved, about exactly the evidence that was replayed.
+    pub attested_batches: u64,
+    /// Transactions in them.
+    pub attested_transactions: u64,
+    /// Batches of the range that lack enough attestations.
+    pub missing_batches: u64,
+    /// Attestations with the verdict "refuted", including superseded ones.
+    pub refuted: u64,
+    /// Attestations with the verdict "inconclusive", including superseded ones.
+    pub inconclusive: u64,
+    /// The cost of the proofs according to the provers, added up.
+    pub statistics: ProofStatistics,
+    /// Log times of the replayed batches, by batch number.
+    pub log_times: BTreeMap<u64, LogTime>,
+    /// Everything that is wrong with signatures and attestations, in words.
+    pub problems: Vec<String>,
+}
+
+/// Where an audit begins.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum AuditStart {
+    /// With the first batch.
+    Genesis,
+    /// After the last batch of this replay, as [`Client::audit`] does.
+    Copy(Replay),
+    /// After an audit that ended with this replay, as [`Client::resume_audit`] does.
+    Resume(Replay),
+}
+
+/// All that an audit has found.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct AuditReport {
+    /// The counts and problems.
+    pub audit: Audit,
+    /// The replay at the audit's end.
+    pub replay: Replay,
+    /// The head, signed by enough trusted nodes, that contains the end of the replay; `None` unless [`Audit::signed`].
+    pub head: Option<SignedHead>,
+    /// The signatures that the audit verified itself: all of the replayed transactions.
+    pub signatures: u64,
+    /// The attested batches for which enough attestations cover signatures.
+    pub batches_attested_with_signatures: u64,
+    /// The first lie of each node that other nodes made good. These are not among the audit's problems.
+    pub lies: Vec<NodeLie>,
+    /// The REFUTED and INCONCLUSIVE verdicts that no longer count: the audit replayed their batches, enough trusted provers
+    /// proved those, and the key that signed the verdict was removed. That key need not be trusted.
+    pub superseded: Vec<UnprovedVerdict>,
+    /// The REFUTED and INCONCLUSIVE verdicts that are neither superseded nor among the audit's problems, because their prover
+    /// is not trusted or their batches were not replayed.
+    pub unresolved: Vec<UnprovedVerdict>,
+    /// The replayed transactions whose signers included a head that the replay found earlier in the log. That they were
+    /// ordered after this head rests on the clients' signatures, not on a node's claim.
+    pub client_ordered_transactions: u64,
+    /// The batches that [`Audit::missing_batches`] counts.
+    #[doc(hidden)]
+    pub unattested: ledger::coverage::BatchSet,
+    /// The replayed batches that changed the configuration.
+    #[doc(hidden)]
+    pub changes: Vec<BatchRecord>,
+}
+
+/// Something false that a node served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeLie {
+    /// The node's address.
+    pub endpoint: String,
+    /// The batch concerned.
+    pub batch: u64,
+    /// The lie, in words.
+    pub what: String,
+}
+
+impl fmt::Display for NodeLie {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "node {} served false data for batch {}: {}", self.endpoint, self.batch, self.what)
+    }
+}
+
+/// Why an audit could not be completed.
+#[derive(Debug, thiserror::Error)]
+pub enum AuditFault {
+    /// No node provided what is needed, or a wrong batch may be the doing of the one node that served it.
+    #[error(transparent)]
+    Problem(#[from] Problem),
+    /// A batch's record contradicts itself.
+    #[error("the record of batch {batch} cannot be decoded: {source}")]
+    Record {
+        /// The number of the batch.
+        batch: u64,
+        /// The part of the record that does not fit.
+        source: TestimonyFault,
+    },
+    /// The replay contradicts what the record claims about a batch.
+    #[error("batch {batch} is refuted by the replay: {finding}")]
+    Refuted {
+        /// The number of the batch.
+        batch: u64,
+        /// The finding, in detail.
+        finding: Box<Finding>,
+    },
+}
+
+/// Provers whose keys were removed, each with the batch that removed it, according to the replayed batches.
+///
+/// From that batch on, nodes discard whatever such a key signs. So an attestation by it about a later batch has never been
+/// in the ledger, and may be a forgery by whoever has the key now. Its attestations about earlier batches stay valid.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DismissedProvers(BTreeMap<Party, u64>);
+
+impl DismissedProvers {
+    /// Applies a batch's change of the configuration. Batches have to come in order.
+    pub fn take(&mut self, record: &BatchRecord) {
+        let changes = record.change.iter().flat_map(ledger::governance::plain_changes);
+        for change in changes {
+            let DecodedChange::Plain(change) = DecodedChange::claimed(&change) else { continue };
+            if let ConfigurationChange::RemoveProvers(keys) = change {
+                self.0.extend(keys.iter().map(|key| (*key, record.head.batch)));
+            }
+            if let ConfigurationChange::AddProvers(keys) = change {
+                self.0.retain(|key, _| !keys.contains(key));
+            }
+        }
+    }
+
+    /// Checks that the ledger can have accepted this attestation.
+    ///
+    /// # Errors
+    /// The reason why it cannot, in words.
+    pub fn permit(&self, attestation: &Attestation) -> Result<(), String> {
+        let last = attestation.findings.statement.last_batch;
+        match self.0.get(&attestation.prover) {
+            Some(dismissed) if last >= *dismissed => {
+                Err(format!("its prover was removed in batch {dismissed}, but it covers batch {last}"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+/// A batch that was replayed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Replayed {
+    /// The hash of its evidence, which attestations name.
+    pub evidence: Hash,
+    /// The frontier before the batch.
+    pub before: Frontier,
+    /// The frontier after the batch.
+    pub after: Frontier,
+    /// The number of its transactions.
+    pub transactions: u64,
+}
+
+/// Replays the record of the batch that follows the replay's frontier, and verifies its signatures.
+///
+/// # Errors
+/// If the record is not the result of a serial execution, or has a false signature.
+#[expect(clippy::missing_panics_doc, reason = "one record has one result")]
+pub fn replay_batch(record: &BatchRecord, replay: &mut Replay) -> Result<Replayed, AuditFault> {
+    replay_screened(record, screen([record]).pop().expect("one record has one result"), replay, Undo::Never)
+        .map(|(replayed, _)| replayed)
+}
+
+/// Whether a replay has to be where it was after a batch that is refuted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Undo {
+    /// It may have passed some chunks of the batch.
+    Never,
+    /// A large batch is collected twice for that.
+    OnFault,
+}
+
+/// Also returns the number of transactions whose signed head the replay confirmed.
+fn replay_screened(
+    record: &BatchRecord,
+    screened: Result<Screened, TestimonyFault>,
+    replay: &mut Replay,
+    undo: Undo,
+) -> Result<(Replayed, u64), AuditFault> {
+    let batch = record.head.batch;
+    let screened = screened.map_err(|source| AuditFault::Record { batch, source })?;
+    if let Err(found) = screened.verified() {
+        return Err(AuditFault::Refuted { batch, finding: Box::new(found.clone().into()) });
+    }
+    let before = *replay.frontier();
+    let is_split = record.records.len() > checker::collect::CHUNK_TRANSACTIONS_MAX;
+    let whole = (undo == Undo::OnFault && is_split).then(|| screened.clone().whole(replay));
+    let chunks = screened.collected(replay);
+    for chunk in whole.as_ref().unwrap_or(&chunks) {
+        replay.accept_collected(chunk).map_err(|finding| match replay.archive_fault() {
+            Some(fault) => Problem::new(ProblemKind::StorageFailed, fault).into(),
+            None => AuditFault::Refuted { batch, finding: Box::new(finding) },
+        })?;
+    }
+    let transactions = u64::try_from(record.records.len()).unwrap_or(u64::MAX);
+    let client_ordered = chunks.iter().flat_map(|chunk| &chunk.chunk().entries).filter(|entry| {
+        entry.received.transaction().body.seen_head.is_some_and(|seen| entry.observed_root == Some(seen.log_root))
+    });
+    let replayed = Replayed {
+        evidence: Chunk::digest(chunks.iter().map(Collected::chunk)),
+        before,
+        after: *replay.frontier(),
+        transactions,
+    };
+    Ok((replayed, u64::try_from(client_ordered.count()).unwrap_or(u64::MAX)))
+}
+
+/// Checks that an attestation has the verdict "proved" about exactly the evidence that was replayed. If it starts before
+/// the replayed batches, only the rest of it is compared.
+///
+/// # Errors
+/// The difference, in words.
+pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) -> Result<(), String> {
+    let statement = &attestation.findings.statement;
+    if !attestation.findings.verdict.is_proved() {
+        return Err(format!("its verdict is {}", attestation.findings.verdict));
+    }
+    let first_replayed = replayed.first_key_value().map_or(1, |(batch, _)| *batch);
+    for batch in statement.first_batch.max(first_replayed)..=statement.last_batch {
+        let Some(here) = replayed.get(&batch) else { return Err(format!("batch {batch} was not replayed")) };
+        if statement.evidence_of(batch) != Some(here.evidence) {
+            return Err(format!("it covers different evidence for batch {batch}"));
+        }
+    }
+    let start_matches = replayed.get(&statement.first_batch).is_none_or(|first| first.before == statement.before);
+    let end_matches = replayed.get(&statement.last_batch).is_some_and(|last| last.after == statement.after);
+    if start_matches && end_matches {
+        return Ok(());
+    }
+    Err("it begins or ends at a different frontier".to_owned())
+}
+
+fn invalid_range(batches: std::ops::RangeInclusive<u64>, first_replayed: u64, newest: u64) -> Problem {
+    let (first, last) = batches.into_inner();
+    let message = format!(
+        "{first} to {last} cannot be audited: the replay begins with batch {first_replayed}, and the ledger ends with batch {newest}"
+    );
+    Problem::bad_request("batches", message)
+}
+
+impl Client {
+    /// Replays the ledger and verifies the attestations of a range of batches. Returns the report, and the replay at its end.
+    /// Starts with the first batch, or after the last one that `start` has replayed. A replay that does not know the whole past
+    /// takes missing state from the evidence of each batch. Trusted provers vouch for that evidence; without them, it is
+    /// believed. Calls `seen` with every record that was accepted, and the number of the last batch.
+    ///
+    /// # Errors
+    /// If no node provides what is needed, or a batch is refuted. Faults of attestations and signatures are in the report
+    /// instead.
+    pub async fn audit(
+        &self,
+        options: &AuditOptions,
+        start: Option<Replay>,
+        seen: impl FnMut(&BatchRecord, u64),
+    ) -> Result<(Audit, Replay), AuditFault> {
+        let report = self.audit_report(options, start.map_or(AuditStart::Genesis, AuditStart::Copy), seen).await?;
+        Ok((report.audit, report.replay))
+    }
+
+    /// Continues an audit that ended with the replay `start`, at a cost that does not grow with history. Unlike [`Self::audit`], it skips
+    /// the attestations that were ordered before any about the last batch of `start`, so it finds no fault among those. If no batch
+    /// is new, it checks that the ledger still ends where `start` does.
+    ///
+    /// # Errors
+    /// As [`Self::audit`].
+    pub async fn resume_audit(
+        &self,
+        options: &AuditOptions,
+        start: Replay,
+        seen: impl FnMut(&BatchRecord, u64),
+    ) -> Result<(Audit, Replay), AuditFault> {
+        let report = self.audit_report(options, AuditStart::Resume(start), seen).await?;
+        Ok((report.audit, report.replay))
+    }
+
+    /// Like [`Self::audit`] or [`Self::resume_audit`], and also says what is known about signatures, and which nodes lied.
+    ///
+    /// # Errors
+    /// As [`Self::audit`].
+    pub async fn audit_report(
+        &self,
+        options: &AuditOptions,
+        start: AuditStart,
+        seen: impl FnMut(&BatchRecord, u64),
+    ) -> Result<AuditReport, AuditFault> {
+        self.audit_trusting(None, options, start, seen).await
+    }
+
+    /// With a trust, the ledger ends with its newest head, and provers count as it says.
+    pub(crate) async fn audit_trusting(
+        &self,
+        trust: Option<&Trust>,
+        options: &AuditOptions,
+        start: AuditStart,
+        mut seen: impl FnMut(&BatchRecord, u64),
+    ) -> Result<AuditReport, AuditFault> {
+        let head = self.audited_head(trust, options).await?;
+        // the number of the first attestation that a resumed audit reads
+        let (mut replay, resumed_at) = match start {
+            AuditStart::Genesis => (Replay::genesis(head.cluster, head.group, self.nonce()), None),
+            AuditStart::Copy(replay) => (replay, None),
+            AuditStart::Resume(replay) => {
+                // all are read if that batch is pruned, or not attested
+                let last = self.attestations_of(replay.frontier().batch).await.unwrap_or_default();
+                (replay, Some(last.iter().map(|found| found.number).min().unwrap_or(1)))
+            }
+        };
+        let (first, newest) = (replay.frontier().batch + 1, head.batch);
+        let last_batch = options.last_batch.unwrap_or(newest);
+        let nothing_is_new =
+            resumed_at.is_some() && last_batch == newest && options.first_batch == first && first - 1 == newest;
+        if !nothing_is_new && (last_batch > newest || options.first_batch < first || options.first_batch > last_batch) {
+            return Err(invalid_range(options.first_batch..=last_batch, first, newest).into());
+        }
+        let mut changes = Vec::new();
+        let mut replayed: BTreeMap<u64, Replayed> = BTreeMap::new();
+        let mut dismissed = DismissedProvers::default();
+        let mut accepted = |record: &BatchRecord, here: Replayed| {
+            seen(record, last_batch);
+            dismissed.take(record);
+            changes.extend(record.change.is_some().then(|| record.clone()));
+            replayed.insert(record.head.batch, here);
+        };
+        let mut reader = EvidenceReader::new(self, options.nodes.keys.len());
+        reader.replay_up_to(last_batch, &mut replay, &mut accepted).await?;
+        let mut problems = Vec::new();
+        let head = self.covering_head(options, trust.map(Trust::newest), replay.frontier(), &mut problems).await?;
+        let range = (resumed_at.unwrap_or(1), last_batch);
+        let history = ReplayedHistory {
+            batches: &replayed,
+            dismissed: &dismissed,
+            trust,
+            ends_early: last_batch < newest,
+            current_provers: None,
+            segment_end: None,
+        };
+        let AttestedRange { mut audit, with_signatures, superseded, unresolved, unattested } =
+            self.audit_attestations(options, range, history, &mut reader).await?;
+        problems.append(&mut audit.problems);
+        let audit = Audit {
+            batches: u64::try_from(replayed.len()).unwrap_or(u64::MAX),
+            transactions: replayed.values().map(|here| here.transactions).sum(),
+            signed: head.is_some(),
+            log_times: replayed.iter().map(|(batch, here)| (*batch, here.after.log_time)).collect(),
+            problems,
+            ..audit
+        };
+        let EvidenceReader { signatures, lies, client_ordered_transactions, .. } = reader;
+        Ok(AuditReport {
+            audit,
+            replay,
+            head,
+            signatures,
+            batches_attested_with_signatures: with_signatures,
+            lies,
+            superseded,
+            unresolved,
+            client_ordered_transactions,
+            unattested,
+            changes,
+        })
+    }
+
+    async fn audited_head(&self, trust: Option<&Trust>, options: &AuditOptions) -> Result<Head, Problem> {
+        match trust {
+            Some(trust) => trust.undisputed_head(),
+            None => self.newest_head(options).await,
+        }
+    }
+
+    /// The head up to which the ledger goes: the median of the nodes' answers, so that no single one shortens or stalls the
+    /// audit, or a later head that trusted nodes signed.
+    async fn newest_head(&self, options: &AuditOptions) -> Result<Head, Problem> {
+        let first = self.at_any_node(|| self.head(Consistency::Linearizable), |_| true).await?;
+        let mut heads = self.heads_of_others(self.endpoint_in_use()).await;
+        heads.push(first.clone());
+        heads.retain(|signed| signed.head.cluster == options.nodes.cluster);
+        let votes = |signed: &&SignedHead| heads.iter().filter(|other| other.head.group == signed.head.group).count();
+        let group = heads.iter().max_by_key(votes).map(|signed| signed.head.group);
+        heads.retain(|signed| Some(signed.head.group) == group);
+        // a range with a given end needs no more than a node that has it
+        let is_covered = |last: u64| (options.first_batch..=first.head.batch).contains(&last);
+        if options.last_batch.is_some_and(is_covered) && heads.contains(&first) {
+            return Ok(first.head);
+        }
+        // among equals, one that trusted nodes signed comes last
+        heads.sort_by_cached_key(|signed| (signed.head.batch, options.nodes.signed(signed)));
+        let later = heads.get(heads.len() / 2..).unwrap_or_default();
+        Ok(later.iter().rfind(|signed| options.nodes.signed(signed)).or(later.first()).unwrap_or(&first).head)
+    }
+
+    /// Asks one node after another until an answer is good. Returns the first answer if none is.
+    async fn at_any_node<T, F>(&self, ask: impl Fn() -> F, is_good: impl Fn(&T) -> bool) -> Result<T, Problem>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        let first = ask().await;
+        // a call that ends with such a problem has been at the other nodes
+        let is_final = |problem: &Problem| problem.retry() == Retry::Elsewhere;
+        if first.as_ref().map_or_else(is_final, &is_good) {
+            return first;
+        }
+        for _ in 1..self.endpoints() {
+            self.leave_endpoint(self.endpoint());
+            match ask().await {
+                Ok(answer) if is_good(&answer) => return Ok(answer),
+                Err(problem) if is_final(&problem) => break,
+                Ok(_) | Err(_) => {}
+            }
+        }
+        first
+    }
+
+    /// A head that enough trusted nodes signed, if it continues this frontier.
+    async fn covering_head(
+        &self,
+        options: &AuditOptions,
+        known: Option<&SignedHead>,
+        end: &Frontier,
+        problems: &mut Vec<String>,
+    ) -> Result<Option<SignedHead>, Problem> {
+        // a new head gets its signatures a moment later, so this one may still lack some
+        let signed = match known {
+            Some(known) => known.clone(),
+            None => self.at_any_node(|| self.head(Consistency::Local), |_| true).await?,
+        };
+        let signed = if signed.head.batch >= end.batch && options.nodes.signed(&signed) {
+            signed
+        } else {
+            self.signed_head(options, end.batch).await?
+        };
+        // an older head proves nothing about later batches, even if its content matches
+        if signed.head.batch < end.batch || !options.nodes.signed(&signed) {
+            problems.push(format!("no head of batch {} or later is signed by enough trusted nodes", end.batch));
+            return Ok(None);
+        }
+        if signed.head.batch == end.batch {
+            let agrees = end.agrees_with(&signed.head);
+            if !agrees {
+                problems.push(format!("the signed head of batch {} does not match its evidence", end.batch));
+            }
+            return Ok(agrees.then_some(signed));
+        }
+        if end.next.get() == 0 || signed.head.size == end.next {
+            return Ok((end.next.get() == 0 || signed.head.log_root == end.log_root).then_some(signed));
+        }
+        let (old, new) = (end.next.get(), signed.head.size.get());
+        let verify = |proof: &ConsistencyProof| {
+            verify_consistency(old, &end.log_root, new, &signed.head.log_root, &proof.hashes)
+        };
+        let proof = self.at_any_node(|| self.consistency(end.next, signed.head.size), |proof| verify(proof).is_ok());
+        let proved = verify(&proof.await?);
+        if let Err(fault) = &proved {
+            problems.push(format!(
+                "the signed head of batch {} does not continue the evidence: {fault}",
+                signed.head.batch
+            ));
+        }
+        Ok(proved.is_ok().then_some(signed))
+    }
+
+    /// Polls for a head of this batch or a later one that has enough signatures.
+    async fn signed_head(&self, options: &AuditOptions, batch: u64) -> Result<SignedHead, Problem> {
+        let mut last = Err(Problem::new(ProblemKind::Timeout, "no signed head"));
+        for _ in 0..20 {
+            last = self.head(Consistency::Local).await;
+            if last.as_ref().is_ok_and(|signed| signed.head.batch >= batch && options.nodes.signed(signed)) {
+                break;
+            }
+            self.leave_endpoint(self.endpoint());
+            sleep(std::time::Duration::from_millis(200)).await;
+        }
+        last
+    }
+}

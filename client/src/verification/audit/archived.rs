@@ -1,0 +1,261 @@
+//! Audits a ledger out of its archive, and takes the batches that the archive lacks from the nodes.
+//!
+//! The audit replays a segment of batches, checks its attestations, and then retains only totals. Its memory therefore does not
+//! grow with the history, and it can be saved after any segment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use checker::Replay;
+use checker::attestation::{BATCHES_MAX, ProofStatistics};
+use ledger::Party;
+use ledger::batch::BatchRecord;
+use ledger::coverage::{BatchSet, Coverage};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+
+use super::attestations::{AttestedRange, ReplayedHistory, check_attestations};
+use super::evidence::EvidenceReader;
+use super::{Audit, AuditFault, AuditOptions, AuditReport, DismissedProvers, ProverRemoval, Replayed, UnprovedVerdict};
+use crate::connection::archive::{ArchiveContents, ArchivedRestore, LogArchive};
+use crate::connection::client::{Client, Numbered};
+use crate::verification::trust::Trust;
+
+/// The number of batches in a segment that comes from the nodes.
+const LIVE_SEGMENT_BATCHES: u64 = 4_096;
+/// An audit with this many problems has failed anyway, and reports no more.
+const PROBLEMS_MAX: usize = 100;
+
+/// What an audit has established about the batches that it has replayed.
+#[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
+pub struct AuditProgress {
+    /// The number of batches that came from the archive.
+    pub archived_batches: u64,
+    /// The batches that changed the configuration.
+    pub changes: Vec<BatchRecord>,
+    /// The batches that too few trusted provers have proved.
+    pub unattested: BatchSet,
+    /// What is wrong with the attestations.
+    pub problems: Vec<String>,
+    batches: u64,
+    transactions: u64,
+    signatures: u64,
+    client_ordered_transactions: u64,
+    attestations: u64,
+    attested_batches: u64,
+    attested_transactions: u64,
+    attested_with_signatures: u64,
+    refuted: u64,
+    inconclusive: u64,
+    statistics: ProofStatistics,
+    superseded: Vec<UnprovedVerdict>,
+    unresolved: Vec<UnprovedVerdict>,
+}
+
+impl AuditProgress {
+    fn add(&mut self, AttestedRange { audit, with_signatures, superseded, unresolved, unattested }: AttestedRange) {
+        self.attestations += audit.attestations;
+        self.attested_batches += audit.attested_batches;
+        self.attested_transactions += audit.attested_transactions;
+        self.attested_with_signatures += with_signatures;
+        self.refuted += audit.refuted;
+        self.inconclusive += audit.inconclusive;
+        self.statistics.add(&audit.statistics);
+        self.unattested = self.unattested.union(&unattested);
+        self.superseded.extend(superseded);
+        self.unresolved.extend(unresolved);
+        self.problems.extend(audit.problems);
+        self.problems.dedup();
+        self.problems.truncate(PROBLEMS_MAX);
+    }
+}
+
+/// A running audit.
+#[expect(missing_debug_implementations, reason = "it holds open streams")]
+pub struct ArchiveAudit<'a> {
+    /// The replay after the last segment.
+    pub replay: Replay,
+    /// The findings up to the same batch.
+    pub progress: AuditProgress,
+    /// The batch with which the audit ends.
+    pub last_batch: u64,
+    client: &'a Client,
+    archive: &'a dyn LogArchive,
+    trust: Option<&'a Trust>,
+    options: &'a AuditOptions,
+    coverage: Coverage,
+    contents: ArchiveContents,
+    reader: EvidenceReader<'a>,
+    /// The last segment, and as many earlier batches as one attestation can cover.
+    recent: BTreeMap<u64, Replayed>,
+    /// The attestations that only the nodes had when the audit began.
+    unarchived: Vec<Numbered>,
+    current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
+}
+
+impl<'a> ArchiveAudit<'a> {
+    /// Begins an audit, or continues one that has reached this replay and progress. Update the trust first.
+    ///
+    /// # Errors
+    /// If a source fails, or a needed batch is neither in the archive nor on the nodes.
+    pub async fn begin(
+        client: &'a Client,
+        archive: &'a dyn LogArchive,
+        trust: Option<&'a Trust>,
+        options: &'a AuditOptions,
+        (replay, progress): (Replay, AuditProgress),
+    ) -> Result<Self, Problem> {
+        let newest = client.audited_head(trust, options).await?.batch;
+        let (reached, last_batch) = (replay.frontier().batch, options.last_batch.unwrap_or(newest));
+        let first = (reached + 1).saturating_sub(progress.batches);
+        if !(reached..=newest).contains(&last_batch) || !(first..=last_batch + 1).contains(&options.first_batch) {
+            return Err(super::invalid_range(options.first_batch..=last_batch, reached + 1, newest));
+        }
+        let coverage = client.coverage(Consistency::Linearizable).await?;
+        let contents = archive.contents().await?.in_history_of(&coverage);
+        let missing = BatchSet::from(reached + 1..=last_batch).without(&contents.batches);
+        let lost = missing.without(&(coverage.earliest_evidence_batch..=u64::MAX).into());
+        if !lost.is_empty() {
+            let why = format!(
+                "the nodes have pruned {lost}, which the archive does not have. `seriatim backups run --keep-log` copies them if a \
+                 snapshot has them. Otherwise, start from a checkpoint. See docs/runbooks/archive.md"
+            );
+            return Err(Problem::new(ProblemKind::PositionUnavailable, why));
+        }
+        let has_gap = missing.first().is_some_and(|batch| Some(batch) < contents.batches.last());
+        let unarchived = client.attestations(if has_gap { 1 } else { contents.last_attestation + 1 }).await?;
+        Ok(Self {
+            // the nodes may have pruned attestations that were archived meanwhile
+            contents: archive.contents().await?.in_history_of(&coverage),
+            current_provers: client.current_provers(trust, options).await,
+            reader: EvidenceReader::new(client, options.nodes.keys.len()),
+            recent: BTreeMap::new(),
+            replay,
+            progress,
+            last_batch,
+            client,
+            archive,
+            trust,
+            options,
+            coverage,
+            unarchived,
+        })
+    }
+
+    /// The restores that the archive has recorded.
+    #[must_use]
+    pub fn restores(&self) -> &[ArchivedRestore] {
+        &self.contents.restores
+    }
+
+    /// Audits the next segment, and passes each of its batches to `seen`. Returns false if no batch was left.
+    ///
+    /// # Errors
+    /// If a source fails or a batch is refuted. The audit must then be neither continued nor saved.
+    #[compiled_once]
+    pub async fn advance(&mut self, seen: &mut (dyn FnMut(&BatchRecord) + Send)) -> Result<bool, AuditFault> {
+        let first = self.replay.frontier().batch + 1;
+        if first > self.last_batch {
+            return Ok(false);
+        }
+        if !self.contents.batches.contains(first) {
+            self.contents = self.archive.contents().await?.in_history_of(&self.coverage);
+        }
+        let end = self.contents.batches.first_missing(first).min(self.last_batch + 1);
+        let mut archived = if first < end { self.archive.batches(first).await? } else { Vec::new() };
+        archived.retain(|record| record.head.batch < end);
+
+        let Self { recent, progress, reader, replay, .. } = self;
+        *recent = recent.split_off(&first.saturating_sub(u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX)));
+        let mut accepted = |record: &BatchRecord, replayed: Replayed| {
+            seen(record);
+            recent.insert(record.head.batch, replayed);
+            progress.batches += 1;
+            progress.archived_batches += u64::from(!archived.is_empty());
+            progress.transactions += replayed.transactions;
+            progress.changes.extend(record.change.is_some().then(|| record.clone()));
+        };
+        if archived.is_empty() {
+            reader.replay_up_to(self.last_batch.min(first + LIVE_SEGMENT_BATCHES), replay, &mut accepted).await?;
+        } else {
+            reader.replay_archived(&archived, replay, &mut accepted)?;
+        }
+        progress.signatures += std::mem::take(&mut reader.signatures);
+        progress.client_ordered_transactions += std::mem::take(&mut reader.client_ordered_transactions);
+        let found = self.check_segment(first).await?;
+        self.progress.add(found);
+        Ok(true)
+    }
+
+    async fn check_segment(&mut self, first: u64) -> Result<AttestedRange, Problem> {
+        let last = self.replay.frontier().batch;
+        let mut attestations = self.archive.attestations(first, last).await?;
+        // an earlier incarnation's archive also has attestations of discarded batches
+        attestations.retain(|it| Some(it.attestation.findings.statement.last_batch) <= self.contents.batches.last());
+        self.unarchived.retain(|it| it.attestation.findings.statement.last_batch >= first);
+        attestations
+            .extend(self.unarchived.iter().filter(|it| it.attestation.findings.statement.first_batch <= last).cloned());
+        let mut hashes = BTreeSet::new();
+        attestations.retain(|it| hashes.insert(it.attestation.hash()));
+
+        let mut dismissed = DismissedProvers::default();
+        self.progress.changes.iter().for_each(|record| dismissed.take(record));
+        if let Some((current, _)) = self.current_provers.as_ref().filter(|_| last < self.last_batch) {
+            // a later segment adds these keys again
+            dismissed.0.retain(|key, _| !current.contains(key));
+        }
+        let history = ReplayedHistory {
+            batches: &self.recent,
+            dismissed: &dismissed,
+            trust: self.trust,
+            ends_early: true,
+            current_provers: self.current_provers.clone(),
+            segment_end: Some(if last < self.last_batch { last } else { u64::MAX }),
+        };
+        let options = AuditOptions { first_batch: first.max(self.options.first_batch), ..self.options.clone() };
+        Ok(check_attestations(&options, last, &attestations, &history))
+    }
+
+    /// Compares the end of the replay with a signed head, and returns the report. It has no log times.
+    ///
+    /// # Errors
+    /// If no node provides a head.
+    pub async fn finish(self) -> Result<AuditReport, Problem> {
+        let Self { mut progress, replay, trust, .. } = self;
+        let head = self
+            .client
+            .covering_head(self.options, trust.map(Trust::newest), replay.frontier(), &mut progress.problems)
+            .await?;
+        let mut report = AuditReport {
+            audit: Audit {
+                batches: progress.batches,
+                transactions: progress.transactions,
+                signed: head.is_some(),
+                attestations: progress.attestations,
+                attested_batches: progress.attested_batches,
+                attested_transactions: progress.attested_transactions,
+                missing_batches: progress.unattested.count(),
+                refuted: progress.refuted,
+                inconclusive: progress.inconclusive,
+                statistics: progress.statistics,
+                log_times: BTreeMap::new(),
+                problems: progress.problems,
+            },
+            replay,
+            head,
+            signatures: progress.signatures,
+            batches_attested_with_signatures: progress.attested_with_signatures,
+            lies: self.reader.lies,
+            superseded: progress.superseded,
+            unresolved: progress.unresolved,
+            client_ordered_transactions: progress.client_ordered_transactions,
+            unattested: progress.unattested,
+            changes: progress.changes,
+        };
+        if let Some(trust) = trust {
+            trust.check_governance(&mut report);
+        }
+        Ok(report)
+    }
+}

@@ -1,0 +1,232 @@
+//! Compares attestations with the batches that were replayed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use checker::attestation::{BATCHES_MAX, agreed};
+use checker::{Attestation, Verdict};
+use ledger::coverage::BatchSet;
+use ledger::{Hash, Party};
+use proto::Problem;
+
+use super::evidence::EvidenceReader;
+use super::{Audit, AuditOptions, DismissedProvers, ProverRemoval, Replayed, UnprovedVerdict, compare};
+use crate::connection::client::{Client, Numbered};
+use crate::transaction::text::visible_text;
+use crate::verification::trust::Trust;
+
+/// What an audit knows before it reads the attestations.
+pub(super) struct ReplayedHistory<'a> {
+    pub(super) batches: &'a BTreeMap<u64, Replayed>,
+    pub(super) dismissed: &'a DismissedProvers,
+    pub(super) trust: Option<&'a Trust>,
+    /// Whether the ledger has later batches, which may remove provers.
+    pub(super) ends_early: bool,
+    /// The provers after those later batches, and the source of that list. Looked up only if a verdict may depend on it.
+    pub(super) current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
+    /// Set if the attestations are only those of one segment. Those that end after this batch are reported with a later segment.
+    pub(super) segment_end: Option<u64>,
+}
+
+impl ReplayedHistory<'_> {
+    fn reports(&self, attestation: &Attestation) -> bool {
+        self.segment_end.is_none_or(|end| attestation.findings.statement.last_batch <= end)
+    }
+}
+
+/// What one node's attestations say about the range of an audit.
+pub(super) struct AttestedRange {
+    /// Only the fields about attestations are set.
+    pub(super) audit: Audit,
+    /// The attested batches whose attestations cover signatures.
+    pub(super) with_signatures: u64,
+    pub(super) superseded: Vec<UnprovedVerdict>,
+    pub(super) unresolved: Vec<UnprovedVerdict>,
+    pub(super) unattested: BatchSet,
+}
+
+impl AttestedRange {
+    fn is_complete(&self) -> bool {
+        self.audit.problems.is_empty() && self.audit.missing_batches == 0
+    }
+}
+
+impl Client {
+    /// Checks the attestations from the number `from` on. If they fall short, a node may have spoiled or withheld some, so those of
+    /// the other nodes are tried. These have to include all that trusted provers did sign: no node can hide a finding that way.
+    pub(super) async fn audit_attestations(
+        &self,
+        options: &AuditOptions,
+        (from, last_batch): (u64, u64),
+        mut history: ReplayedHistory<'_>,
+        reader: &mut EvidenceReader<'_>,
+    ) -> Result<AttestedRange, Problem> {
+        let first = self.at_any_node(|| self.attestations(from), |_| true).await?;
+        let source = self.endpoint_in_use();
+        let needs_removal = |Numbered { attestation, .. }: &Numbered| {
+            !attestation.findings.verdict.is_proved() && !history.dismissed.0.contains_key(&attestation.prover)
+        };
+        if history.ends_early && first.iter().any(needs_removal) {
+            history.current_provers = self.current_provers(history.trust, options).await;
+        }
+        let found = check_attestations(options, last_batch, &first, &history);
+        if found.is_complete() || options.provers.is_empty() {
+            return Ok(found);
+        }
+        let genuine = |all: &[Numbered]| -> BTreeSet<Hash> {
+            let all = all.iter().map(|it| &it.attestation).filter(|it| it.findings.statement.first_batch <= last_batch);
+            all.filter(|it| it.verify_signature(&options.provers).is_ok()).map(Attestation::hash).collect()
+        };
+        for _ in 1..self.endpoints() {
+            self.leave_endpoint(self.endpoint());
+            let Ok(other) = self.attestations(from).await else { continue };
+            let better = check_attestations(options, last_batch, &other, &history);
+            if !better.is_complete() || !genuine(&first).is_subset(&genuine(&other)) {
+                continue;
+            }
+            // a node that only lacks the newest ones is behind, and one that has more old ones has pruned later
+            let begins = first.first().map_or(0, |it| it.number).max(other.first().map_or(0, |it| it.number));
+            let [theirs, right] = [&first, &other].map(|all| all.iter().skip_while(move |it| it.number < begins));
+            if let Some((_, right)) = theirs.zip(right).find(|(theirs, right)| theirs != right) {
+                let other = self.endpoint_name();
+                let what = format!("it withholds or corrupts attestation {}, which {other} serves", right.number);
+                reader.note_lie(source, right.attestation.findings.statement.first_batch, what);
+            }
+            return Ok(better);
+        }
+        Ok(found)
+    }
+}
+
+pub(super) fn check_attestations(
+    options: &AuditOptions,
+    last_batch: u64,
+    attestations: &[Numbered],
+    history: &ReplayedHistory<'_>,
+) -> AttestedRange {
+    let mut audit = Audit::default();
+    let mut by_end: BTreeMap<u64, Vec<&Attestation>> = BTreeMap::new();
+    for attestation in trusted_attestations(options, attestations, history, &mut audit) {
+        by_end.entry(attestation.findings.statement.last_batch).or_default().push(attestation);
+    }
+    // no attestation covers more batches than this
+    let span_max = u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX);
+    let required = |here: &Replayed| {
+        options.required.max(history.trust.map_or(1, |trust| trust.provers_required(here.after.epoch)))
+    };
+    let is_proved = |batch: u64, counts: fn(&Attestation) -> bool| {
+        let about = by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
+        let (provers, evidence) = agreed(batch, about.filter(|it| counts(it)));
+        history.batches.get(&batch).is_some_and(|here| provers >= required(here) && evidence == Some(here.evidence))
+    };
+    let (mut with_signatures, mut unattested) = (0, BatchSet::default());
+    for batch in options.first_batch..=last_batch {
+        match history.batches.get(&batch) {
+            Some(here) if is_proved(batch, |_| true) => {
+                audit.attested_batches += 1;
+                audit.attested_transactions += here.transactions;
+                with_signatures += u64::from(is_proved(batch, Attestation::covers_signatures));
+            }
+            Some(here) if required(here) == 0 => {}
+            Some(_) | None => unattested.insert(batch..=batch),
+        }
+    }
+    audit.missing_batches = unattested.count();
+    let (mut superseded, mut unresolved) = (Vec::new(), Vec::new());
+    for found in attestations.iter().filter(|found| !found.attestation.findings.verdict.is_proved()) {
+        let Numbered { number, attestation } = found;
+        if attestation.verify_signature(&[attestation.prover]).is_err()
+            || history.dismissed.permit(attestation).is_err()
+            || !history.reports(attestation)
+        {
+            continue;
+        }
+        let unproved = UnprovedVerdict::assess(found, history, |batch| is_proved(batch, |_| true));
+        if unproved.is_superseded() {
+            superseded.push(unproved);
+        } else if options.provers.contains(&unproved.prover) && history.batches.contains_key(&unproved.last_batch) {
+            let (verdict, remedy) = (visible_text(&unproved.verdict.to_string()).into_owned(), unproved.explanation());
+            audit.problems.push(format!("attestation {number} does not hold: its verdict is {verdict}. {remedy}"));
+        } else {
+            unresolved.push(unproved);
+        }
+    }
+    AttestedRange { audit, with_signatures, superseded, unresolved, unattested }
+}
+
+/// The attestations that trusted provers signed. Counts them, and reports false proofs and broken chains.
+fn trusted_attestations<'a>(
+    options: &AuditOptions,
+    attestations: &'a [Numbered],
+    history @ ReplayedHistory { batches: replayed, dismissed, trust, .. }: &ReplayedHistory<'_>,
+    audit: &mut Audit,
+) -> Vec<&'a Attestation> {
+    let mut chains: BTreeMap<Party, Vec<&Attestation>> = BTreeMap::new();
+    for Numbered { number, attestation } in attestations {
+        if !options.provers.contains(&attestation.prover) {
+            continue;
+        }
+        let signed = attestation.verify_signature(&options.provers).map_err(|fault| fault.to_string());
+        if let Err(reason) = signed.and_then(|()| dismissed.permit(attestation)) {
+            audit.problems.push(format!("attestation {number} cannot be trusted: {reason}"));
+            continue;
+        }
+        if trust.is_some_and(|trust| !trust.trusts_prover(&attestation.prover, &attestation.findings.statement.after)) {
+            audit
+                .problems
+                .push(format!("attestation {number} cannot be trusted: its prover was retired before its last batch"));
+            continue;
+        }
+        chains.entry(attestation.prover).or_default().push(attestation);
+        if !history.reports(attestation) {
+            continue;
+        }
+        audit.attestations += 1;
+        match &attestation.findings.verdict {
+            Verdict::Proved => {}
+            Verdict::Refuted(_) => audit.refuted += 1,
+            Verdict::Inconclusive(_) => audit.inconclusive += 1,
+        }
+        audit.statistics.add(&attestation.findings.statistics);
+        if attestation.findings.verdict.is_proved()
+            && replayed.contains_key(&attestation.findings.statement.last_batch)
+            && let Err(reason) = compare(attestation, replayed)
+        {
+            audit.problems.push(format!("attestation {number} does not hold: {reason}"));
+        }
+    }
+    // An archive has both branches of a chain that a restore has cut short.
+    if history.segment_end.is_none() {
+        audit.problems.extend(chains.iter().filter_map(|(prover, chain)| chain_problem(prover, chain)));
+    }
+    chains.into_values().flatten().collect()
+}
+
+/// Checks that a prover's attestations form a chain, whatever their verdicts. Returns what is wrong.
+fn chain_problem(prover: &Party, attestations: &[&Attestation]) -> Option<String> {
+    let first = &attestations.first()?.findings;
+    if first.statement.first_batch == 1 && first.predecessor != Attestation::NONE {
+        return Some(format!("the chain of prover {prover} begins with batch 1, but refers to a predecessor"));
+    }
+    let mut previous = *attestations.first()?;
+    for attestation in attestations.iter().skip(1) {
+        let (earlier, next) = (&previous.findings, &attestation.findings);
+        // A backfill has no predecessor and is not part of the chain. It comes first if the chain's earlier part is pruned.
+        if next.predecessor == Attestation::NONE && next.statement.last_batch < earlier.statement.first_batch {
+            continue;
+        }
+        let skips = next.statement.before.batch > earlier.statement.last_batch;
+        let follows_backfill = earlier.predecessor == Attestation::NONE
+            && earlier.statement.first_batch > 1
+            && (skips || next.predecessor == Attestation::NONE);
+        // an unproved batch may end at a frontier that only a faulty node claimed
+        let before =
+            if earlier.verdict.is_proved() && !skips { &earlier.statement.after } else { &next.statement.before };
+        if let Err(fault) = attestation.verify_link(before, previous.hash())
+            && !follows_backfill
+        {
+            return Some(format!("the chain of prover {prover} is broken: {fault}"));
+        }
+        previous = attestation;
+    }
+    None
+}

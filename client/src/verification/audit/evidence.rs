@@ -1,0 +1,362 @@
+//! Replays the evidence of a ledger's nodes, and goes on at another one when a node fails or lies.
+//!
+//! A replay cannot be taken back, so a second node is asked about each batch first. If it disagrees, or the batch is wrong, all
+//! are asked, and the version that most of them serve counts.
+
+use checker::collect::TestimonyFault;
+use checker::frontier::Standing;
+use checker::signatures::{Screened, screen};
+use checker::{Counterexample, Finding, Replay};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::batch::BatchRecord;
+use ledger::bundle::unpacked_bytes;
+use proto::problem::Retry;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+use tokio::time::{sleep, timeout};
+
+use super::{AuditFault, NodeLie, Replayed, Undo, replay_screened};
+use crate::connection::client::{Client, SecondOpinion, ServedBatch, Witnesses};
+
+/// The signatures of consecutive batches are verified together, until these have so many bytes, or are so many.
+const GROUP_BYTES_MAX: usize = 1024 * 1024;
+const GROUP_BATCHES_MAX: usize = 512;
+
+/// The reader of one audit's evidence.
+pub(super) struct EvidenceReader<'a> {
+    client: &'a Client,
+    witnesses: Witnesses,
+    /// How many nodes the ledger is known to have.
+    nodes: usize,
+    /// The signatures that were verified.
+    pub(super) signatures: u64,
+    /// The transactions whose signed head the replay confirmed.
+    pub(super) client_ordered_transactions: u64,
+    /// The first lie of each node.
+    pub(super) lies: Vec<NodeLie>,
+}
+
+impl Client {
+    /// Replays the batches up to `last_batch` as an audit does, but compares them with neither heads nor attestations. Calls
+    /// `seen` with each record that was accepted. Returns the nodes that lied.
+    ///
+    /// # Errors
+    /// As [`Self::audit`].
+    pub async fn replay_up_to(
+        &self,
+        last_batch: u64,
+        replay: &mut Replay,
+        mut seen: impl FnMut(&BatchRecord),
+    ) -> Result<Vec<NodeLie>, AuditFault> {
+        let mut reader = EvidenceReader::new(self, 1);
+        reader.replay_up_to(last_batch, replay, &mut |record, _| seen(record)).await?;
+        Ok(reader.lies)
+    }
+
+    /// The record of a batch as most nodes serve it, not judged yet, and the nodes that lied about it.
+    ///
+    /// # Errors
+    /// If no node provides it, or it has a false signature that may be one node's doing.
+    #[compiled_once]
+    pub async fn compared_batch(&self, batch: u64) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
+        self.compare_versions(batch, None).await
+    }
+
+    /// Like [`Self::compared_batch`] for the replay's next batch, and also compares its keys with the signing policies.
+    ///
+    /// # Errors
+    /// As [`Self::compared_batch`], or if it has an unauthorised transaction that may be one node's doing.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn compared_next_batch(&self, replay: &Replay) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
+        self.compare_versions(replay.frontier().batch + 1, Some(replay)).await
+    }
+
+    async fn compare_versions(
+        &self,
+        batch: u64,
+        replay: Option<&Replay>,
+    ) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
+        let (source, mut evidence) = self.evidence_and_source(batch).await?;
+        let mut reader = EvidenceReader::new(self, 1);
+        let record = reader.next_record(&mut evidence).await?;
+        let versions = self.versions_of_batch(source, &record).await;
+        let unauthorized = |version: &ServedBatch| {
+            let replay = replay?;
+            let finding = Box::new(screen([&version.record]).pop()?.ok()?.check_policies(replay).err()?);
+            Some((version.record.clone(), AuditFault::Refuted { batch, finding }))
+        };
+        let refuted: Vec<_> = versions.iter().filter_map(unauthorized).collect();
+        let chosen = most_served(&versions).min_by_key(|version| known_fault(version, &refuted).is_some());
+        let Some(chosen) = chosen else { return Ok((record, Vec::new())) };
+        if let Some(why) = known_fault(chosen, &refuted) {
+            reader.require_second_node(chosen, &why).await?;
+        }
+        reader.name_liars(chosen, &versions, &refuted);
+        Ok((chosen.record.clone(), reader.lies))
+    }
+}
+
+impl<'a> EvidenceReader<'a> {
+    pub(super) fn new(client: &'a Client, nodes: usize) -> Self {
+        Self {
+            client,
+            witnesses: Witnesses::new(client),
+            nodes,
+            signatures: 0,
+            client_ordered_transactions: 0,
+            lies: Vec::new(),
+        }
+    }
+
+    /// Replays every batch up to `last_batch`, and then passes it to `accepted`.
+    pub(super) async fn replay_up_to(
+        &mut self,
+        last_batch: u64,
+        replay: &mut Replay,
+        accepted: &mut impl FnMut(&BatchRecord, Replayed),
+    ) -> Result<(), AuditFault> {
+        let (client, mut failures) = (self.client, 0_u32);
+        while replay.frontier().batch < last_batch {
+            let resumed_after = replay.frontier().batch;
+            let opened = client.at_any_node(|| client.evidence_and_source(resumed_after + 1), |_| true).await;
+            let (source, mut evidence) = opened?;
+            let problem = loop {
+                let (group, end) = self.next_group(&mut evidence, last_batch - replay.frontier().batch).await;
+                let is_truthful = self.replay_group(source, &group, replay, accepted).await?;
+                if replay.frontier().batch >= last_batch {
+                    return Ok(());
+                }
+                match end {
+                    _ if !is_truthful => {
+                        break Problem::new(ProblemKind::DoubtfulAnswer, "the node serves invalid evidence");
+                    }
+                    Some(problem) => break problem,
+                    None => {}
+                }
+            };
+            failures = if replay.frontier().batch > resumed_after { 1 } else { failures + 1 };
+            if (problem.retry() == Retry::Never && client.endpoints() == 1) || failures > client.endpoints() {
+                return Err(problem.into());
+            }
+            self.witnesses.pause(source);
+            client.leave_endpoint(source);
+            sleep(client.backoff(failures, &Problem { retry_after: None, ..problem })).await;
+        }
+        Ok(())
+    }
+
+    /// Replays batches from an archive, about which no second node can be asked.
+    pub(super) fn replay_archived(
+        &mut self,
+        records: &[BatchRecord],
+        replay: &mut Replay,
+        accepted: &mut impl FnMut(&BatchRecord, Replayed),
+    ) -> Result<(), AuditFault> {
+        let mut bytes = 0;
+        let ends_group = |record: &BatchRecord| {
+            bytes = unpacked_bytes(&record.bundle).saturating_add(if bytes < GROUP_BYTES_MAX { bytes } else { 0 });
+            bytes >= GROUP_BYTES_MAX
+        };
+        for group in records.split_inclusive(ends_group) {
+            for (record, screened) in group.iter().zip(screen(group)) {
+                accepted(record, self.replay(record, screened, replay, Undo::Never)?);
+            }
+        }
+        Ok(())
+    }
+
+    async fn next_record(
+        &mut self,
+        evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
+    ) -> Result<BatchRecord, Problem> {
+        match timeout(self.client.silence_max(), evidence.next()).await {
+            Ok(Some(record)) => record,
+            Ok(None) => Err(Problem::new(ProblemKind::OutcomeUnknown, "the node closed the evidence stream")),
+            Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, "the node stopped sending evidence")),
+        }
+    }
+
+    /// Up to `count` batches, and the problem with which the evidence ended after them, if it did.
+    async fn next_group(
+        &mut self,
+        evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
+        count: u64,
+    ) -> (Vec<BatchRecord>, Option<Problem>) {
+        let count = usize::try_from(count).unwrap_or(usize::MAX).min(GROUP_BATCHES_MAX);
+        let (mut group, mut bytes) = (Vec::new(), 0_usize);
+        while group.len() < count && bytes < GROUP_BYTES_MAX {
+            match self.next_record(evidence).await {
+                Ok(record) => {
+                    bytes = bytes
+                        .saturating_add(unpacked_bytes(&record.bundle))
+                        .saturating_add(record.chosen_bytes_about());
+                    group.push(record);
+                }
+                Err(problem) => return (group, Some(problem)),
+            }
+        }
+        (group, None)
+    }
+
+    /// Returns false after the first batch that had to be taken from another node than `source`.
+    async fn replay_group(
+        &mut self,
+        source: usize,
+        group: &[BatchRecord],
+        replay: &mut Replay,
+        accepted: &mut impl FnMut(&BatchRecord, Replayed),
+    ) -> Result<bool, AuditFault> {
+        for (record, screened) in group.iter().zip(screen(group)) {
+            let opinion = self.witnesses.compare(source, record).await;
+            let mut refuted = Vec::new();
+            if opinion != SecondOpinion::Differs {
+                let is_last_word = opinion == SecondOpinion::Same || self.client.endpoints() == 1;
+                match self.replay(record, screened, replay, if is_last_word { Undo::Never } else { Undo::OnFault }) {
+                    Ok(replayed) => {
+                        accepted(record, replayed);
+                        continue;
+                    }
+                    Err(fault) => refuted.push((record.clone(), unless_own(fault)?)),
+                }
+            }
+            let (agreed, replayed) = self.settle_dispute(source, record, refuted, replay).await?;
+            accepted(&agreed, replayed);
+            if agreed != *record {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn replay(
+        &mut self,
+        record: &BatchRecord,
+        screened: Result<Screened, TestimonyFault>,
+        replay: &mut Replay,
+        undo: Undo,
+    ) -> Result<Replayed, AuditFault> {
+        let signatures = screened.as_ref().map_or(0, |screened| screened.verified().unwrap_or_default());
+        let (replayed, client_ordered) = replay_screened(record, screened, replay, undo)?;
+        self.signatures += signatures;
+        self.client_ordered_transactions += client_ordered;
+        Ok(replayed)
+    }
+
+    /// Asks all nodes for a batch, and replays the version that most of them serve; of several such, the first that is right.
+    /// `refuted` are the versions that were tried already.
+    async fn settle_dispute(
+        &mut self,
+        source: usize,
+        record: &BatchRecord,
+        mut refuted: Vec<(BatchRecord, AuditFault)>,
+        replay: &mut Replay,
+    ) -> Result<(BatchRecord, Replayed), AuditFault> {
+        let versions = self.client.versions_of_batch(source, record).await;
+        for version in most_served(&versions) {
+            let is_tried = refuted.iter().any(|(tried, _)| *tried == version.record);
+            if is_tried || replay.frontier().standing == Standing::InsideBatch {
+                continue;
+            }
+            for screened in screen([&version.record]) {
+                match self.replay(&version.record, screened, replay, Undo::OnFault) {
+                    Ok(replayed) => {
+                        self.name_liars(version, &versions, &refuted);
+                        return Ok((version.record.clone(), replayed));
+                    }
+                    Err(fault) => refuted.push((version.record.clone(), unless_own(fault)?)),
+                }
+            }
+        }
+        for version in most_served(&versions) {
+            if let Some(tried) = refuted.iter().position(|(tried, _)| *tried == version.record) {
+                let (_, fault) = refuted.swap_remove(tried);
+                // an only node's wrong outcome is refuted as it stands, but no head covers its signatures and keys
+                if self.client.endpoints() > 1 || version.needs_second_node(counterexample(&fault)) {
+                    self.require_second_node(version, &reason(&fault)).await?;
+                }
+                return Err(fault);
+            }
+        }
+        let liars = versions.iter().filter(|version| version.record == *record).map(|version| self.names(version));
+        let message = format!(
+            "batch {} cannot be checked: the version served by {} differs from that of the majority. Retry \
+             without those nodes",
+            record.head.batch,
+            liars.collect::<String>()
+        );
+        Err(Problem::new(ProblemKind::DoubtfulAnswer, message).into())
+    }
+
+    /// A wrong batch is the ledger's only if more than one node serves it, or the ledger has no other.
+    async fn require_second_node(&mut self, version: &ServedBatch, why: &str) -> Result<(), Problem> {
+        if version.endpoints.len() > 1 || (self.nodes <= 1 && !self.client.has_several_voters().await) {
+            return Ok(());
+        }
+        let message = format!(
+            "batch {} cannot be checked: node {} serves invalid evidence, and no other node confirms or corrects \
+             it. Either that node is faulty or the ledger is incorrect. Retry with the endpoints of all nodes. \
+             In that node's evidence: {why}",
+            version.record.head.batch,
+            self.names(version),
+        );
+        Err(Problem::new(ProblemKind::DoubtfulAnswer, message))
+    }
+
+    /// Names the nodes whose version is wrong, or is outnumbered by the chosen one.
+    fn name_liars(&mut self, chosen: &ServedBatch, versions: &[ServedBatch], refuted: &[(BatchRecord, AuditFault)]) {
+        for version in versions.iter().filter(|version| version.record != chosen.record) {
+            let why = known_fault(version, refuted);
+            if why.is_none() && version.endpoints.len() >= chosen.endpoints.len() {
+                continue;
+            }
+            let why = why.map(|why| format!("; in its evidence: {why}")).unwrap_or_default();
+            let what = format!("its version of the batch differs from that of {}{why}", self.names(chosen));
+            for endpoint in &version.endpoints {
+                self.note_lie(*endpoint, chosen.record.head.batch, what.clone());
+            }
+        }
+    }
+
+    pub(super) fn note_lie(&mut self, endpoint: usize, batch: u64, what: String) {
+        let endpoint = self.client.name_of(endpoint);
+        if self.lies.iter().all(|lie| lie.endpoint != endpoint) {
+            tracing::warn!(endpoint, batch, what, "a node served false data during an audit");
+            self.lies.push(NodeLie { endpoint, batch, what });
+        }
+    }
+
+    fn names(&self, version: &ServedBatch) -> String {
+        version.endpoints.iter().map(|endpoint| self.client.name_of(*endpoint)).collect::<Vec<_>>().join(" and ")
+    }
+}
+
+fn most_served(versions: &[ServedBatch]) -> impl Iterator<Item = &ServedBatch> {
+    let most = versions.first().map_or(0, |version| version.endpoints.len());
+    versions.iter().take_while(move |version| version.endpoints.len() == most)
+}
+
+/// Ends the audit if the fault is the auditor's own, such as a failing disk.
+fn unless_own(fault: AuditFault) -> Result<AuditFault, AuditFault> {
+    if matches!(fault, AuditFault::Problem(_)) { Err(fault) } else { Ok(fault) }
+}
+
+/// Why a version is invalid, if it is among the refuted ones or has a fault that needs no state to detect.
+fn known_fault(version: &ServedBatch, refuted: &[(BatchRecord, AuditFault)]) -> Option<String> {
+    let tried = refuted.iter().find(|(tried, _)| *tried == version.record);
+    tried.map(|(_, fault)| reason(fault)).or_else(|| version.fault())
+}
+
+fn counterexample(fault: &AuditFault) -> Option<&Counterexample> {
+    let AuditFault::Refuted { finding, .. } = fault else { return None };
+    let Finding::Refuted(counterexample) = &**finding else { return None };
+    Some(counterexample)
+}
+
+fn reason(fault: &AuditFault) -> String {
+    match fault {
+        AuditFault::Refuted { finding, .. } => finding.to_string(),
+        AuditFault::Problem(_) | AuditFault::Record { .. } => fault.to_string(),
+    }
+}

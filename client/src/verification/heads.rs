@@ -1,0 +1,204 @@
+//! Head tracking: checks that the ledger a client sees today continues the one it saw before. A fork or a rollback leaves
+//! two signed heads that no proof connects, and anyone can verify that.
+
+use seams::compiled_once;
+use std::fmt;
+use std::io;
+use std::path::Path;
+use std::str::FromStr;
+
+use borsh::BorshDeserialize;
+use ledger::identifier::canonical_bytes;
+use ledger::merkle::{ProofFault, verify_consistency};
+use ledger::{ClusterId, Head, Party, Sequence, SignedHead};
+use proto::convert::{Cluster, Consistency};
+use proto::{Problem, ProblemKind};
+
+use crate::connection::client::Client;
+
+/// The nodes whose signatures make a head trustworthy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TrustedNodes {
+    /// The ledger that signed heads have to name.
+    pub cluster: ClusterId,
+    /// The public keys of the nodes.
+    pub keys: Vec<Party>,
+    /// How many of them must have signed; at least one.
+    pub required: usize,
+}
+
+impl TrustedNodes {
+    /// Takes the keys that the cluster itself names: trust on first use. Keep them: they can be written and parsed as one
+    /// line of text.
+    #[must_use]
+    pub fn named_by(cluster: &Cluster, required: usize) -> Self {
+        let keys = cluster.members.iter().filter_map(|member| member.key).collect();
+        Self { cluster: cluster.identity.cluster, keys, required: required.max(1) }
+    }
+
+    /// Whether enough of the trusted nodes signed this head, and it is of their ledger.
+    #[must_use]
+    pub fn signed(&self, head: &SignedHead) -> bool {
+        head.head.cluster == self.cluster && head.signers_among(&self.keys) >= self.required.max(1)
+    }
+}
+
+/// One line for a file or a setting: the ledger, the required number of signatures, and the keys, separated by spaces.
+impl fmt::Display for TrustedNodes {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", self.cluster, self.required)?;
+        self.keys.iter().try_for_each(|key| write!(formatter, " {key}"))
+    }
+}
+
+/// A text that does not describe trusted nodes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("expected a cluster id in hexadecimal, the number of required signatures, and the node keys: {0}")]
+pub struct TrustedNodesSyntax(String);
+
+impl FromStr for TrustedNodes {
+    type Err = TrustedNodesSyntax;
+
+    fn from_str(text: &str) -> Result<Self, TrustedNodesSyntax> {
+        let wrong = |why: String| TrustedNodesSyntax(why);
+        let mut words = text.split_whitespace();
+        let cluster = words.next().unwrap_or_default().parse().map_err(|fault| wrong(format!("{fault}")))?;
+        let required = words.next().unwrap_or_default();
+        let required = required.parse().map_err(|fault| wrong(format!("{required:?} is not a number: {fault}")))?;
+        let keys =
+            words.map(|key| key.parse().map_err(|fault| wrong(format!("{fault}")))).collect::<Result<Vec<_>, _>>()?;
+        if required == 0 || required > keys.len() {
+            return Err(wrong(format!("cannot require {required} signatures from {} keys", keys.len())));
+        }
+        Ok(Self { cluster, keys, required })
+    }
+}
+
+/// Why a head was not accepted.
+#[derive(Debug, thiserror::Error)]
+pub enum HeadFault {
+    /// No node answered, so nothing was verified.
+    #[error(transparent)]
+    Problem(#[from] Problem),
+    /// The head is not signed by enough trusted nodes of this ledger.
+    #[error("too few trusted nodes of this ledger signed the head of batch {}", .0.head.batch)]
+    Untrusted(Box<SignedHead>),
+    /// Two signed heads contradict each other: the ledger forked or was rolled back. Keep both: they are the evidence.
+    #[error("the ledger forked: the heads of batches {} and {} contradict each other", .0.0.head.batch, .0.1.head.batch)]
+    Forked(Box<(SignedHead, SignedHead)>),
+    /// No valid proof connects the heads. The node that answered is at fault, or the ledger forked.
+    #[error("no proof connects the heads of batches {} and {}: {fault}", .heads.0.head.batch, .heads.1.head.batch)]
+    Unconnected {
+        /// The older and the newer head.
+        heads: Box<(SignedHead, SignedHead)>,
+        /// The defect of the proof.
+        fault: ProofFault,
+    },
+}
+
+/// The last head that a client verified.
+#[derive(Debug, Clone)]
+pub struct HeadTracker {
+    trusted: TrustedNodes,
+    newest: Option<SignedHead>,
+}
+
+impl HeadTracker {
+    /// A tracker that has not seen any head.
+    #[must_use]
+    pub const fn new(trusted: TrustedNodes) -> Self {
+        Self { trusted, newest: None }
+    }
+
+    /// Continues from the file that [`Self::save`] wrote, if it exists.
+    ///
+    /// # Errors
+    /// If the file cannot be read or does not hold a head.
+    pub fn load(trusted: TrustedNodes, path: &Path) -> io::Result<Self> {
+        match std::fs::read(path) {
+            Ok(bytes) => Ok(Self { trusted, newest: Some(SignedHead::try_from_slice(&bytes)?) }),
+            Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(Self::new(trusted)),
+            Err(fault) => Err(fault),
+        }
+    }
+
+    /// Writes the newest head to a file, and syncs it to disk.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn save(&self, path: &Path) -> io::Result<()> {
+        match &self.newest {
+            Some(head) => seams::files::replace(path, &canonical_bytes(head)),
+            None => Ok(()),
+        }
+    }
+
+    /// The newest head verified so far. Transactions may name it ([`crate::TransactionBuilder::after_head`]).
+    #[must_use]
+    pub fn newest(&self) -> Option<&Head> {
+        self.newest.as_ref().map(|signed| &signed.head)
+    }
+
+    /// Replaces the trusted nodes, for example when members have changed. New heads still have to continue the old ones.
+    pub fn trust(&mut self, trusted: TrustedNodes) {
+        self.trusted = trusted;
+    }
+
+    /// Fetches the newest head and verifies that it continues the last one.
+    ///
+    /// # Errors
+    /// If it does not continue the last one, or cannot be verified.
+    #[compiled_once]
+    pub async fn advance(&mut self, client: &Client) -> Result<Head, HeadFault> {
+        let head = client.head(Consistency::Linearizable).await?;
+        self.observe(client, head).await
+    }
+
+    /// Verifies any signed head, such as that of a receipt or one from another party, against the last one. It may be older
+    /// or newer. Keeps the newer of the two.
+    ///
+    /// # Errors
+    /// If the heads contradict each other, or cannot be verified.
+    #[compiled_once]
+    pub async fn observe(&mut self, client: &Client, found: SignedHead) -> Result<Head, HeadFault> {
+        if !self.trusted.signed(&found) {
+            return Err(HeadFault::Untrusted(Box::new(found)));
+        }
+        let head = found.head;
+        let Some(known) = self.newest.clone() else {
+            self.newest = Some(found);
+            return Ok(head);
+        };
+        let found_is_newer = (head.size, head.batch) >= (known.head.size, known.head.batch);
+        let (older, newer) = if found_is_newer { (known, found.clone()) } else { (found.clone(), known) };
+        self.connect(client, older, newer).await?;
+        if found_is_newer {
+            self.newest = Some(found);
+        }
+        Ok(head)
+    }
+
+    async fn connect(&self, client: &Client, older: SignedHead, newer: SignedHead) -> Result<(), HeadFault> {
+        let heads = (&older.head, &newer.head);
+        let same_batch_differs = heads.0.batch == heads.1.batch && heads.0.hash() != heads.1.hash();
+        let same_size_differs = heads.0.size == heads.1.size && heads.0.log_root != heads.1.log_root;
+        let runs_backwards = heads.0.batch > heads.1.batch || heads.0.log_time > heads.1.log_time;
+        if same_batch_differs || same_size_differs || runs_backwards {
+            return Err(HeadFault::Forked(Box::new((older, newer))));
+        }
+        if heads.0.size == heads.1.size || heads.0.size == Sequence::default() {
+            return Ok(());
+        }
+        let proof = client.consistency(heads.0.size, heads.1.size).await?;
+        if proof.hashes.len() > 128 {
+            return Err(
+                Problem::new(ProblemKind::DoubtfulAnswer, "the proof exceeds the maximum possible length").into()
+            );
+        }
+        let (old_root, new_root) = (&heads.0.log_root, &heads.1.log_root);
+        match verify_consistency(heads.0.size.get(), old_root, heads.1.size.get(), new_root, &proof.hashes) {
+            Ok(()) => Ok(()),
+            Err(fault) => Err(HeadFault::Unconnected { heads: Box::new((older, newer)), fault }),
+        }
+    }
+}

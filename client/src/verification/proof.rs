@@ -1,0 +1,280 @@
+//! Proofs that can be taken away: a transaction, its receipt, and the attestations of its batch, all checked offline.
+//!
+//! A receipt shows that nodes signed a log with this outcome. An attestation shows that a prover found a log to be the result of one
+//! serial execution. A consistency proof shows that the shorter of the two logs is the beginning of the longer one.
+//!
+//! Deliberately absent: the evidence. Whoever trusts no prover replays the ledger ([`crate::Client::audit`]).
+
+mod policies;
+
+use std::collections::BTreeSet;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use checker::Attestation;
+use ledger::check::{LedgerIdentity, check_structure};
+use ledger::head::HeadSignature;
+use ledger::merkle::verify_consistency;
+use ledger::policy::SignedPolicyStatement;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Hash, Head, Limits, Party, Receipt, Rejection, Sequence, SignedHead, TransactionId};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+
+use crate::connection::client::Client;
+use crate::transaction::text::visible_text;
+use crate::verification::heads::TrustedNodes;
+
+pub(crate) use policies::TrustedPolicies;
+
+/// The transactions of one settlement with their proofs, oldest first. Encodings get new variants, never changes.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[non_exhaustive]
+pub enum SettlementProof {
+    /// The first encoding.
+    V1(Vec<TransactionProof>),
+}
+
+impl SettlementProof {
+    /// The proofs of its transactions.
+    #[must_use]
+    pub fn transactions(&self) -> &[TransactionProof] {
+        let Self::V1(transactions) = self;
+        transactions
+    }
+}
+
+/// What nodes and provers have signed about a transaction. It proves nothing before [`Self::verify`].
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct TransactionProof {
+    /// The transaction's canonical bytes.
+    pub transaction: Vec<u8>,
+    /// Its outcome in a signed log.
+    pub receipt: Receipt,
+    /// The attestations of its batch, each with the consistency proof between its log and the receipt's.
+    pub attestations: Vec<(Attestation, Vec<Hash>)>,
+}
+
+/// A transaction whose receipt holds.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ProvedTransaction {
+    /// The transaction.
+    pub transaction: ReceivedTransaction,
+    /// How many of the trusted nodes signed the head.
+    pub signatures: usize,
+    /// The trusted provers that proved a log with this outcome.
+    pub provers: BTreeSet<Party>,
+}
+
+/// Why a proof does not hold.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidProof {
+    /// The nodes' part does not hold.
+    #[error(transparent)]
+    Receipt(#[from] ledger::receipt::ReceiptFault),
+    /// The bytes are not those that the receipt is about.
+    #[error("the transaction is not the one that the receipt proves")]
+    OtherTransaction,
+    /// The proof lacks the signature of one of the transaction's signers.
+    #[error("the transaction does not have the signatures of its signers")]
+    Unsigned,
+    /// An attestation does not hold, or a trusted prover refutes the batch.
+    #[error("the attestation of prover {prover} is invalid: {why}")]
+    Attestation {
+        /// The prover that it names.
+        prover: Party,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// A signature of the head is false, whether or not enough others hold.
+    #[error("the signature of node {0} is invalid")]
+    NodeSignature(Party),
+    /// The transaction should never have been ordered, as if a payer is not among its signers.
+    #[error("the log contains a transaction that fails stateless validation, so a validator is faulty: {0}")]
+    BrokenRule(Rejection),
+    /// No statement by enough trusted nodes shows a policy of this party that the transaction's keys satisfy.
+    #[error(
+        "the proof does not show that the keys which signed for {} satisfied its signing policy at that time: download it \
+         again from a current node, desk or wallet",
+        .0.address()
+    )]
+    Unauthorized(Party),
+    /// A statement of this party's policy has an invalid signature, or none.
+    #[error("a node's signature of the policy of {} is invalid: download the proof again", .0.address())]
+    PolicyStatement(Party),
+}
+
+impl TransactionProof {
+    /// Checks the receipt, the transaction, every signature, and the attestations of these provers. The caller decides how many provers are enough.
+    ///
+    /// # Errors
+    /// If too few trusted nodes have signed, or any signature, or an attestation of a trusted prover does not hold.
+    /// Also fails if a signer has a signing policy, which requires [`Self::verify_with_policies`].
+    pub fn verify(&self, nodes: &TrustedNodes, provers: &[Party]) -> Result<ProvedTransaction, InvalidProof> {
+        self.verify_with_policies(nodes, provers, &[])
+    }
+
+    /// As [`Self::verify`], with the result of [`Client::policy_statements`].
+    ///
+    /// # Errors
+    /// As [`Self::verify`], or if the statements do not show that the transaction's keys satisfied its signers' policies.
+    pub fn verify_with_policies(
+        &self,
+        nodes: &TrustedNodes,
+        provers: &[Party],
+        statements: &[SignedPolicyStatement],
+    ) -> Result<ProvedTransaction, InvalidProof> {
+        self.verify_trusting(nodes, provers, &TrustedPolicies::verify(statements, nodes, None)?)
+    }
+
+    pub(crate) fn verify_trusting(
+        &self,
+        nodes: &TrustedNodes,
+        provers: &[Party],
+        policies: &TrustedPolicies<'_>,
+    ) -> Result<ProvedTransaction, InvalidProof> {
+        let signatures = checked_receipt(&self.receipt, nodes)?;
+        let transaction = checked_transaction(&self.transaction, &self.receipt, policies)?;
+        let mut proved = ProvedTransaction { transaction, signatures, provers: BTreeSet::new() };
+        for (attestation, consistency) in &self.attestations {
+            let invalid = |why| InvalidProof::Attestation { prover: attestation.prover, why };
+            attestation.verify_signature(&[attestation.prover]).map_err(|fault| invalid(fault.to_string()))?;
+            if !provers.contains(&attestation.prover) {
+                continue;
+            }
+            match &attestation.findings.verdict {
+                checker::Verdict::Proved => self.is_about_receipt(attestation, consistency).map_err(invalid)?,
+                refuted @ checker::Verdict::Refuted(_) => {
+                    return Err(invalid(format!("its verdict is {}", visible_text(&refuted.to_string()))));
+                }
+                checker::Verdict::Inconclusive(_) => continue,
+            }
+            proved.provers.insert(attestation.prover);
+        }
+        Ok(proved)
+    }
+
+    pub(crate) fn is_about_receipt(&self, attestation: &Attestation, consistency: &[Hash]) -> Result<(), String> {
+        let (statement, head) = (&attestation.findings.statement, &self.receipt.head.head);
+        if (statement.cluster, statement.group) != (head.cluster, head.group) {
+            return Err("it is for a different ledger".to_owned());
+        }
+        if !(statement.before.next..statement.after.next).contains(&self.receipt.record.sequence) {
+            return Err("it covers different transactions".to_owned());
+        }
+        let [(old_size, old_root), (new_size, new_root)] = logs(attestation, &self.receipt);
+        verify_consistency(old_size.get(), &old_root, new_size.get(), &new_root, consistency)
+            .map_err(|fault| format!("its log does not match the receipt's log: {fault}"))
+    }
+}
+
+/// Checks a receipt and every signature of its head. Returns how many of the trusted nodes signed.
+pub(crate) fn checked_receipt(receipt: &Receipt, nodes: &TrustedNodes) -> Result<usize, InvalidProof> {
+    receipt.verify(&nodes.cluster, &nodes.keys, nodes.required)?;
+    Ok(checked_signers(&receipt.head)?.iter().filter(|node| nodes.keys.contains(node)).count())
+}
+
+/// The nodes that signed a head, if every one of its signatures holds.
+pub(crate) fn checked_signers(signed: &SignedHead) -> Result<BTreeSet<Party>, InvalidProof> {
+    let signer = |signature: &HeadSignature| {
+        let alone = SignedHead { head: signed.head, signatures: vec![*signature] };
+        let holds = alone.signers_among(&[signature.node]) == 1;
+        holds.then_some(signature.node).ok_or(InvalidProof::NodeSignature(signature.node))
+    };
+    signed.signatures.iter().map(signer).collect()
+}
+
+/// Decodes the transaction that a receipt is about, and checks it.
+pub(crate) fn checked_transaction(
+    bytes: &[u8],
+    receipt: &Receipt,
+    policies: &TrustedPolicies<'_>,
+) -> Result<ReceivedTransaction, InvalidProof> {
+    let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.id() == receipt.record.transaction);
+    let received = received.ok_or(InvalidProof::OtherTransaction)?;
+    checked_alone(&received, &receipt.head.head, policies, Some(receipt.record.sequence)).map(|()| received)
+}
+
+/// Checks the signatures, the signers' policies at position `at`, and the stateless rules, which require every payer to sign.
+pub(crate) fn checked_alone(
+    received: &ReceivedTransaction,
+    head: &Head,
+    policies: &TrustedPolicies<'_>,
+    at: Option<Sequence>,
+) -> Result<(), InvalidProof> {
+    let is_complete = received.authorizations().count() == received.transaction().body.signers.len();
+    if !is_complete || !received.claims().all(|(_, claim)| claim.holds()) {
+        return Err(InvalidProof::Unsigned);
+    }
+    let identity = LedgerIdentity { cluster: head.cluster, group: head.group };
+    check_structure(received, &identity, &Limits::V1).map_err(InvalidProof::BrokenRule)?;
+    policies.check(received, at)
+}
+
+/// Size and root of both logs, the shorter one first.
+fn logs(attestation: &Attestation, receipt: &Receipt) -> [(Sequence, Hash); 2] {
+    let (attested, head) = (&attestation.findings.statement.after, &receipt.head.head);
+    let mut logs = [(attested.next, attested.log_root), (head.size, head.log_root)];
+    logs.sort_by_key(|(size, _)| *size);
+    logs
+}
+
+impl Client {
+    /// Collects the proof of a transaction, with the attestations that exist so far. A REFUTED or INCONCLUSIVE attestation is
+    /// omitted once its key has been removed and another prover has proved the batch.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the transaction has not been ordered or was pruned.
+    #[compiled_once]
+    pub async fn transaction_proof(&self, transaction: &TransactionId) -> Result<TransactionProof, Problem> {
+        self.collect_proof(transaction, true).await
+    }
+
+    /// As [`Self::transaction_proof`], without attestations, which saves a linearizable read.
+    ///
+    /// # Errors
+    /// As [`Self::transaction_proof`].
+    #[compiled_once]
+    pub async fn unattested_proof(&self, transaction: &TransactionId) -> Result<TransactionProof, Problem> {
+        self.collect_proof(transaction, false).await
+    }
+
+    async fn collect_proof(&self, transaction: &TransactionId, is_attested: bool) -> Result<TransactionProof, Problem> {
+        let receipt = self.receipt(transaction).await?;
+        let status = self.transaction(transaction, Consistency::AtLeast(receipt.head.head.size), true).await?;
+        let ((_, batch), bytes) = status
+            .sequenced
+            .zip(status.body)
+            .ok_or_else(|| Problem::not_found("transaction", transaction.to_string()))?;
+        let found = if is_attested { self.attestations_of(batch).await } else { Ok(Vec::new()) };
+        let found = match found {
+            Err(none) if matches!(none.kind, ProblemKind::NotFound | ProblemKind::Unsupported) => Vec::new(),
+            found => found?,
+        };
+        let mut attestations = Vec::new();
+        for attestation in found.into_iter().map(|numbered| numbered.attestation) {
+            let [(old_size, _), (new_size, _)] = logs(&attestation, &receipt);
+            attestations.push((attestation, self.consistency(old_size, new_size).await?.hashes));
+        }
+        self.without_superseded(TransactionProof { transaction: bytes.to_vec(), receipt, attestations }).await
+    }
+
+    /// An offline verifier cannot replay the batch, so it refuses any proof that includes a trusted key's refutation. It still
+    /// requires its own number of trusted provers among the remaining attestations.
+    ///
+    /// # Errors
+    /// If no node responds in time.
+    #[doc(hidden)]
+    pub async fn without_superseded(&self, mut proof: TransactionProof) -> Result<TransactionProof, Problem> {
+        let is_proved = |attestation: &Attestation| attestation.findings.verdict.is_proved();
+        let proves_receipt =
+            |(it, path): &(Attestation, Vec<Hash>)| is_proved(it) && proof.is_about_receipt(it, path).is_ok();
+        if proof.attestations.iter().any(|(it, _)| !is_proved(it)) && proof.attestations.iter().any(proves_receipt) {
+            let status = self.proof_status(Consistency::Linearizable).await?;
+            proof.attestations.retain(|(it, _)| is_proved(it) || status.prover(&it.prover).is_some());
+        }
+        Ok(proof)
+    }
+}

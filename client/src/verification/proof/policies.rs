@@ -1,0 +1,97 @@
+//! The part of a proof that shows that a transaction's keys were its signers' keys at the time.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ledger::policy::{Authorization, SignedPolicyStatement};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Party, Sequence};
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+
+use super::{InvalidProof, TransactionProof};
+use crate::connection::client::Client;
+use crate::verification::heads::TrustedNodes;
+
+/// The number of statements that are fetched concurrently.
+const FETCHES_MAX: usize = 8;
+
+/// The policy statements that enough trusted nodes have signed.
+pub(crate) struct TrustedPolicies<'a>(Vec<&'a SignedPolicyStatement>);
+
+impl<'a> TrustedPolicies<'a> {
+    /// Verifies every signature. Nodes sign a statement when it is requested, so the `present` nodes count as well as the receipt's.
+    pub(crate) fn verify(
+        statements: &'a [SignedPolicyStatement],
+        nodes: &TrustedNodes,
+        present: Option<&TrustedNodes>,
+    ) -> Result<Self, InvalidProof> {
+        let mut trusted = Vec::new();
+        for signed in statements {
+            if signed.signatures.is_empty() || !signed.signatures.iter().all(|it| signed.statement.is_signed(it)) {
+                return Err(InvalidProof::PolicyStatement(signed.statement.party));
+            }
+            let signers: BTreeSet<Party> = signed.signatures.iter().map(|it| it.node).collect();
+            let is_enough = |nodes: &TrustedNodes| {
+                signers.iter().filter(|node| nodes.keys.contains(node)).count() >= nodes.required.max(1)
+            };
+            if is_enough(nodes) || present.is_some_and(is_enough) {
+                trusted.push(signed);
+            }
+        }
+        Ok(Self(trusted))
+    }
+
+    /// Checks each signer that has a policy. Without a log position, the policy may have been in force at any time.
+    pub(super) fn check(&self, received: &ReceivedTransaction, at: Option<Sequence>) -> Result<(), InvalidProof> {
+        let body = &received.transaction().body;
+        for (party, authorization) in policy_signers(received) {
+            let is_authorized = self.0.iter().map(|signed| &signed.statement).any(|statement| {
+                (statement.cluster, statement.group, statement.party) == (body.cluster, body.group, party)
+                    && at.is_none_or(|at| statement.covers(at))
+                    && authorization.check(Some((&statement.id, &statement.policy))).is_ok()
+            });
+            if !is_authorized {
+                return Err(InvalidProof::Unauthorized(party));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn policy_signers(received: &ReceivedTransaction) -> impl Iterator<Item = (Party, Authorization)> {
+    let signers = received.transaction().body.signers.iter().zip(received.authorizations());
+    let with_policy = signers.filter(|(_, authorization)| matches!(**authorization, Authorization::Policy { .. }));
+    with_policy.map(|(party, authorization)| (*party, authorization.into_owned()))
+}
+
+impl Client {
+    /// Fetches the policy statements that these proofs need. Makes no call if no signer has a policy. Statements stay available
+    /// after later rotations and after pruning.
+    ///
+    /// # Errors
+    /// If no node responds in time, or the ledger has no such policy.
+    #[compiled_once]
+    pub async fn policy_statements(&self, proofs: &[TransactionProof]) -> Result<Vec<SignedPolicyStatement>, Problem> {
+        let mut statements: Vec<SignedPolicyStatement> = Vec::new();
+        // The statement for a later transaction usually covers the earlier ones.
+        for proof in proofs.iter().rev() {
+            let Ok(received) = ReceivedTransaction::decode(&proof.transaction) else { continue };
+            let at = proof.receipt.record.sequence;
+            let mut parties: Vec<Party> = policy_signers(&received).map(|(party, _)| party).collect();
+            parties
+                .retain(|party| !statements.iter().any(|it| it.statement.party == *party && it.statement.covers(at)));
+            let fetches = stream::iter(parties).map(|party| async move {
+                self.policy_statement(&party, at).await?.ok_or_else(|| {
+                    let message = format!(
+                        "the ledger has no policy for {} at position {at}: check whether it was restored from a backup",
+                        party.address()
+                    );
+                    Problem::new(ProblemKind::DoubtfulAnswer, message)
+                })
+            });
+            statements.extend(fetches.buffered(FETCHES_MAX).try_collect::<Vec<_>>().await?);
+        }
+        Ok(statements)
+    }
+}

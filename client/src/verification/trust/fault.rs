@@ -1,0 +1,129 @@
+//! Why something is not trusted.
+
+use std::path::PathBuf;
+
+use ledger::receipt::ReceiptFault;
+use proto::Problem;
+
+use super::{Fingerprint, HeadConflict};
+
+/// Why something is not trusted. The message says what to do.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TrustFault {
+    /// No node gave what is needed, so nothing was checked.
+    #[error(transparent)]
+    Problem(#[from] Problem),
+    /// A receipt does not prove its outcome.
+    #[error(transparent)]
+    Receipt(#[from] ReceiptFault),
+    /// The trust file cannot be used.
+    #[error("the trust file {}: {why}", .path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// A head is of another ledger.
+    #[error("this is not from the ledger {}, which the trust file is for", crate::transaction::text::quoted_text(.name))]
+    OtherLedger {
+        /// The name of the trusted ledger.
+        name: String,
+    },
+    /// The ledger's keys are not those that were expected.
+    #[error(
+        "the ledger's fingerprint is {found}, not {expected}. Either this is a different ledger, its keys have \
+         changed without governors, or a node is faulty. Check the endpoint, and confirm the expected fingerprint"
+    )]
+    OtherFingerprint {
+        /// The fingerprint of what the nodes say.
+        found: Fingerprint,
+        /// The one that was given.
+        expected: Fingerprint,
+    },
+    /// Too few trusted nodes have signed a head.
+    #[error(
+        "{found} of the trusted nodes have signed the head of batch {batch}, but {required} are required. Either \
+         nodes are down, this is a different ledger with the same name, or its keys have changed (run `seriatim \
+         trust update`)"
+    )]
+    TooFewNodes {
+        /// The head's batch.
+        batch: u64,
+        /// Trusted nodes that have signed.
+        found: usize,
+        /// Those that have to.
+        required: usize,
+    },
+    /// Only retired keys have signed a head that is too new for them.
+    #[error(
+        "the head of batch {batch} is signed with keys that were retired after epoch {last_epoch}, but the head \
+         is newer than that. Either it is forged, it comes from a cluster that was replaced, or the nodes that \
+         the governors admitted have not joined yet"
+    )]
+    RetiredKeys {
+        /// The head's batch.
+        batch: u64,
+        /// The last epoch for which the keys count.
+        last_epoch: u64,
+    },
+    /// A head is from a history that the ledger has left.
+    #[error(
+        "the head of batch {batch} belongs to a history that was discarded by a restore or a rollback. Request a \
+         new receipt or proof, which is available if the transaction survived"
+    )]
+    Lost {
+        /// The head's batch.
+        batch: u64,
+    },
+    /// The nodes name other keys, and the trusted governors have not signed that.
+    #[error(
+        "{cause}.{}\nThe nodes' keys have the fingerprint {found}. Have a governor or another participant \
+         confirm it through a channel that is independent of these nodes. Only then run `seriatim trust update \
+         --accept FINGERPRINT`",
+        .differences.iter().map(|line| format!("\n  {line}")).collect::<String>()
+    )]
+    Unapproved {
+        /// Why the change is not followed.
+        cause: &'static str,
+        /// How the keys differ.
+        differences: Vec<String>,
+        /// The fingerprint of the keys that the nodes name.
+        found: Fingerprint,
+    },
+    /// The ledger was restored, and its governors have not approved that.
+    #[error(
+        "the ledger was restored from a backup, and its governors have not approved that yet: try again when they have"
+    )]
+    AwaitsGovernors,
+    /// What a node says cannot be true.
+    #[error("{0}: do not use that node, and notify the ledger's operator")]
+    FalseAnswer(String),
+    /// The proof that would connect the heads is pruned, and no governor has signed a period that explains it.
+    #[error(
+        "the ledger has pruned batch {batch}, the last batch recorded in the trust file, so it cannot prove that \
+         it continues the same history. To get the proof from its archive, run `seriatim trust update --archive \
+         REPOSITORY`. Otherwise, ask the operator whether the ledger was restored. To continue without the proof, \
+         run `seriatim trust update --accept-history`"
+    )]
+    Pruned {
+        /// The batch of the newest head that was seen.
+        batch: u64,
+    },
+    /// Two signed heads cannot both be right.
+    #[error(
+        "{0}. Unless it is read-only, the trust file stores both signed heads as evidence. Send it to the \
+         ledger's governors or operator. To continue with the ledger's current history, run `seriatim trust \
+         update --accept-history`"
+    )]
+    Conflict(Box<HeadConflict>),
+}
+
+impl TrustFault {
+    /// Whether asking again, or at other nodes, may help.
+    #[must_use]
+    pub const fn is_temporary(&self) -> bool {
+        matches!(self, Self::Problem(_) | Self::TooFewNodes { .. } | Self::AwaitsGovernors | Self::FalseAnswer(_))
+    }
+}

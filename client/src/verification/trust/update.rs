@@ -1,0 +1,502 @@
+//! Makes and updates a trust from what nodes say. Each node is asked by itself, so that a single one can neither hide nor spoil anything.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::{FuturesOrdered, FuturesUnordered};
+use ledger::governance::Quorum;
+use ledger::merkle::verify_consistency;
+use ledger::{Head, SignedHead};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::follow::{ChangeChain, Explanations, KeysClaim};
+use super::history::contradict;
+use super::{Fingerprint, HeadConflict, HeadConflictKind, LedgerKeys, Trust, TrustFault};
+use crate::connection::client::Client;
+
+/// The deadline of each call to a node.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one node may take for everything.
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the other nodes may take once one has given a good answer.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A new head gets its signatures within a round of 200 ms. It is asked for this often, with this pause.
+const SIGNATURE_POLLS: u32 = 50;
+const SIGNATURE_PAUSE: Duration = Duration::from_millis(100);
+/// How often a node is asked again because an epoch began meanwhile. A new ledger begins one for each protocol version.
+const CHANGES_MEANWHILE_MAX: u32 = 10;
+const CHANGING: &str = "the ledger's settings are changing";
+
+/// What a person has decided to accept although no trusted governor has signed it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Acceptance {
+    /// The keys with this fingerprint.
+    pub keys: Option<Fingerprint>,
+    /// The history that the ledger has now, although it is not proved to continue what was seen.
+    pub history: bool,
+    /// To go on with the trusted keys if those of a ledger without governors have changed, for as long as enough of them sign. The change
+    /// is then a warning.
+    pub old_keys: bool,
+}
+
+/// How the ledger's head relates to the one that was seen before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Continuity {
+    /// It is proved to continue it.
+    Proved,
+    /// The governors have signed a restore to this batch. What came after it is lost.
+    Restored(u64),
+    /// The ledger has pruned the proof, as the governors have decided. So it is unknown.
+    Pruned,
+    /// It does not continue it, or that is unknown, and this was accepted.
+    Accepted,
+}
+
+/// What an update has found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TrustUpdate {
+    /// How the keys have changed, one sentence each.
+    pub differences: Vec<String>,
+    /// The head that was the newest before.
+    pub previous: Head,
+    /// How the newest head relates to it.
+    pub continuity: Continuity,
+    /// How many heads that were seen offline are proved to be in the ledger.
+    pub compared: usize,
+    /// Those that are not in it, because it has left their history.
+    pub lost: Vec<Head>,
+    /// Those for which the proof is pruned.
+    pub pruned: Vec<Head>,
+    /// What was wrong at nodes that others made up for.
+    pub warnings: Vec<String>,
+}
+
+/// Whether the ledger has a head.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Connection {
+    Proved,
+    Pruned,
+    Broken(HeadConflictKind),
+}
+
+/// A trust as one node would have it.
+type Candidate<T> = Result<(Trust, T), TrustFault>;
+
+impl Trust {
+    /// Takes the keys that the nodes name. With a fingerprint, the ledger has to have it, or have had it under governors who have signed
+    /// every change since. Without one this is trust on first use: compare [`Self::fingerprint`] with somebody else's.
+    ///
+    /// # Errors
+    /// If no node answers, the nodes disagree, or the fingerprint differs.
+    #[compiled_once]
+    pub async fn fetch(client: &Client, expected: Option<Fingerprint>) -> Result<Self, TrustFault> {
+        let (trust, (), _warnings) = best_of(client, |node| Self::fetch_at(node, expected)).await?;
+        Ok(trust)
+    }
+
+    async fn fetch_at(node: Client, expected: Option<Fingerprint>) -> Candidate<()> {
+        let (cluster, (claim, head)) = (node.fetch_cluster().await?, claim_of(&node, None).await?);
+        if (head.cluster, head.group) != (cluster.identity.cluster, cluster.identity.group) {
+            return Err(TrustFault::FalseAnswer(
+                "its head does not belong to the ledger that it claims to serve".to_owned(),
+            ));
+        }
+        let mut trust = Self {
+            name: cluster.name,
+            keys: LedgerKeys::default(),
+            retired: Vec::new(),
+            followed: None,
+            restores: Vec::new(),
+            newest: SignedHead { head, signatures: Vec::new() },
+            uncompared: Vec::new(),
+            conflict: None,
+            past_conflicts: Vec::new(),
+        };
+        trust.take(&claim, &head);
+        let found = trust.fingerprint();
+        let has_had = |expected| matches!(&claim, KeysClaim::Changed(chain) if chain.passes(expected));
+        if let Some(expected) = expected.filter(|expected| *expected != found && !has_had(*expected)) {
+            return Err(TrustFault::OtherFingerprint { found, expected });
+        }
+        let newest = trust.signed_head(&node, &head).await?;
+        trust.followed.as_ref().map_or(Ok(()), |followed| followed.check_epoch(&newest.head))?;
+        trust.end_retired_before(&newest.head);
+        Ok((Self { newest, ..trust }, ()))
+    }
+
+    /// Follows the changes of keys, advances to the ledger's newest head, and checks that the ledger has every head that was seen.
+    ///
+    /// # Errors
+    /// If that cannot be done. Nothing changes then, except that a conflict stands from then on.
+    #[compiled_once]
+    pub async fn update(&mut self, client: &Client, acceptance: Acceptance) -> Result<TrustUpdate, TrustFault> {
+        match best_of(client, |node| self.update_at(node, acceptance)).await {
+            Ok((updated, mut update, warnings)) => {
+                *self = updated;
+                update.warnings.extend(warnings);
+                Ok(update)
+            }
+            Err(TrustFault::Conflict(conflict)) => {
+                if self.conflict.as_ref().is_none_or(|standing| standing.kind != HeadConflictKind::Fork) {
+                    self.conflict = Some(*conflict.clone());
+                }
+                Err(TrustFault::Conflict(conflict))
+            }
+            Err(fault) => Err(fault),
+        }
+    }
+
+    async fn update_at(&self, node: Client, acceptance: Acceptance) -> Candidate<TrustUpdate> {
+        let (claim, head) = claim_of(&node, Some(self)).await?;
+        let mut next = self.clone();
+        let mut warnings = Vec::new();
+        let (explanations, found) = match next.follow(&claim, &head, acceptance.keys) {
+            Ok(explanations) => (explanations, next.signed_head(&node, &head).await?),
+            Err(unapproved) if acceptance.old_keys && self.followed.is_none() => {
+                match next.signed_head(&node, &head).await {
+                    Ok(found) => {
+                        warnings.push(unapproved.to_string());
+                        (Explanations::default(), found)
+                    }
+                    Err(TrustFault::Problem(problem)) => return Err(problem.into()),
+                    Err(_) => return Err(unapproved),
+                }
+            }
+            Err(unapproved) => return Err(unapproved),
+        };
+        if !acceptance.history {
+            // A newly approved restore may go back before an earlier one, and then reuses the batches and epochs that it had lost.
+            let current = if explanations.restored.is_some() { &next } else { self };
+            current.refuse_lost(&found.head)?;
+        }
+        let continuity = next.advance(&node, &found, &explanations, acceptance).await?;
+        if let Some(followed) = &next.followed {
+            followed.check_epoch(&found.head)?;
+        }
+        next.end_retired_before(&found.head);
+        let mut update = TrustUpdate {
+            differences: self.keys.differences(&next.keys),
+            previous: self.newest.head,
+            continuity,
+            compared: 0,
+            lost: Vec::new(),
+            pruned: Vec::new(),
+            warnings,
+        };
+        next.settle_uncompared(&node, acceptance, &mut update).await?;
+        Ok((next, update))
+    }
+
+    /// A head that enough nodes have signed, no older than `claimed` and of its epoch.
+    async fn signed_head(&self, node: &Client, claimed: &Head) -> Result<SignedHead, TrustFault> {
+        let mut last =
+            TrustFault::TooFewNodes { batch: claimed.batch, found: 0, required: self.keys.nodes.required.into() };
+        for _ in 0..SIGNATURE_POLLS {
+            let signed = node.head(Consistency::Local).await?;
+            self.check_ledger(&signed.head)?;
+            if signed.head.epoch > claimed.epoch {
+                return Err(Problem::new(ProblemKind::StaleRead, CHANGING).into());
+            }
+            if signed.head.batch >= claimed.batch {
+                match self.with_counted_signatures(&signed) {
+                    Ok(counted) => return Ok(counted),
+                    Err(fault) => last = fault,
+                }
+            }
+            sleep(SIGNATURE_PAUSE).await;
+        }
+        Err(last)
+    }
+
+    /// Makes `found` the newest head.
+    async fn advance(
+        &mut self,
+        node: &Client,
+        found: &SignedHead,
+        explanations: &Explanations,
+        acceptance: Acceptance,
+    ) -> Result<Continuity, TrustFault> {
+        let known = self.newest.clone();
+        let restored = explanations.restored.filter(|kept| kept.batch < known.head.batch);
+        let age_ms = found.head.log_time.unix_millis().saturating_sub(known.head.log_time.unix_millis());
+        let may_be_pruned = explanations.keep_history_ms.is_some_and(|keep_ms| age_ms >= keep_ms);
+        let conflict = |kind, known| HeadConflict { kind, known, found: found.clone() };
+        let continuity = match (connect(node, restored.as_ref().unwrap_or(&known.head), &found.head).await?, restored) {
+            (Connection::Proved | Connection::Pruned, Some(kept)) => {
+                self.past_conflicts.push(conflict(HeadConflictKind::Rollback, known));
+                Continuity::Restored(kept.batch)
+            }
+            (Connection::Proved, None) => Continuity::Proved,
+            (Connection::Pruned, None) if may_be_pruned => Continuity::Pruned,
+            (Connection::Pruned, None) if acceptance.history => Continuity::Accepted,
+            (Connection::Pruned, None) => return Err(TrustFault::Pruned { batch: known.head.batch }),
+            (Connection::Broken(kind), _) if acceptance.history => {
+                self.past_conflicts.push(conflict(kind, known));
+                Continuity::Accepted
+            }
+            (Connection::Broken(kind), _) => return Err(TrustFault::Conflict(Box::new(conflict(kind, known)))),
+        };
+        // a rollback is found again for as long as it lasts, and a fork is not
+        if let Some(fork) = self.conflict.take().filter(|standing| standing.kind == HeadConflictKind::Fork) {
+            let is_undone =
+                explanations.restored.is_some_and(|kept| kept.batch < fork.known.head.batch.min(fork.found.head.batch));
+            if !is_undone && !acceptance.history {
+                return Err(TrustFault::Conflict(Box::new(fork)));
+            }
+            // `known` is the head that was left
+            let is_kept = connect(node, &fork.known.head, &found.head).await? == Connection::Proved;
+            self.past_conflicts.push(if is_kept {
+                HeadConflict { known: fork.found, found: fork.known, ..fork }
+            } else {
+                fork
+            });
+        }
+        self.newest = found.clone();
+        Ok(continuity)
+    }
+
+    /// Connects the heads that were seen offline with the newest.
+    async fn settle_uncompared(
+        &mut self,
+        node: &Client,
+        acceptance: Acceptance,
+        update: &mut TrustUpdate,
+    ) -> Result<(), TrustFault> {
+        let (waiting, newest) = (std::mem::take(&mut self.uncompared), self.newest.clone());
+        let asked: FuturesOrdered<_> = waiting.iter().map(|known| connect(node, &known.head, &newest.head)).collect();
+        let connections: Vec<_> = asked.collect().await;
+        for (known, connection) in waiting.iter().zip(connections) {
+            match connection? {
+                Connection::Proved => update.compared += 1,
+                Connection::Pruned => update.pruned.push(known.head),
+                Connection::Broken(kind) => {
+                    if self.refuse_lost(&known.head).is_ok() {
+                        let conflict = HeadConflict { kind, known: known.clone(), found: newest.clone() };
+                        if !acceptance.history && !self.may_be_lost(&known.head) {
+                            return Err(TrustFault::Conflict(Box::new(conflict)));
+                        }
+                        self.past_conflicts.push(conflict);
+                    }
+                    update.lost.push(known.head);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the log of the newest head begins with that of a head which nobody has signed, such as one of a stream; `None` if the
+    /// proof is pruned.
+    ///
+    /// # Errors
+    /// If no node gives a valid proof of either.
+    #[compiled_once]
+    pub async fn has_log_of(&self, client: &Client, head: &Head) -> Result<Option<bool>, TrustFault> {
+        self.check_ledger(head)?;
+        let connection = connect_logs(client, head, &self.newest.head).await?;
+        Ok((connection != Connection::Pruned).then_some(connection == Connection::Proved))
+    }
+}
+
+/// What a node says about the keys, and the head at which it says so.
+async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, Head), TrustFault> {
+    let known = trust.map_or(&[][..], Trust::change_hashes);
+    let first = u64::try_from(known.len()).unwrap_or(u64::MAX);
+    let (mut status, mut changes) = match node.signed_changes(first, Consistency::Linearizable).await {
+        Err(old) if old.kind == ProblemKind::Unsupported => return claim_before_governors(node, trust).await,
+        answer => answer?,
+    };
+    trust.map_or(Ok(()), |trust| trust.check_ledger(&status.head))?;
+    if status.awaits_governors() {
+        return Err(TrustFault::AwaitsGovernors);
+    }
+    if !status.settings.has_governors() {
+        return Ok((KeysClaim::Ungoverned(LedgerKeys::of(&status.settings)), status.head));
+    }
+    if matches!(changes.as_slice(), [last] if known.last() == Some(&last.change.hash())) {
+        return Ok((KeysClaim::Unchanged, status.head));
+    }
+    if first > 1 {
+        (status, changes) = node.signed_changes(1, Consistency::Linearizable).await?;
+        trust.map_or(Ok(()), |trust| trust.check_ledger(&status.head))?;
+    }
+    Ok((KeysClaim::Changed(ChangeChain::verify(changes, &status.head)?), status.head))
+}
+
+/// The same from a program that does not know protocol 8.
+async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, Head), TrustFault> {
+    let head = node.head(Consistency::Linearizable).await?.head;
+    trust.map_or(Ok(()), |trust| trust.check_ledger(&head))?;
+    let provers = match node.proof_status(Consistency::Local).await {
+        Ok(status) => Quorum::new(status.required, status.provers.iter().map(|prover| prover.key)),
+        Err(none) if none.kind == ProblemKind::Unsupported => Quorum::default(),
+        Err(problem) => return Err(problem.into()),
+    };
+    let members = node.fetch_cluster().await?.members;
+    let voters = members.iter().filter(|member| member.voter).filter_map(|member| member.key);
+    Ok((KeysClaim::Ungoverned(LedgerKeys::new(Quorum::default(), voters, provers)), head))
+}
+
+/// Whether the ledger, whose newest head is `newest`, has the head `known`.
+async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<Connection, TrustFault> {
+    if contradict(known, newest) {
+        return Ok(Connection::Broken(HeadConflictKind::Fork));
+    }
+    if known.batch > newest.batch {
+        return Ok(Connection::Broken(HeadConflictKind::Rollback));
+    }
+    connect_logs(node, known, newest).await
+}
+
+/// The same for their logs alone.
+async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Connection, TrustFault> {
+    if known.size > newest.size {
+        return Ok(Connection::Broken(HeadConflictKind::Rollback));
+    }
+    if known.size == newest.size && known.log_root != newest.log_root {
+        return Ok(Connection::Broken(HeadConflictKind::Fork));
+    }
+    if known.size == newest.size || known.size.get() == 0 {
+        return Ok(Connection::Proved);
+    }
+    let proof = match node.consistency(known.size, newest.size).await {
+        Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(Connection::Pruned),
+        answer => answer?,
+    };
+    // a valid proof from another root shows that the newest log began differently
+    match verify_consistency(known.size.get(), &proof.old_root, newest.size.get(), &newest.log_root, &proof.hashes) {
+        Ok(()) if proof.old_root == known.log_root => Ok(Connection::Proved),
+        Ok(()) => Ok(Connection::Broken(HeadConflictKind::Fork)),
+        Err(fault) => Err(TrustFault::FalseAnswer(format!(
+            "its proof does not connect the heads of batches {} and {} ({fault})",
+            known.batch, newest.batch
+        ))),
+    }
+}
+
+/// Asks every node that answers, and takes the newest good answer. Also returns what was wrong at the others.
+async fn best_of<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<(Trust, T, Vec<String>), TrustFault>
+where
+    F: Future<Output = Candidate<T>>,
+{
+    let (mut good, mut faults) = (Vec::new(), Vec::new());
+    let mut silent: Vec<String> = client.each(CALL_TIMEOUT).iter().map(Client::endpoint_name).collect();
+    for (name, answer) in answers(client, ask).await? {
+        silent.retain(|other| *other != name || matches!(answer, Err(TrustFault::Problem(_))));
+        match answer {
+            Ok((trust, found)) => good.push((name, trust, found)),
+            Err(TrustFault::FalseAnswer(what)) => {
+                faults.push((None, TrustFault::FalseAnswer(format!("{name}: {what}"))))
+            }
+            Err(fault) => faults.push((Some(name), fault)),
+        }
+    }
+    faults.sort_by_key(|(_, fault)| weight(fault));
+    good.sort_by_key(|(_, trust, _)| (trust.newest.head.epoch, trust.newest.head.batch));
+    let is_fork = faults.last().is_some_and(|(_, fault)| weight(fault) == FORK_WEIGHT);
+    let Some((name, trust, found)) = good.pop().filter(|_| !is_fork) else {
+        let unanswered = || Problem::new(ProblemKind::Timeout, "no node responded in time").into();
+        return Err(faults.pop().map_or_else(unanswered, |(_, fault)| fault));
+    };
+    for (other_name, other, _) in &good {
+        let is_earlier = other.newest.head.epoch < trust.newest.head.epoch;
+        let agrees = match is_earlier {
+            true => trust.change_hashes().starts_with(other.change_hashes()),
+            false => trust.change_hashes() == other.change_hashes() && trust.keys == other.keys,
+        };
+        if !agrees {
+            let what = format!("{name} and {other_name} report different keys or changes, so one of them is faulty");
+            return Err(TrustFault::FalseAnswer(what));
+        }
+    }
+    let trust = with_heads_of(client, trust, good.into_iter().map(|(_, other, _)| other.newest)).await?;
+    let told = faults
+        .iter()
+        .filter(|(_, fault)| !matches!(fault, TrustFault::Problem(_)))
+        .map(|(name, fault)| warning(name.as_deref(), fault));
+    let silent = silent.iter().map(|name| {
+        format!(
+            "{name} could not be reached, so its history was not compared: check that the node is running and \
+             reachable"
+        )
+    });
+    Ok((trust, found, told.chain(silent).collect()))
+}
+
+/// Checks that the heads of other nodes are in the history of the newest. Those that no node connects now are kept for later.
+async fn with_heads_of(
+    client: &Client,
+    mut trust: Trust,
+    others: impl Iterator<Item = SignedHead>,
+) -> Result<Trust, TrustFault> {
+    let others: Vec<_> = others.filter(|other| trust.refuse_lost(&other.head).is_ok()).collect();
+    for other in others {
+        match connect(client, &other.head, &trust.newest.head).await {
+            Ok(Connection::Proved) => {}
+            Ok(Connection::Broken(kind)) => {
+                return Err(TrustFault::Conflict(Box::new(HeadConflict { kind, known: other, found: trust.newest })));
+            }
+            Ok(Connection::Pruned) | Err(_) => trust.keep_uncompared(other),
+        }
+    }
+    Ok(trust)
+}
+
+/// A fault of one node, without the advice that holds only if all nodes have it.
+fn warning(name: Option<&str>, fault: &TrustFault) -> String {
+    let what = if let TrustFault::Conflict(conflict) = fault {
+        format!("its log ends at batch {}, before a previously seen head", conflict.found.head.batch)
+    } else if let TrustFault::Unapproved { cause, .. } = fault {
+        (*cause).to_owned()
+    } else if let TrustFault::Pruned { batch } = fault {
+        format!("it reports that it has pruned batch {batch}")
+    } else {
+        fault.to_string()
+    };
+    name.map_or_else(|| what.clone(), |name| format!("{name}, unlike other nodes: {what}"))
+}
+
+const FORK_WEIGHT: u8 = 4;
+
+/// Of several nodes' faults, the heaviest is reported.
+fn weight(fault: &TrustFault) -> u8 {
+    if let TrustFault::Conflict(conflict) = fault {
+        return if conflict.kind == HeadConflictKind::Fork { FORK_WEIGHT } else { 3 };
+    }
+    u8::from(!matches!(fault, TrustFault::Problem(_))) + u8::from(!fault.is_temporary())
+}
+
+/// The answers of the nodes that can be reached, with their names.
+async fn answers<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<Vec<(String, Candidate<T>)>, Problem>
+where
+    F: Future<Output = Candidate<T>>,
+{
+    // waits for a first node as long as any call does
+    client.fetch_cluster().await?;
+    let nodes = client.each(CALL_TIMEOUT).into_iter().zip(client.survey().await?);
+    let ask = &ask;
+    let ask_while_changing = |(node, _): (Client, _)| async move {
+        let mut answer = ask(node.clone()).await;
+        for _ in 0..CHANGES_MEANWHILE_MAX {
+            if !matches!(&answer, Err(TrustFault::Problem(problem)) if problem.message == CHANGING) {
+                break;
+            }
+            answer = ask(node.clone()).await;
+        }
+        (node.endpoint_name(), answer)
+    };
+    let mut asked: FuturesUnordered<_> = nodes.filter(|(_, found)| found.is_ok()).map(ask_while_changing).collect();
+    let (mut answers, mut deadline) = (Vec::new(), Instant::now() + NODE_TIMEOUT);
+    while let Ok(Some((name, answer))) = timeout_at(deadline, asked.next()).await {
+        if answer.is_ok() {
+            deadline = deadline.min(Instant::now() + OTHERS_TIMEOUT);
+        }
+        answers.push((name, answer));
+    }
+    Ok(answers)
+}

@@ -1,0 +1,127 @@
+//! Collects the proof of a settlement from a ledger.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use ledger::description::SignedDescription;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{AssetType, Contract, Hash, Intent, NoteId, Party, SettlementReference, TermsId, TransactionId};
+use proto::convert::Consistency;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+
+use super::ProofFile;
+use crate::connection::client::Client;
+use crate::verification::proof::TransactionProof;
+
+/// Descriptions that are fetched at once.
+const FETCHES_MAX: usize = 8;
+
+impl ProofFile {
+    /// The file for transactions of one settlement, without the attestations that are not about their log: a prover that was wrong
+    /// would otherwise spoil every proof of its batches for ever.
+    #[must_use]
+    pub fn collected(
+        subject: Hash,
+        mut transactions: Vec<TransactionProof>,
+        descriptions: Vec<SignedDescription>,
+    ) -> Self {
+        transactions.sort_by_key(|proof| proof.receipt.record.sequence);
+        for proof in &mut transactions {
+            let attestations = std::mem::take(&mut proof.attestations).into_iter();
+            proof.attestations = attestations.filter(|(it, path)| proof.is_about_receipt(it, path).is_ok()).collect();
+        }
+        Self::new(subject, transactions, descriptions)
+    }
+}
+
+impl Client {
+    /// The proof of the settlement to which a party has given this reference, as it stands now. `None` if the ledger knows none.
+    ///
+    /// # Errors
+    /// If no node answers in time, or the settlement's last transaction was pruned.
+    #[compiled_once]
+    pub async fn reference_proof(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Result<Option<ProofFile>, Problem> {
+        let Some((event, _)) = self.find_reference(party, reference, Consistency::Linearizable).await? else {
+            return Ok(None);
+        };
+        if let Some(terms) = event.terms {
+            return self.proof_of_terms(terms, Some(event.transaction)).await;
+        }
+        let subject = Hash::from_bytes(*NoteId::of_reference(party, reference).as_bytes());
+        let proof = self.transaction_proof(&event.transaction).await?;
+        let descriptions = self.signed_descriptions(event.legs.iter().map(|leg| leg.asset).collect()).await?;
+        self.add_policies(ProofFile::collected(subject, vec![proof], descriptions)).await.map(Some)
+    }
+
+    /// The proof of what has become of terms. `None` if the ledger does not know them.
+    ///
+    /// # Errors
+    /// As [`Self::reference_proof`].
+    #[compiled_once]
+    pub async fn terms_proof(&self, terms: &TermsId) -> Result<Option<ProofFile>, Problem> {
+        self.proof_of_terms(*terms, None).await
+    }
+
+    /// The descriptions of those assets that have one. Nodes of older programs sign none.
+    ///
+    /// # Errors
+    /// If no node answers in time.
+    #[compiled_once]
+    pub async fn signed_descriptions(&self, assets: BTreeSet<AssetType>) -> Result<Vec<SignedDescription>, Problem> {
+        let fetches = stream::iter(assets).map(|asset| async move { self.signed_description(&asset).await });
+        match fetches.buffered(FETCHES_MAX).try_collect::<Vec<_>>().await {
+            Err(problem) if problem.kind == ProblemKind::Unsupported => Ok(Vec::new()),
+            found => Ok(found?.into_iter().flatten().collect()),
+        }
+    }
+
+    async fn proof_of_terms(&self, terms: TermsId, known: Option<TransactionId>) -> Result<Option<ProofFile>, Problem> {
+        // in this order, so that an end between the two reads is not missed
+        let open = self.proposal(&terms, Consistency::Linearizable).await?;
+        let ended_by = self.terms_status(&terms, Consistency::Linearizable).await?.parts().1;
+        let locked = open.map(|open| open.allocations).unwrap_or_default();
+        let newest = locked.iter().max_by_key(|output| output.place.sequence).map(|output| output.origin.transaction);
+        let Some(last) = ended_by.or(newest).or(known) else { return Ok(None) };
+        let mut proofs = vec![self.transaction_proof(&last).await?];
+        let mut earlier: BTreeSet<_> = locked.iter().map(|output| output.origin.transaction).chain(known).collect();
+        earlier.extend(proofs.iter().flat_map(|proof| proposals_spent(proof, terms)));
+        earlier.remove(&last);
+        for transaction in earlier {
+            match self.transaction_proof(&transaction).await {
+                Err(pruned) if matches!(pruned.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound) => {}
+                proof => proofs.push(proof?),
+            }
+        }
+        let events = proofs.iter().flat_map(|proof| {
+            let received = ReceivedTransaction::decode(&proof.transaction);
+            received.map(|received| proof.receipt.record.events(&received)).unwrap_or_default()
+        });
+        let mut assets = BTreeSet::new();
+        for event in events.filter(|event| event.terms == Some(terms)) {
+            assets.extend(event.legs.iter().map(|leg| leg.asset));
+            assets.extend(event.allocations.iter().map(|(_, locked)| locked.asset));
+        }
+        let descriptions = self.signed_descriptions(assets).await?;
+        self.add_policies(ProofFile::collected(Hash::from_bytes(*terms.as_bytes()), proofs, descriptions))
+            .await
+            .map(Some)
+    }
+
+    async fn add_policies(&self, file: ProofFile) -> Result<ProofFile, Problem> {
+        let policies = self.policy_statements(&file.transactions).await?;
+        Ok(file.with_policies(policies))
+    }
+}
+
+/// The transactions that locked what this one takes from the terms.
+fn proposals_spent(proof: &TransactionProof, terms: TermsId) -> Vec<TransactionId> {
+    let intent = ReceivedTransaction::decode(&proof.transaction).map(|it| it.into_transaction().body.intent);
+    let Ok(Intent::Movements(movements)) = intent else { return Vec::new() };
+    let is_locked = |contract: &Contract| matches!(contract, Contract::Allocation(locked) if locked.terms == terms);
+    movements.inputs.iter().filter(|input| is_locked(&input.contract)).map(|input| input.origin.transaction).collect()
+}

@@ -1,0 +1,135 @@
+//! The forms of a file: canonical bytes, hexadecimal, or JSON with those bytes in a member.
+
+use std::fmt;
+
+use borsh::BorshDeserialize;
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value};
+
+use super::InvalidFile;
+use crate::transaction::text::quoted_text;
+
+/// The members of a file's object that are not checked yet.
+pub(super) type Members = Map<String, Value>;
+
+const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
+
+/// The value in a file, and the members beside `canonical` if it is JSON.
+pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T, Members), InvalidFile> {
+    let as_bytes = match decoded(content, what) {
+        Ok(value) => return Ok((value, Members::new())),
+        Err(fault) => fault,
+    };
+    let Some(text) = text_of(content) else { return Err(as_bytes) };
+    let unreadable = |why: &dyn fmt::Display| InvalidFile::Unreadable(format!("the file contains no {what}: {why}"));
+    if text.trim_start_matches(BLANKS).starts_with('{') {
+        let Unambiguous(value) =
+            serde_json::from_str(&text).map_err(|fault| unreadable(&format!("its JSON is not valid: {fault}")))?;
+        let mut members = if let Value::Object(members) = value { members } else { Members::new() };
+        let hint = match (members.contains_key("attestations"), members.contains_key("detail")) {
+            (true, _) => "it is a list of attestations. Save one of them, as with `jq '.attestations[0]'`",
+            (_, true) => "it is an error response from a server. Read the error, and download the file again",
+            _ => "its JSON has no field \"canonical\"",
+        };
+        let value = take(&mut members, "canonical", what)?.ok_or_else(|| unreadable(&hint))?;
+        return Ok((value, members));
+    }
+    match hex::decode(text.replace(BLANKS, "")) {
+        Ok(bytes) if bytes.is_empty() => Err(unreadable(&"it is empty")),
+        Ok(bytes) => Ok((decoded(&bytes, what)?, Members::new())),
+        Err(_) if text.contains('\0') => {
+            Err(unreadable(&"it is corrupt, or is UTF-16 without a byte order mark. Save it as UTF-8"))
+        }
+        Err(_) => Err(unreadable(&"it is text, but neither a JSON object nor an even number of hexadecimal digits")),
+    }
+}
+
+/// Removes a member with canonical bytes in hexadecimal, and decodes it.
+pub(super) fn take<T: BorshDeserialize>(
+    members: &mut Members,
+    name: &str,
+    what: &str,
+) -> Result<Option<T>, InvalidFile> {
+    members.remove(name).map(|value| decoded(&hexadecimal(name, &value)?, what)).transpose()
+}
+
+pub(super) fn hexadecimal(name: &str, value: &Value) -> Result<Vec<u8>, InvalidFile> {
+    let bytes = value.as_str().and_then(|text| hex::decode(text).ok());
+    bytes.ok_or_else(|| InvalidFile::Unreadable(format!("its field \"{name}\" is not hexadecimal")))
+}
+
+fn decoded<T: BorshDeserialize>(mut bytes: &[u8], what: &str) -> Result<T, InvalidFile> {
+    let why = match T::deserialize(&mut bytes) {
+        Ok(value) if bytes.is_empty() => return Ok(value),
+        Ok(_) => format!("{} bytes follow the {what}", bytes.len()),
+        Err(fault) => {
+            format!("the file contains no {what}: it is corrupt, truncated or a different kind of file ({fault})")
+        }
+    };
+    Err(InvalidFile::Unreadable(why))
+}
+
+fn text_of(content: &[u8]) -> Option<String> {
+    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
+        (pairs, []) => char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok(),
+        _ => None,
+    };
+    match content {
+        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    }
+}
+
+/// JSON in which no object has a member twice: readers disagree on which of the two counts.
+struct Unambiguous(Value);
+
+impl<'de> Deserialize<'de> for Unambiguous {
+    fn deserialize<D: Deserializer<'de>>(reader: D) -> Result<Self, D::Error> {
+        reader.deserialize_any(UnambiguousVisitor).map(Self)
+    }
+}
+
+struct UnambiguousVisitor;
+
+macro_rules! scalars {
+    ($($method:ident: $type:ty,)+) => {$(
+        fn $method<E: Error>(self, value: $type) -> Result<Value, E> {
+            Ok(value.into())
+        }
+    )+};
+}
+
+impl<'de> Visitor<'de> for UnambiguousVisitor {
+    type Value = Value;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("JSON")
+    }
+
+    scalars! { visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_str: &str, }
+
+    fn visit_unit<E: Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(Unambiguous(item)) = array.next_element()? {
+            items.push(item);
+        }
+        Ok(items.into())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Value, A::Error> {
+        let mut members = Members::new();
+        while let Some((name, Unambiguous(value))) = object.next_entry::<String, _>()? {
+            if members.contains_key(&name) {
+                return Err(A::Error::custom(format!("the field {} appears twice", quoted_text(&name))));
+            }
+            members.insert(name, value);
+        }
+        Ok(members.into())
+    }
+}

@@ -1,0 +1,198 @@
+//! What the holder of a file expects it to prove: a state, a reference, and exactly these legs.
+
+use ledger::{AssetType, Leg, Party, Quantity};
+
+use super::{ProofVerdict, ProvedSettlement, VerifiedFile};
+use crate::transaction::amount::DecimalAmount;
+use crate::transaction::text::{look_alike, quoted_text};
+
+/// The amount of an expected leg.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExpectedAmount {
+    /// Minor units, which need no description.
+    Minor(Quantity),
+    /// Whole units, such as `1000.50`. The file has to prove the asset's decimals. Without a point, the asset must have none, because
+    /// a wallet reads such a number as minor units.
+    Whole(DecimalAmount),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct ExpectedLeg {
+    payer: Party,
+    receiver: Party,
+    amount: ExpectedAmount,
+    asset: AssetType,
+}
+
+/// Selects settlements of a file, and says which state they must have.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SettlementExpectation {
+    state: Option<ProofVerdict>,
+    reference: Option<(String, Option<Party>)>,
+    legs: Vec<ExpectedLeg>,
+}
+
+/// Why a valid file does not prove what was expected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UnmetExpectation {
+    /// No settlement has the reference.
+    #[error("it has no settlement with the reference {}{}", quoted_text(.0), if *.1 { " of that party" } else { "" })]
+    Reference(String, bool),
+    /// An expected amount cannot be turned into minor units.
+    #[error("the expected amount of {} cannot be compared: {why}", .asset.symbol)]
+    Amount {
+        /// The asset.
+        asset: AssetType,
+        /// The cause.
+        why: String,
+    },
+    /// No settlement has exactly the expected legs.
+    #[error("{0}")]
+    Legs(String),
+    /// The verdict is another one.
+    #[error("the verdict is \"{}\", not \"{}\"", .found.name(), .expected.name())]
+    State {
+        /// The verdict on the selected settlements.
+        found: ProofVerdict,
+        /// The expected one.
+        expected: ProofVerdict,
+    },
+}
+
+impl SettlementExpectation {
+    /// Expects that every leg was paid.
+    #[must_use]
+    pub fn settled() -> Self {
+        Self::default().state(ProofVerdict::Settled)
+    }
+
+    /// Expects this state. Every committed transaction meets `Committed`.
+    #[must_use]
+    pub fn state(self, state: ProofVerdict) -> Self {
+        Self { state: Some(state), ..self }
+    }
+
+    /// Selects the settlements with this reference, or one that looks like it. Anybody can use any reference, so name its party or the legs.
+    #[must_use]
+    pub fn reference(self, reference: &str, of: Option<Party>) -> Self {
+        Self { reference: Some((reference.to_owned(), of)), ..self }
+    }
+
+    /// Adds a leg. A settlement is selected if it has exactly the legs that were added, in any order.
+    #[must_use]
+    pub fn leg(mut self, payer: Party, receiver: Party, amount: ExpectedAmount, asset: AssetType) -> Self {
+        self.legs.push(ExpectedLeg { payer, receiver, amount, asset });
+        self
+    }
+}
+
+impl VerifiedFile {
+    /// The settlements that an expectation selects, if there are any and all have its state.
+    ///
+    /// # Errors
+    /// The first part of the expectation that the file does not prove.
+    pub fn expect(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
+        let selected = self.with_legs(self.with_reference(expectation)?, expectation)?;
+        let found = self.verdict_on(&selected);
+        match expectation.state {
+            Some(ProofVerdict::Committed) if found != ProofVerdict::Failed => Ok(selected),
+            Some(expected) if expected != found => Err(UnmetExpectation::State { found, expected }),
+            Some(_) | None => Ok(selected),
+        }
+    }
+
+    /// The settlements to show for an expectation, met or not: those with its reference, and of them those with its legs if any has them.
+    ///
+    /// # Errors
+    /// If none has the reference.
+    pub fn select(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
+        let named = self.with_reference(expectation)?;
+        Ok(self.with_legs(named.clone(), expectation).unwrap_or(named))
+    }
+
+    fn with_reference(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
+        let Some((written, of)) = &expectation.reference else { return Ok(self.about()) };
+        let has_it = |settlement: &&ProvedSettlement| {
+            let mut given = settlement.references.iter();
+            given.any(|(party, given)| of.is_none_or(|of| of == *party) && look_alike(given.as_str(), written))
+        };
+        let named: Vec<_> = self.settlements.iter().filter(has_it).collect();
+        if named.is_empty() { Err(UnmetExpectation::Reference(written.clone(), of.is_some())) } else { Ok(named) }
+    }
+
+    fn with_legs<'a>(
+        &self,
+        settlements: Vec<&'a ProvedSettlement>,
+        expectation: &SettlementExpectation,
+    ) -> Result<Vec<&'a ProvedSettlement>, UnmetExpectation> {
+        if expectation.legs.is_empty() {
+            return Ok(settlements);
+        }
+        let (mut matching, mut differences) = (Vec::new(), Vec::new());
+        for settlement in settlements {
+            match self.compare_legs(settlement, &expectation.legs) {
+                Ok(()) => matching.push(settlement),
+                Err(difference) => differences.push(difference),
+            }
+        }
+        if !matching.is_empty() {
+            return Ok(matching);
+        }
+        let count = differences.len();
+        let telling = differences.into_iter().find(|it| count == 1 || matches!(it, UnmetExpectation::Amount { .. }));
+        Err(telling.unwrap_or_else(|| {
+            UnmetExpectation::Legs(match count {
+                0 => "it shows no payment and no terms".to_owned(),
+                _ => format!("none of its {count} settlements has exactly the expected legs"),
+            })
+        }))
+    }
+
+    fn compare_legs(&self, settlement: &ProvedSettlement, expected: &[ExpectedLeg]) -> Result<(), UnmetExpectation> {
+        let mut left = settlement.legs.clone();
+        for (number, leg) in (1..).zip(expected) {
+            let differs = |why: &str| UnmetExpectation::Legs(format!("expected leg {number} was not found: {why}"));
+            let mut alike: Vec<&Leg> = left.iter().collect();
+            let mut keep = |fits: &dyn Fn(&Leg) -> bool, why: &str| {
+                alike.retain(|found| fits(found));
+                if alike.is_empty() { Err(differs(why)) } else { Ok(()) }
+            };
+            keep(
+                &|it| (it.payer, it.receiver) == (leg.payer, leg.receiver),
+                if left.len() < settlement.legs.len() {
+                    "no further leg is from this payer to this receiver"
+                } else {
+                    "no leg is from this payer to this receiver"
+                },
+            )?;
+            keep(&|it| it.asset.symbol == leg.asset.symbol, "a different asset is paid")?;
+            keep(&|it| it.asset == leg.asset, &format!("the {} has a different issuer", leg.asset.symbol))?;
+            let quantity = self.minor_units(settlement, leg)?;
+            let wanted = Leg { payer: leg.payer, receiver: leg.receiver, asset: leg.asset, quantity };
+            let place = left.iter().position(|found| *found == wanted).ok_or_else(|| differs("the amount differs"))?;
+            left.swap_remove(place);
+        }
+        if left.is_empty() {
+            return Ok(());
+        }
+        let (found, expected) = (settlement.legs.len(), expected.len());
+        Err(UnmetExpectation::Legs(format!(
+            "the settlement has {found} legs, not {expected}: specify every leg"
+        )))
+    }
+
+    fn minor_units(&self, settlement: &ProvedSettlement, leg: &ExpectedLeg) -> Result<Quantity, UnmetExpectation> {
+        let fault = |why: String| UnmetExpectation::Amount { asset: leg.asset, why };
+        let number = match &leg.amount {
+            ExpectedAmount::Minor(quantity) => return Ok(*quantity),
+            ExpectedAmount::Whole(number) => number,
+        };
+        let decimals = self.decimals(settlement, &leg.asset).map_err(|why| fault(why.to_string()))?;
+        if decimals > 0 && !number.has_point() {
+            return Err(fault(format!("it has {decimals} decimals, so write whole units with a decimal point")));
+        }
+        number.quantity(Some(decimals)).map_err(|why| fault(why.to_string()))
+    }
+}

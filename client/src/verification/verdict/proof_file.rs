@@ -1,0 +1,175 @@
+//! The file with a settlement's proof, in all versions.
+
+use checker::Verdict;
+use ledger::Hash;
+use ledger::description::SignedDescription;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::SignedPolicyStatement;
+use serde_json::{Value, json};
+
+use super::settlement::id_of;
+use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, content, readable};
+use crate::verification::proof::{InvalidProof, SettlementProof, TransactionProof, TrustedPolicies};
+
+const CHECK_WITH: &str = "seriatim verify proof";
+
+/// Reads and verifies a proof, as `seriatim verify proof` does.
+///
+/// # Errors
+/// As [`ProofFile::read`] and [`ProofFile::verify`].
+pub fn verify_proof(content: &[u8], keys: &mut dyn KeySource) -> Result<VerifiedFile, InvalidFile> {
+    ProofFile::read(content)?.verify(keys)
+}
+
+/// The proof of a settlement. It proves nothing before [`Self::verify`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProofFile {
+    /// Its transactions, oldest first.
+    pub transactions: Vec<TransactionProof>,
+    /// The id of its terms, or of its payment's reference. Version 1 has none.
+    pub subject: Option<Hash>,
+    /// The descriptions of its assets. Version 1 has none.
+    pub descriptions: Vec<SignedDescription>,
+    /// The signing policies of its signers. Only version 3 has them.
+    pub policies: Vec<SignedPolicyStatement>,
+}
+
+impl ProofFile {
+    /// A file of version 2.
+    #[must_use]
+    pub const fn new(subject: Hash, transactions: Vec<TransactionProof>, descriptions: Vec<SignedDescription>) -> Self {
+        Self { transactions, subject: Some(subject), descriptions, policies: Vec::new() }
+    }
+
+    /// The subject of a proof about this event's settlement.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn subject_of(event: &ledger::SettlementEvent) -> Hash {
+        id_of(event)
+    }
+
+    /// Adds the result of [`crate::Client::policy_statements`]. Unless that is empty, the file then has version 3.
+    #[must_use]
+    pub fn with_policies(self, policies: Vec<SignedPolicyStatement>) -> Self {
+        Self { policies, ..self }
+    }
+
+    /// Reads a file of any version, as bytes, in hexadecimal or as JSON.
+    ///
+    /// # Errors
+    /// If it is no proof, or has anything that a proof does not have.
+    pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
+        let (SettlementProof::V1(transactions), mut members) = content::read(content, "proof")?;
+        let version = members.remove("version");
+        if let Some(version) = version.as_ref().filter(|version| **version != 2 && **version != 3) {
+            let version = readable::cut(&version.to_string());
+            return Err(InvalidFile::Unreadable(format!("it has version {version}: verify it with a newer binary")));
+        }
+        let subject = content::take(&mut members, "subject", "subject")?;
+        let descriptions = content::take(&mut members, "descriptions", "list of descriptions")?;
+        let policies = content::take(&mut members, "policies", "list of policy statements")?;
+        if policies.is_some() != version.as_ref().is_some_and(|version| *version == 3) {
+            let why = "it must have the field policies if and only if it has version 3: download it again";
+            return Err(InvalidFile::Unreadable(why.to_owned()));
+        }
+        let policies = policies.unwrap_or_default();
+        readable::compare("", &members.into(), &json!({ "check_with": CHECK_WITH }))?;
+        match (version, subject, descriptions) {
+            (None, None, None) => Ok(Self { transactions, subject: None, descriptions: Vec::new(), policies }),
+            (Some(_), Some(_), Some(descriptions)) => Ok(Self { transactions, subject, descriptions, policies }),
+            _ => Err(InvalidFile::Unreadable(
+                "it has only some of the fields version, subject and descriptions".to_owned(),
+            )),
+        }
+    }
+
+    /// The file as JSON. Programs that know only version 1 can verify it too, unless a signer has a policy.
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        let canonical = canonical_bytes(&SettlementProof::V1(self.transactions.clone()));
+        let mut file = json!({ "check_with": CHECK_WITH, "canonical": hex::encode(canonical) });
+        if let Some(subject) = self.subject {
+            file["version"] = Value::from(2);
+            file["subject"] = subject.to_string().into();
+            file["descriptions"] = hex::encode(canonical_bytes(&self.descriptions)).into();
+            if !self.policies.is_empty() {
+                file["version"] = Value::from(3);
+                file["policies"] = hex::encode(canonical_bytes(&self.policies)).into();
+            }
+        }
+        format!("{file:#}\n")
+    }
+
+    /// Verifies everything in it.
+    ///
+    /// # Errors
+    /// If a signature or a proof does not hold, too few trusted nodes or provers have signed, or its parts do not belong together.
+    pub fn verify(&self, keys: &mut dyn KeySource) -> Result<VerifiedFile, InvalidFile> {
+        let inconsistent = |why: &str| Err(InvalidFile::Inconsistent(why.to_owned()));
+        let records = || self.transactions.iter().map(|proof| &proof.receipt.record);
+        if !records().is_sorted_by(|one, next| one.sequence < next.sequence) {
+            return inconsistent("it repeats a transaction, or is out of order");
+        }
+        if !records().all(|record| record.outcome.is_committed()) {
+            return inconsistent("one of its transactions was rejected");
+        }
+        let mut unchecked = Vec::new();
+        let transactions = self.transactions.iter().map(|proof| verified(proof, &self.policies, keys, &mut unchecked));
+        let transactions = transactions.collect::<Result<_, _>>()?;
+        let mut file = VerifiedFile::of(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
+        let is_about = |it: &VerifiedTransaction| it.events.iter().any(|event| Some(id_of(event)) == self.subject);
+        if self.subject.is_some() && !file.transactions.iter().all(is_about) {
+            return inconsistent("one of its transactions does not belong to the stated settlement");
+        }
+        file.subject = self.subject;
+        file.unchecked.extend(unchecked);
+        Ok(file)
+    }
+}
+
+fn verified(
+    proof: &TransactionProof,
+    policies: &[SignedPolicyStatement],
+    keys: &mut dyn KeySource,
+    unchecked: &mut Vec<String>,
+) -> Result<VerifiedTransaction, InvalidFile> {
+    let (receipt, transaction) = (&proof.receipt, proof.receipt.record.transaction);
+    let invalid = |fault| InvalidFile::Transaction { transaction, fault };
+    let attestations: Vec<_> = proof.attestations.iter().map(|(attestation, _)| attestation).collect();
+    let nodes = keys.nodes_for(&receipt.head).map_err(InvalidFile::Untrusted)?;
+    let (provers, required) = keys.provers_for(&receipt.head.head, &attestations);
+    let policies = TrustedPolicies::verify(policies, &nodes, keys.present_nodes().as_ref()).map_err(invalid)?;
+    let proved = proof.verify_trusting(&nodes, &provers, &policies).map_err(invalid)?;
+    if proved.transaction.policy_change().is_some() {
+        return Err(InvalidFile::Inconsistent(
+            "one of its transactions is a policy change, not a settlement".to_owned(),
+        ));
+    }
+    for (attestation, consistency) in &proof.attestations {
+        let prover = attestation.prover;
+        let is_about_it = proof.is_about_receipt(attestation, consistency);
+        is_about_it.map_err(|why| invalid(InvalidProof::Attestation { prover, why }))?;
+        if matches!(attestation.findings.verdict, Verdict::Refuted(_)) {
+            unchecked.push(format!(
+                "prover {prover}, which you do not trust, REFUTED the batch of transaction {transaction}: run \
+                 `seriatim verify ledger` to check the batch yourself"
+            ));
+        }
+    }
+    if proved.provers.len() < required {
+        return Err(InvalidFile::TooFewProvers { transaction, found: proved.provers.len(), required });
+    }
+    keys.accept_head(&receipt.head).map_err(InvalidFile::Untrusted)?;
+    let covering = attestations.iter().filter(|it| it.covers_signatures() && proved.provers.contains(&it.prover));
+    Ok(VerifiedTransaction {
+        receipt: receipt.clone(),
+        events: receipt.record.events(&proved.transaction),
+        nodes,
+        signatures: proved.signatures,
+        provers_trusted: provers.len(),
+        signature_provers: covering.map(|it| it.prover).collect(),
+        provers: proved.provers,
+        transaction: Some(proved.transaction),
+    })
+}

@@ -1,0 +1,207 @@
+//! The readable parts that a file may have, made anew from what is signed, and their comparison with those that it has.
+//!
+//! A member may be missing: that states nothing. One that is not known is refused, since people would read it.
+
+use checker::{Attestation, Frontier, Verdict};
+use ledger::identifier::canonical_bytes;
+use ledger::{Head, OutcomeRecord, Receipt, RecordedOutcome, Rejection, SettlementEvent, SignedHead};
+use serde_json::{Value, json};
+
+use super::InvalidFile;
+use crate::transaction::text::visible_text;
+
+/// Lines of a reason's number and a meaning or an advice, as earlier releases wrote them. Receipts keep their wording for ever.
+const EARLIER_WORDINGS: &str = include_str!("earlier_wordings.txt");
+/// Characters of a value in a message: enough for an asset with its issuer.
+const SHOWN_MAX: usize = 150;
+
+/// Checks that all of `claimed` is in `signed`.
+pub(super) fn compare(path: &str, claimed: &Value, signed: &Value) -> Result<(), InvalidFile> {
+    match (claimed, signed) {
+        (Value::Object(claimed), Value::Object(signed)) => claimed.iter().try_for_each(|(name, claimed)| {
+            let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+            compare(&path, claimed, signed.get(name).ok_or_else(|| unknown(&path))?)
+        }),
+        (Value::Array(claimed), Value::Array(signed)) if claimed.len() == signed.len() => {
+            let mut items = claimed.iter().zip(signed).enumerate();
+            items.try_for_each(|(index, (claimed, signed))| compare(&format!("{path}[{index}]"), claimed, signed))
+        }
+        (Value::Array(claimed), Value::Array(signed)) => Err(InvalidFile::Contradiction {
+            member: cut(path),
+            claimed: format!("a list of {}", claimed.len()),
+            signed: format!("a list of {}", signed.len()),
+        }),
+        (Value::String(claimed), Value::String(signed)) if is_same_identifier(path, claimed, signed) => Ok(()),
+        _ if claimed == signed => Ok(()),
+        _ => Err(contradiction(path, claimed, signed)),
+    }
+}
+
+/// Letter case does not matter in hexadecimal, but it does in a reference that looks like it.
+fn is_same_identifier(path: &str, claimed: &str, signed: &str) -> bool {
+    let is_identifier = signed.len() >= 64 && signed.bytes().all(|digit| digit.is_ascii_hexdigit());
+    is_identifier && !path.ends_with("reference") && claimed.eq_ignore_ascii_case(signed)
+}
+
+pub(super) fn contradiction(path: &str, claimed: &Value, signed: &Value) -> InvalidFile {
+    InvalidFile::Contradiction {
+        member: cut(path),
+        claimed: cut(&claimed.to_string()),
+        signed: cut(&signed.to_string()),
+    }
+}
+
+pub(super) fn unknown(path: &str) -> InvalidFile {
+    let why =
+        "the field is unknown in this kind of file. If a newer version wrote the file, verify it with that version"
+            .to_owned();
+    InvalidFile::Uncheckable { member: format!("the field \"{}\"", cut(path)), why }
+}
+
+pub(super) fn cut(text: &str) -> String {
+    let shown: String = text.chars().take(SHOWN_MAX).collect();
+    format!("{}{}", visible_text(&shown), if shown.len() < text.len() { "…" } else { "" })
+}
+
+/// `claimed` only chooses among the wordings of a reason.
+pub(super) fn receipt(receipt: &Receipt, events: &[SettlementEvent], claimed: &Value) -> Value {
+    json!({
+        "record": record(&receipt.record, &claimed["record"]["reason"]),
+        "inclusion": texts(&receipt.inclusion),
+        "signed_head": signed_head(&receipt.head),
+        "events": events.iter().map(event).collect::<Value>(),
+    })
+}
+
+pub(super) fn signed_head(signed: &SignedHead) -> Value {
+    let signatures = signed.signatures.iter();
+    let signatures =
+        signatures.map(|it| json!({ "node": it.node.to_string(), "signature": hex::encode(it.signature.as_bytes()) }));
+    json!({
+        "head": head(&signed.head),
+        "signatures": signatures.collect::<Value>(),
+        "canonical": hex::encode(canonical_bytes(signed)),
+    })
+}
+
+fn texts<T: ToString>(values: &[T]) -> Value {
+    values.iter().map(ToString::to_string).collect()
+}
+
+fn record(record: &OutcomeRecord, claimed_reason: &Value) -> Value {
+    let (outcome, chosen, reason) = match &record.outcome {
+        RecordedOutcome::Committed { chosen } => ("committed", texts(chosen), Value::Null),
+        RecordedOutcome::Rejected(reason) => ("rejected", json!([]), rejection(reason, claimed_reason)),
+    };
+    json!({
+        "transaction": record.transaction.to_string(),
+        "sequence": record.sequence.get(),
+        "stamp": record.stamp.get(),
+        "log_time_ms": record.log_time.unix_millis(),
+        "outcome": outcome,
+        "chosen": chosen,
+        "reason": reason,
+    })
+}
+
+fn rejection(reason: &Rejection, claimed: &Value) -> Value {
+    let entry = proto::problem::explain(reason.code());
+    let (meaning, advice) = entry.map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
+    let wording = |member: &str, present: &str| {
+        let is_earlier = |text: &&str| EARLIER_WORDINGS.lines().any(|line| line == format!("{} {text}", reason.code()));
+        claimed[member].as_str().filter(is_earlier).unwrap_or(present).to_owned()
+    };
+    json!({
+        "code": reason.code(),
+        "name": reason.name(),
+        "evidence": reason.evidence().into_iter().collect::<Value>(),
+        "meaning": wording("meaning", meaning),
+        "advice": wording("advice", advice),
+    })
+}
+
+fn head(head: &Head) -> Value {
+    json!({
+        "cluster": head.cluster.to_string(),
+        "group": head.group,
+        "batch": head.batch,
+        "size": head.size.get(),
+        "log_root": head.log_root.to_string(),
+        "unspent_digest": head.unspent.to_string(),
+        "log_time_ms": head.log_time.unix_millis(),
+        "epoch": head.epoch,
+        "hash": head.hash().to_string(),
+    })
+}
+
+fn event(event: &SettlementEvent) -> Value {
+    let legs = event.legs.iter().map(|leg| {
+        json!({
+            "payer": leg.payer.to_string(),
+            "receiver": leg.receiver.to_string(),
+            "symbol": leg.asset.symbol.as_str(),
+            "issuer": leg.asset.issuer.to_string(),
+            "quantity": leg.quantity.to_string(),
+        })
+    });
+    let references = event.references.iter();
+    let references =
+        references.map(|(party, given)| json!({ "party": party.to_string(), "reference": given.as_str() }));
+    json!({
+        "transaction": event.transaction.to_string(),
+        "sequence": event.sequence.get(),
+        "kind": event.kind.name(),
+        "terms": event.terms.map(|terms| terms.to_string()),
+        "legs": legs.collect::<Value>(),
+        "references": references.collect::<Value>(),
+    })
+}
+
+pub(super) fn attestation(attestation: &Attestation) -> Value {
+    let findings = &attestation.findings;
+    let (statement, versions, statistics) = (&findings.statement, &findings.versions, &findings.statistics);
+    json!({
+        "prover": attestation.prover.to_string(),
+        "hash": attestation.hash().to_string(),
+        "predecessor": findings.predecessor.to_string(),
+        "verdict": match findings.verdict {
+            Verdict::Proved => "PROVED",
+            Verdict::Refuted(_) => "REFUTED",
+            Verdict::Inconclusive(_) => "INCONCLUSIVE",
+        },
+        "why": (!findings.verdict.is_proved()).then(|| findings.verdict.to_string()),
+        "covers_signatures": attestation.covers_signatures(),
+        "first_batch": statement.first_batch,
+        "last_batch": statement.last_batch,
+        "before": frontier(&statement.before),
+        "after": frontier(&statement.after),
+        "evidence": texts(&statement.evidence),
+        "versions": { "checker": versions.checker, "encoder": versions.encoder, "solver": versions.solver },
+        "patterns": findings.patterns.len(),
+        "statistics": {
+            "transactions": statistics.transactions,
+            "chunks": statistics.chunks,
+            "components": statistics.components,
+            "windows": statistics.windows,
+            "pattern_hits": statistics.pattern_hits,
+            "pattern_misses": statistics.pattern_misses,
+            "audits": statistics.audits,
+            "solver_checks": statistics.solver_checks,
+            "solver_unknown": statistics.solver_unknown,
+            "undecided": statistics.undecided,
+            "solver_us": statistics.solver_us,
+            "total_us": statistics.total_us,
+        },
+    })
+}
+
+fn frontier(frontier: &Frontier) -> Value {
+    json!({
+        "batch": frontier.batch,
+        "size": frontier.next.get(),
+        "log_root": frontier.log_root.to_string(),
+        "unspent_digest": frontier.unspent.to_string(),
+        "log_time_ms": frontier.log_time.unix_millis(),
+        "epoch": frontier.epoch,
+    })
+}

@@ -1,0 +1,198 @@
+//! From the events in a file to its settlements, each with its state.
+
+use std::collections::BTreeMap;
+
+use ledger::{
+    Allocation, AssetType, Body, Command, Contract, EventKind, Hash, Intent, Leg, LogTime, NoteId, OutcomeRecord,
+    Party, Quantity, Sequence, SettlementEvent, SettlementReference, TermsId, TransactionId,
+};
+
+use super::VerifiedTransaction;
+use super::backing::short_signers;
+use crate::transaction::netted::as_netted_payment;
+use crate::transaction::text::quoted_text;
+
+/// What a file establishes. Only `Settled` is final: a file cannot show what came after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum ProofVerdict {
+    /// Every leg was paid.
+    Settled,
+    /// Funds were locked to terms. The file cannot tell what became of them.
+    Proposed,
+    /// A party rejected the terms, which returned funds.
+    Rejected,
+    /// A payer took its funds back.
+    Withdrawn,
+    /// Funds returned after their expiry.
+    Expired,
+    /// The settlements are in different states.
+    Mixed,
+    /// A transaction took effect, but the file shows no payment and no terms.
+    Committed,
+    /// The ledger rejected the transaction, which had no effect.
+    Failed,
+}
+
+impl ProofVerdict {
+    /// The verdict as one word.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Settled => "settled",
+            Self::Proposed => "proposed",
+            Self::Rejected => "rejected",
+            Self::Withdrawn => "withdrawn",
+            Self::Expired => "expired",
+            Self::Mixed => "mixed",
+            Self::Committed => "committed",
+            Self::Failed => "failed",
+        }
+    }
+
+    const fn after(event: EventKind) -> Self {
+        match event {
+            EventKind::Paid | EventKind::Issued | EventKind::Settled => Self::Settled,
+            EventKind::Proposed => Self::Proposed,
+            EventKind::Rejected => Self::Rejected,
+            EventKind::Withdrawn => Self::Withdrawn,
+            EventKind::Expired => Self::Expired,
+        }
+    }
+}
+
+/// A payment or terms, as far as a file shows them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProvedSettlement {
+    /// The id of the terms, or of the payment's reference; for a payment without one, that of its transaction.
+    pub id: Hash,
+    /// One of `Settled`, `Proposed`, `Rejected`, `Withdrawn` and `Expired`.
+    pub state: ProofVerdict,
+    /// The event that gave it this state.
+    pub event: EventKind,
+    /// The transaction of that event.
+    pub transaction: TransactionId,
+    /// The log time of that transaction.
+    pub time: LogTime,
+    /// The terms; `None` for a payment, unless it was netted.
+    pub terms: Option<TermsId>,
+    /// Empty if the file has only a withdrawal or an expiry, which do not reveal the terms.
+    pub legs: Vec<Leg>,
+    /// The references in the file, oldest first.
+    pub references: Vec<(Party, SettlementReference)>,
+    /// What that event locked or returned.
+    pub allocations: Vec<Allocation>,
+    /// The place of its first transaction in the file.
+    pub first_sequence: Sequence,
+}
+
+impl ProvedSettlement {
+    fn blank(id: Hash, event: EventKind, record: &OutcomeRecord) -> Self {
+        Self {
+            id,
+            state: ProofVerdict::after(event),
+            event,
+            transaction: record.transaction,
+            time: record.log_time,
+            terms: None,
+            legs: Vec::new(),
+            references: Vec::new(),
+            allocations: Vec::new(),
+            first_sequence: record.sequence,
+        }
+    }
+
+    fn add(&mut self, event: &SettlementEvent, record: &OutcomeRecord) {
+        let state = ProofVerdict::after(event.kind);
+        let is_later = record.transaction != self.transaction && self.state != ProofVerdict::Settled;
+        if is_later || state <= self.state {
+            (self.state, self.event) = (state, event.kind);
+            (self.transaction, self.time) = (record.transaction, record.log_time);
+            self.allocations = event.allocations.iter().map(|(_, locked)| *locked).collect();
+        }
+        self.terms = event.terms;
+        self.learn(event);
+    }
+
+    /// Takes the legs and references of one of its events.
+    pub(super) fn learn(&mut self, event: &SettlementEvent) {
+        if self.legs.is_empty() {
+            self.legs.clone_from(&event.legs);
+        }
+        for reference in &event.references {
+            if !self.references.contains(reference) {
+                self.references.push(reference.clone());
+            }
+        }
+    }
+
+    /// The payment of a transaction without events, if it does nothing else, and one party pays for all that others gain.
+    pub(super) fn without_reference(record: &OutcomeRecord, body: &Body) -> Option<Self> {
+        let (event, legs) = match &body.intent {
+            Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
+                (EventKind::Paid, vec![Leg { payer: *from, receiver: *to, asset: *asset, quantity: *quantity }])
+            }
+            Intent::Command(Command::Settle { .. }) => return None,
+            Intent::Movements(movements) => {
+                let mut gains = BTreeMap::<(AssetType, Party), i128>::new();
+                let spent = movements.inputs.iter().map(|input| (&input.contract, -1));
+                for (contract, sign) in spent.chain(movements.outputs.iter().map(|output| (output, 1))) {
+                    let Contract::Position(held) = contract else { return None };
+                    let gain = gains.entry((held.asset, held.owner)).or_default();
+                    *gain = gain.checked_add(held.quantity.minor_units().checked_mul(sign)?)?;
+                }
+                let mut payers: Vec<_> = gains.iter().filter(|(_, gain)| **gain < 0).map(|(key, _)| *key).collect();
+                let event = match movements.supply.as_slice() {
+                    [] => EventKind::Paid,
+                    [issued] if issued.quantity.is_positive() => {
+                        payers.push((issued.asset, issued.asset.issuer));
+                        EventKind::Issued
+                    }
+                    _ => return None,
+                };
+                let [(asset, payer)] = payers[..] else { return None };
+                let leg = |((_, receiver), gain)| Leg { payer, receiver, asset, quantity: Quantity::new(gain) };
+                (event, gains.into_iter().filter(|(_, gain)| *gain > 0).map(leg).collect())
+            }
+        };
+        Some(Self { legs, ..Self::blank(Hash::from_bytes(*record.transaction.as_bytes()), event, record) })
+    }
+}
+
+/// The id of the settlement that an event belongs to.
+pub(super) fn id_of(event: &SettlementEvent) -> Hash {
+    Hash::from_bytes(match (event.terms, event.references.first()) {
+        (Some(terms), _) => *terms.as_bytes(),
+        (None, Some((party, reference))) => *NoteId::of_reference(party, reference).as_bytes(),
+        (None, None) => *event.transaction.as_bytes(),
+    })
+}
+
+/// The settlements of transactions that are in the ledger's order, by their ids. And a sentence for each payment that is only claimed.
+pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> (Vec<ProvedSettlement>, Vec<String>) {
+    let (mut found, mut claimed) = (BTreeMap::new(), Vec::new());
+    for VerifiedTransaction { receipt, events, transaction, .. } in transactions {
+        let short = transaction.as_ref().map(|it| short_signers(&it.transaction().body, events)).unwrap_or_default();
+        for event in events {
+            let netted = as_netted_payment(event);
+            let event = netted.as_ref().unwrap_or(event);
+            if let (EventKind::Paid | EventKind::Issued, [leg], [(_, reference), ..]) =
+                (event.kind, &event.legs[..], &event.references[..])
+                && short.contains(&(leg.receiver, leg.asset))
+            {
+                let reference = quoted_text(reference.as_str());
+                claimed.push(format!(
+                    "the payment {reference}, which is left out: its receiver gains less than the transaction claims"
+                ));
+                continue;
+            }
+            let id = id_of(event);
+            // a reference that the ledger has forgotten can name a second payment, which is not the first one again
+            let payment = event.terms.is_none().then_some(event.sequence);
+            let blank = || ProvedSettlement::blank(id, event.kind, &receipt.record);
+            found.entry((id, payment)).or_insert_with(blank).add(event, &receipt.record);
+        }
+    }
+    (found.into_values().collect(), claimed)
+}
