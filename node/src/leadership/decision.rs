@@ -113,7 +113,12 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
             observed.patience
         };
         let is_stalled = longest.time >= patience && observed.voters > 1 && !is_planted(Flaw::StalledLeaderStays);
-        return if is_stalled { LeaderAction::RunTrial(plan(longest, observed.patience)) } else { LeaderAction::Stay };
+        let standstill = if observed.is_congested { Duration::ZERO } else { observed.without_commit };
+        return if is_stalled {
+            LeaderAction::RunTrial(plan(longest, standstill, observed.patience))
+        } else {
+            LeaderAction::Stay
+        };
     };
     let is_unchecked = is_planted(Flaw::SharedFaultDeposesLeader);
     let passed = |node: NodeId| trial.served_by(node) * 2 > observed.voters || is_unchecked;
@@ -163,10 +168,13 @@ impl LeaderObservations {
     }
 }
 
-fn plan(wait: Wait, patience: Duration) -> TrialPlan {
+/// `standstill` is the time without a commit, if no data is moving.
+fn plan(wait: Wait, standstill: Duration, patience: Duration) -> TrialPlan {
     let bytes = wait.bytes.min(TRIAL_BYTES_MAX);
     let share = wait.time * bytes.max(1) / wait.bytes.max(1);
-    TrialPlan { bytes, time_limit: (share / SPEED_UP_MIN).min(patience * 2 + slowest_transfer(bytes)) }
+    // a leader that moves nothing has no rate to beat, so its successor gets the time for a slow link sooner
+    let transfer = (share.min(standstill) / 2).min(slowest_transfer(bytes) * 5 / 4);
+    TrialPlan { bytes, time_limit: (share / SPEED_UP_MIN).max(transfer).min(patience * 2 + slowest_transfer(bytes)) }
 }
 
 #[cfg(test)]
@@ -261,8 +269,15 @@ mod tests {
         for (seconds, bytes, expected) in
             [(4, 500, (500, 1_000)), (8, 4 << 20, (1 << 20, 500)), (600, 64_000, (64_000, 5_000))]
         {
-            let plan = plan(Wait { time: SECOND * seconds, bytes }, SECOND * 2);
+            let plan = plan(Wait { time: SECOND * seconds, bytes }, Duration::ZERO, SECOND * 2);
             assert_eq!((plan.bytes, plan.time_limit.as_millis()), expected);
+        }
+    }
+
+    #[test]
+    fn a_standstill_extends_only_the_time_for_the_transfer() {
+        for (bytes, expected) in [(0, 2_000), (128_000, 2_500), (640_000, 4_000)] {
+            assert_eq!(plan(Wait { time: SECOND * 8, bytes }, SECOND * 8, SECOND * 2).time_limit.as_millis(), expected);
         }
     }
 }

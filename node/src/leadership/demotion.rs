@@ -38,8 +38,9 @@ impl Demotion {
 
     pub(crate) fn warning(&self) -> Option<String> {
         self.is_active().then(|| {
-            "this node gave up leadership because work did not commit, and avoids leading until it has recovered. Check its \
-             disk, and the connections between it and the other voters, including firewalls, bandwidth and MTU"
+            "this node gave up leadership because work did not commit, or lost it repeatedly, and avoids leading until it has \
+             recovered. Check its CPU, its disk, and the connections between it and the other voters, including \
+             firewalls, bandwidth and MTU"
                 .to_owned()
         })
     }

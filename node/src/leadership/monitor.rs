@@ -8,26 +8,31 @@ use std::time::Duration;
 use futures::future::join_all;
 use sequencer::{Backlog, NodeId, RaftRole, Status};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::decision::{
     FollowerObservation, LeaderAction, LeaderObservations, TRIAL_BYTES_MAX, TrialPlan, Wait, decide,
 };
 use super::patience;
 use super::trial::{self, WaitReport};
+use crate::network::useful_transfer;
 use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The samples with uncommitted entries that are remembered: several minutes.
 const SAMPLES_MAX: usize = 1_024;
+/// A leader that is deposed again within this time is demoted.
+const DEPOSED_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 type WaitReports = watch::Sender<BTreeMap<NodeId, WaitReport>>;
 
 /// Ends with the sequencer.
 pub(super) async fn run(replica: &Replica) {
     let mut leadership = replica.sequencer().watch_leadership();
+    let mut deposed_at = None::<Instant>;
     while let Ok(began) = leadership.wait_for(|now| now.role == RaftRole::Leader).await.map(|now| *now) {
         let (reports, observations) = (WaitReports::default(), watch::Sender::default());
+        let transfers = replica.sequencer().watch_transfers();
         // everything that is dropped here belongs to the term that has ended
         tokio::select! {
             biased;
@@ -35,6 +40,11 @@ pub(super) async fn run(replica: &Replica) {
             () = poll_followers(replica, &reports) => {}
             () = sample(replica, &reports, &observations) => {}
             () = supervise(replica, began.term, &observations) => {}
+        }
+        // a node that keeps losing the lead and winning it back would let no term last
+        let was_deposed = transfers.has_changed().is_ok_and(|has_handed_over| !has_handed_over);
+        if was_deposed && deposed_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < DEPOSED_INTERVAL_MIN) {
+            replica.demotion().set(replica, Some(TrialPlan { bytes: 0, time_limit: patience(replica) * 2 }));
         }
         sleep(SAMPLE_INTERVAL).await;
     }
@@ -54,7 +64,8 @@ async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<Le
             give_way(replica, term, successor, plan, observed.longest_wait()).await;
             break;
         }
-        sleep(plan.time_limit).await;
+        // a trial without data hardly competes with the work
+        sleep(plan.time_limit.min(useful_transfer(plan.bytes))).await;
     }
     std::future::pending().await
 }

@@ -48,7 +48,7 @@ impl WaitReport {
             undelivered_ms: millis(time),
             undelivered_bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
             disconnected_ms: millis(replica.paths().unreachable_for(leader)),
-            is_sending: replica.link_activity().has_moved_within(super::patience(replica)),
+            is_sending: replica.link_activity().is_moving(),
         }
     }
 

@@ -32,21 +32,23 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const CALLER_INTERVAL: Duration = Duration::from_secs(4);
 /// Fewer bytes than this in one report may be only the connection's own frames.
 const PROGRESS_BYTES_MIN: u64 = 256;
+/// How long a link still counts as moving after a fast transfer, which bridges a retransmission.
+const ACTIVITY_MAX: Duration = Duration::from_millis(1_600);
 
 /// Whether the connections that one node has opened are moving data at a useful rate. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct LinkActivity(TransferProgress);
+pub struct LinkActivity(Arc<Mutex<Option<Instant>>>);
 
 impl LinkActivity {
-    /// Records that a connection has carried this many bytes in this time.
-    pub fn record(&self, bytes: u64, time: Duration) {
-        if time <= useful_transfer(bytes) {
-            self.0.record();
-        }
+    /// Records that a connection has carried this many bytes. They count for as long as they would take at the useful rate, so
+    /// occasional small messages do not pass for a transfer.
+    pub fn record(&self, bytes: u64) {
+        let (mut until, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        *until = Some((until.unwrap_or(now).max(now) + useful_transfer(bytes)).min(now + ACTIVITY_MAX));
     }
 
-    pub(crate) fn has_moved_within(&self, time: Duration) -> bool {
-        self.0.latest().is_some_and(|at| at.elapsed() <= time)
+    pub(crate) fn is_moving(&self) -> bool {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) > Some(Instant::now())
     }
 }
 
@@ -93,8 +95,8 @@ pub(super) async fn follow_reports(channel: Channel, activity: LinkActivity, on_
     let requests = ticks(CALLER_INTERVAL).map(|()| ConnectionProgress::default()).take_until(dropped);
     if let Ok(mut reports) = InternalClient::new(channel).progress(requests).await {
         while let Ok(Some(report)) = reports.get_mut().message().await {
-            activity.record(report.bytes, REPORT_INTERVAL);
             if report.bytes >= PROGRESS_BYTES_MIN {
+                activity.record(report.bytes);
                 on_progress();
             }
         }

@@ -155,8 +155,11 @@ impl PeerConnection {
         // openraft counts a late vote as long as its election is still running
         let time_limit = if is_planted(Flaw::ElectionsWithoutBackoff) {
             self.options.vote_time()
-        } else {
+        } else if is_pre_vote {
             self.election_call_timeout()
+        } else {
+            // the voter syncs first, and its disk may be much slower than this one
+            self.election_call_timeout() * 8
         };
         self.ask(Method::RaftVote, body, time_limit).await
     }

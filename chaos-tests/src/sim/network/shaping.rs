@@ -88,14 +88,15 @@ impl ShapedFlow<'_> {
             while report_due < sent {
                 sleep_until(report_due).await;
                 report_due += REPORT_INTERVAL;
-                if flow.class != TrafficClass::Control && flow.direction == FlowDirection::Requests {
-                    self.network.link_activity(flow.opener).record(u64::try_from(piece).unwrap_or_default(), time);
-                }
+
                 if !on_progress() {
                     return false;
                 }
             }
             sleep_until(sent).await;
+            if flow.class != TrafficClass::Control && flow.direction == FlowDirection::Requests {
+                self.network.link_activity(flow.opener).record(u64::try_from(piece).unwrap_or_default());
+            }
             bytes -= piece;
         }
         true
