@@ -303,6 +303,23 @@ def is_backed(payment: Value, body: Value) -> bool:
     return bool(sum(own) >= 0)
 
 
+def inferred_legs(body: Value) -> list[Value] | None:
+    """The legs of a transaction without events, if it is one party's payment or issue."""
+    if body.intent.kind == "command":
+        paid = body.intent.command
+        return [Value(payer=paid.payer, receiver=paid.owner, asset=paid.asset, quantity=paid.quantity)]
+    moves = [(it.output.contract, -1) for it in body.intent.inputs] + [(it, 1) for it in body.intent.outputs]
+    if any(it.kind != "position" for it, _ in moves) or any(it.quantity <= 0 for it in body.intent.supply):
+        return None
+    gains: dict[tuple[bytes, bytes], Value] = {}
+    for it, sign in moves:
+        gain = gains.setdefault((it.asset.raw, it.owner), Value(receiver=it.owner, asset=it.asset, quantity=0))
+        gain.quantity += sign * it.quantity
+    payers = [it.receiver for it in gains.values() if it.quantity < 0] + [it.asset.issuer for it in body.intent.supply]
+    received = [it for _, it in sorted(gains.items()) if it.quantity > 0]
+    return [Value(payer=payers[0], **vars(it)) for it in received] if len(payers) == 1 else None
+
+
 def verify(file: bytes, trust: Value) -> list[str]:
     """The verdict, then each settlement that it is about, with its legs. Raises ValueError if the file is refused."""
     canonical, subject, descriptions, policies = unpack(file)
@@ -313,6 +330,10 @@ def verify(file: bytes, trust: Value) -> list[str]:
     for proof in proofs:
         happened, sequence = list(events(body := checked_body(proof, trust, statements))), proof.record.sequence
         check_attestations(proof, trust)
+        if len(proofs) == 1 and subject == proof.record.transaction:
+            if not happened and (inferred := inferred_legs(body)) is not None:
+                found[proof.record.transaction, sequence] = [Value(name="settled", legs=inferred, sequence=sequence)]
+            continue
         require(subject in [None, *(event[0] for event in happened)], "a transaction is not about the subject")
         for its_id, name, legs, paid in happened:
             if subject in (None, its_id) and (not paid or is_backed(legs[0], body)):

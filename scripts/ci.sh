@@ -70,8 +70,8 @@ cargo_test() {
 
 compatibility() { scripts/check-compatibility; }
 
-# new_seeds [SECONDS [DESK_SECONDS]]: simulates new seeds, by default for two minutes. Governors, private ledgers,
-# SDK applications and signing policies get an eighth of the time each. Swaps, archives, impairments and split votes get a sixteenth.
+# new_seeds [SECONDS [DESK_SECONDS]]: simulates new seeds, by default for two minutes. Governors, SDK applications and signing policies
+# get an eighth of the time each. Swaps, archives, private ledgers, books, impairments and split votes get a sixteenth.
 # DESK_SECONDS, less than a quarter, go to desks and settlement days.
 new_seeds() {
     [ $# -gt 0 ] || set -- 120
@@ -83,7 +83,8 @@ new_seeds() {
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --governors --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --swaps --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --archive --json >>"$reports" || code=$?
-    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 8))s" --private --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --private --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --books --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --private --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --policies --json >>"$reports" || code=$?

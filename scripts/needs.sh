@@ -21,6 +21,7 @@ missing() {
     cpu-cgroup) require "a writable cgroup CPU controller" may_limit_cpu ;;
     iso20022-schemas) require "iso20022 in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data iso20022 ;;
     python-sdk) require "Python 3.10 or newer" python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' ;;
+    python3-gevent) require python3-gevent /usr/bin/python3 -c 'import gevent, sys; sys.exit(sys.version_info < (3, 10))' ;;
     python3-venv) require python3-venv python3 -c 'import ensurepip, venv' ;;
     rclone) require "rclone 1.65 or newer" rclone serve s3 --auth-key a,b --help ;;
     root) require "root with iproute2" may_isolate ;;

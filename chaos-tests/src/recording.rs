@@ -93,6 +93,10 @@ impl LedgerApi for RecordingNode {
         get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_balances(GetBalancesRequest) -> wire::Balances;
+        find_position(FindPositionRequest) -> wire::LogPosition;
+        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
+        watch_changes(WatchEventsRequest) -> client::ChangeStream;
         get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
         list_policy_changes(ListPolicyChangesRequest) -> wire::ListPolicyChangesResponse;
         get_policy_statement(GetPolicyStatementRequest) -> wire::GetPolicyStatementResponse;

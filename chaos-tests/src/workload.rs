@@ -5,6 +5,7 @@ mod trade;
 mod swaps;
 mod edge_cases;
 pub(crate) mod sdk;
+pub(crate) mod books;
 pub(crate) mod policies;
 
 use bytes::Bytes;

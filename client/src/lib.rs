@@ -28,7 +28,9 @@ pub mod settle;
 pub mod example;
 
 pub use connection::access::Access;
-pub use connection::api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
+pub use connection::api::{
+    AttestationStream, BatchStream, ChangeStream, EventStream, EvidenceStream, LedgerApi, UpdateStream,
+};
 #[doc(hidden)]
 pub use connection::archive;
 pub use connection::client::{

@@ -18,36 +18,45 @@
 //!   content fails with [`ErrorKind::ReferenceConflict`]. This holds across processes, desks and wallets for as long as the
 //!   ledger retains references, which is for ever by default. [`Account::not_after`] makes later repeats safe, too.
 //! * **`Ok` means that the write is on the ledger.** A rejection is an [`Error`], and its [`ErrorKind`] says what to do.
+//! * **The books reconcile.** A [balance](Balance::total), plus the [changes](Event::changes) in the events after its cursor,
+//!   equals any later balance, whichever tool wrote the transactions.
 //! * **Cancelling a call only stops the wait.** The write continues in the background. Repeat the call to learn its outcome.
 //! * **Concurrent calls need no coordination**, even in different processes. The account retries conflicts over its funds.
 
 mod error;
 mod amount;
 mod settlement;
+mod lookups;
 mod connection;
 mod account;
 mod signing;
 mod turns;
 mod write;
 mod payments;
+mod redemptions;
 mod trade;
 mod proposals;
+mod holds;
 mod swaps;
 mod keys;
 mod reads;
 mod cursor;
+mod feed;
 mod events;
+mod balances;
 mod proof;
 
 pub use account::Account;
-pub use amount::{Amount, Asset, Balance};
+pub use amount::{Amount, Asset};
+pub use balances::Balance;
 pub use connection::{Ledger, LedgerBuilder};
 pub use cursor::Cursor;
 pub use error::{Error, ErrorKind};
 pub use events::{Event, Events};
 pub use keys::Rotation;
 pub use proof::verify_proof;
-pub use settlement::{Settlement, State, Transfer};
+pub use settlement::{Kind, Settlement, State, Transfer};
+pub use signing::signer_refusal;
 pub use swaps::SwapStep;
 pub use trade::Trade;
 
@@ -60,4 +69,8 @@ fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 fn millis(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn log_time(time: std::time::SystemTime) -> ledger::LogTime {
+    ledger::LogTime::from_unix_millis(millis(time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default()))
 }

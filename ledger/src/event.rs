@@ -1,7 +1,7 @@
 //! Events: what a committed transaction did, in business terms.
 //!
-//! They are derived from transactions, and neither hashed nor stored by nodes. A payment without a reference is no event:
-//! nothing tells it from change.
+//! They are derived from transactions, and neither hashed nor stored by nodes. A transaction does not state a payment
+//! without a reference: nodes infer those from the parties' net changes.
 
 use std::collections::BTreeMap;
 
@@ -83,17 +83,7 @@ impl SettlementEvent {
     /// notes, then its refunds.
     #[must_use]
     pub fn of(transaction: TransactionId, sequence: Sequence, body: &Body) -> Vec<Self> {
-        let blank = |kind| Self {
-            transaction,
-            sequence,
-            number: 0,
-            kind,
-            terms: None,
-            legs: Vec::new(),
-            nonce: 0,
-            allocations: Vec::new(),
-            references: Vec::new(),
-        };
+        let blank = |kind| Self::blank(transaction, sequence, kind);
         let of_terms = |kind, terms: &Terms| Self {
             terms: Some(terms.id()),
             legs: terms.legs.clone(),
@@ -140,6 +130,20 @@ impl SettlementEvent {
         }
         events.iter_mut().enumerate().for_each(|(number, event)| event.number = small_index(number));
         events
+    }
+
+    pub(crate) const fn blank(transaction: TransactionId, sequence: Sequence, kind: EventKind) -> Self {
+        Self {
+            transaction,
+            sequence,
+            number: 0,
+            kind,
+            terms: None,
+            legs: Vec::new(),
+            nonce: 0,
+            allocations: Vec::new(),
+            references: Vec::new(),
+        }
     }
 
     /// The parties that the event itself names, some of them repeatedly.

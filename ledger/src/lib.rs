@@ -46,6 +46,7 @@ pub mod commitments;
 pub mod receipt;
 pub mod description;
 pub mod batch;
+pub mod books;
 mod audience;
 pub mod pass;
 pub mod policy;

@@ -14,6 +14,7 @@ pub mod reader;
 pub mod reads;
 mod policies;
 mod references;
+mod books;
 pub mod status;
 pub mod submit;
 pub mod updates;

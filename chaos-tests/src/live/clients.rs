@@ -61,6 +61,8 @@ pub enum ClientWorkload {
     Strategies,
     /// Key rotation, m-of-n signing and recovery, while a client keeps trying the old keys. Only for `chaos run`.
     Policies,
+    /// Accounts that are mirrored from their events, while the SDK, the wallet and a desk write. Only for `chaos run`.
+    Books,
 }
 
 impl ClientWorkload {
@@ -74,8 +76,8 @@ impl ClientWorkload {
             Self::Groups => &[TradeKind::Group],
             Self::Commands => &[TradeKind::Command],
             Self::Forgeries => &[TradeKind::Forgery],
-            // these have clients of their own (`strategies.rs`, `policies.rs`)
-            Self::Strategies | Self::Policies => &[],
+            // these have clients of their own
+            Self::Strategies | Self::Policies | Self::Books => &[],
         }
     }
 }

@@ -30,8 +30,10 @@ use crate::check::availability::AvailabilityMonitor;
 use crate::check::{CheckResults, Property, attestations, order, registers};
 use crate::dice::{Dice, lock};
 use crate::history::Operation;
+use crate::recording::RecordingNode;
 use crate::report::{FaultSpan, LiveReport, RunSettings};
 use crate::workload::WorkloadMarket;
+use crate::workload::books::Bookkeeping;
 
 /// Limit for a run that continues until its number of calls is reached, as a multiple of its duration.
 const DURATION_FACTOR_MAX: u32 = 4;
@@ -239,6 +241,8 @@ async fn under_faults(
         true => Some(policies::start(&access, dice.branch(), began).await?),
         false => None,
     };
+    let books =
+        options.workloads.contains(&ClientWorkload::Books).then(|| start_books(&context, &access)).transpose()?;
     let mut workloads =
         RunningWorkloads::start(&context, &access, options.clients, &options.workloads, Some(&monitor)).await?;
     workloads.start_balanced(&Access::plain([balancer.address.to_string()]), cluster.nodes.len(), &monitor)?;
@@ -290,6 +294,14 @@ async fn under_faults(
     progress("fault injection has ended: waiting until every outcome is known");
     links.heal().context("healing the network")?;
     let loaded = loaded_from..context.now();
+    if let Some(books) = books {
+        for cause in books.finish(&mut findings).await {
+            findings.violation(
+                Property::Delivery,
+                format!("a cursor was refused as {cause:?}, although all history is retained"),
+            );
+        }
+    }
     workloads.finish(false, &mut findings).await?;
     if let Some(rotations) = &mut rotations {
         rotations.finish(&mut findings).await;
@@ -344,6 +356,18 @@ async fn under_faults(
     let spans = lock(&spans).clone();
     let report = LiveReport::new(setting, &journal, spans, tracks, &loaded, &findings, batches.unwrap_or_default());
     Ok(LiveReport { availability_windows, drivers: drivers.map(|history| history.report), ..report })
+}
+
+fn start_books(context: &Arc<ClientContext>, access: &Access) -> anyhow::Result<Bookkeeping> {
+    let recorded = |node| Arc::new(RecordingNode { node, journal: context.clone() });
+    let nodes: Vec<_> = access
+        .addresses
+        .iter()
+        .map(|address| client::node_at(address, None).map(recorded))
+        .collect::<Result<_, _>>()?;
+    Ok(Bookkeeping::start(super::cluster::CLUSTER, context.dice.branch(), move |client| {
+        nodes.iter().fold(client, |client, node| client.node(node.clone()))
+    }))
 }
 
 /// Checks a node's log against the clients' calls.

@@ -193,6 +193,9 @@ impl LedgerApi for SimNodeApi {
     unary!(ledger_service: submit_change, SubmitChangeRequest, AdminResponse);
     unary!(ledger_service: get_asset, GetAssetRequest, GetAssetResponse);
     unary!(ledger_service: get_asset_status, GetAssetRequest, AssetStatus);
+    unary!(ledger_service: get_balances, GetBalancesRequest, Balances);
+    unary!(ledger_service: find_position, FindPositionRequest, LogPosition);
+    unary!(ledger_service: get_references, GetReferencesRequest, ReferenceStatuses);
     unary!(ledger_service: get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);
     unary!(ledger_service: get_policies, GetPoliciesRequest, GetPoliciesResponse);
     unary!(ledger_service: list_policy_changes, ListPolicyChangesRequest, ListPolicyChangesResponse);
@@ -230,6 +233,14 @@ impl LedgerApi for SimNodeApi {
 
     fn watch_events(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
         let serve = |api: Api, request| async move { grpc::ledger_service(&api).watch_events(request).await };
+        self.clone().open(request, serve).boxed()
+    }
+
+    fn watch_changes(
+        &self,
+        request: wire::WatchEventsRequest,
+    ) -> BoxFuture<'static, Result<client::ChangeStream, Problem>> {
+        let serve = |api: Api, request| async move { grpc::ledger_service(&api).watch_changes(request).await };
         self.clone().open(request, serve).boxed()
     }
 

@@ -23,5 +23,6 @@ mod readers;
 mod nemesis;
 mod run;
 pub(super) mod day;
+pub(super) mod bookkeeping;
 
 pub(super) use run::run;

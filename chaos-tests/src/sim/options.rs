@@ -20,6 +20,8 @@ pub struct SimulationOptions {
     pub desks: bool,
     /// Whether the firms' desks keep instructions over a midnight. It goes before `desks`.
     pub day: bool,
+    /// Whether an application mirrors accounts from their events, while the SDK, the wallet and a desk write.
+    pub books: bool,
     /// Whether the ledger prunes into an archive, while provers lose their keys and disks. It excludes the other workloads.
     pub archive: bool,
     /// Whether generated link and disk faults follow the random faults, instead of the listed sustained ones.
@@ -57,6 +59,7 @@ impl SimulationOptions {
             steps: STEPS,
             desks: false,
             day: false,
+            books: false,
             archive: false,
             impairments: false,
             swaps: false,
@@ -77,7 +80,9 @@ impl SimulationOptions {
     #[must_use]
     pub fn command(&self) -> String {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
-        if self.day {
+        if self.books {
+            command.push_str(" --books");
+        } else if self.day {
             command.push_str(" --day");
         } else if self.desks {
             command.push_str(" --desks");

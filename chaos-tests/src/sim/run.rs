@@ -210,6 +210,7 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
     let artifacts = RunArtifacts::default();
     let whole = || match options.desks {
         _ if options.archive => runtime.block_on(Box::pin(archive::run(options.clone(), &artifacts))),
+        _ if options.books => runtime.block_on(Box::pin(desks::bookkeeping::run(options.clone(), &artifacts))),
         _ if options.day => runtime.block_on(Box::pin(desks::day::run(options.clone(), &artifacts))),
         true => runtime.block_on(Box::pin(desks::run(options.clone(), &artifacts))),
         false => runtime.block_on(run(options.clone(), &artifacts)),

@@ -200,6 +200,8 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::NotAfterIgnored
         | Flaw::CursorSkipsRestOfBatch
         | Flaw::PaymentWithoutReference => None,
+        // see `BOOKS`
+        Flaw::ChangeWithoutEvent | Flaw::BalanceCursorReadFirst => None,
         // a thief finds these: see `STOLEN`
         Flaw::UnsignedChangeApplied
         | Flaw::OneGovernorSuffices
@@ -261,6 +263,16 @@ fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -
     let simulate = with_flaw(flaw, crate::swaps::with_swaps);
     let (name, sentence) = (flaw.to_string(), flaw.sentence());
     BugSearch { name, sentence, layer: "swaps", found_by, words, stopped_by: &[], seeds: 20, simulate }
+}
+
+/// Bugs that a mirror of accounts has to find.
+const BOOKS: [(Flaw, &[Property], &str); 2] = [
+    (Flaw::ChangeWithoutEvent, &[Property::Balances], "add up to"),
+    (Flaw::BalanceCursorReadFirst, &[Property::Balances], "but its balance is"),
+];
+
+fn books(bug: (Flaw, &'static [Property], &'static str)) -> BugSearch {
+    BugSearch { layer: "books", simulate: with_flaw(bug.0, crate::sdk::with_books), ..sdk(bug) }
 }
 
 /// Bugs that applications on the settlement API have to find, with the check and its words.
@@ -381,6 +393,7 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
         .chain(PROVED.map(proved))
         .chain(SWAPPED.map(swapped))
         .chain(SDK.map(sdk))
+        .chain(BOOKS.map(books))
         .chain(PRIVATE.map(private))
         .chain(KEPT.map(kept));
     let searches: Vec<BugSearch> = searches.filter(is_wanted).collect();

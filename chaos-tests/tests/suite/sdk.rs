@@ -39,3 +39,28 @@ fn applications_settle_once_on_public_and_private_ledgers_in_full() {
     }
     assert!(reports.iter().any(|report| report.findings.checked(Property::Privacy) > 0));
 }
+
+pub(crate) fn with_books(seed: u64) -> SimulationOptions {
+    SimulationOptions { books: true, ..SimulationOptions::new(seed) }
+}
+
+#[test]
+fn books_reconcile_and_a_seed_has_one_trace() {
+    let options = SimulationOptions { steps: 6, ..with_books(1) };
+    let report = simulate(&options);
+    assert!(
+        report.is_sound() && Property::OF_DESKS.into_iter().all(|it| report.findings.checked(it) > 0),
+        "{report}"
+    );
+    assert_eq!(report.trace_hash, simulate(&options).trace_hash);
+}
+
+#[test]
+#[ignore = "long"]
+fn books_reconcile_through_pruning_and_restores() {
+    let run = |private| simulate_many(seeds().div_ceil(8), &SimulationOptions { private, ..with_books(1) });
+    let reports = [false, true].map(run).concat();
+    for cause in ["events are pruned", "a cursor is from before a restore"] {
+        assert!(reports.iter().any(|report| report.tallies.contains_key(cause)), "in no seed {cause}");
+    }
+}

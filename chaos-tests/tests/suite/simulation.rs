@@ -159,6 +159,7 @@ fn seeds_that_failed_once_stay_sound() {
             steps,
             desks,
             day,
+            books: modes.contains("books"),
             archive: modes.contains("archive"),
             impairments: modes.contains("impairments"),
             swaps,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
-use client::settle::{self, Account, Amount, Asset, Cursor, Ledger, Trade};
+use client::settle::{self, Account, Amount, Asset, Ledger, Trade};
 use client::verdict::FixedKeys;
 use client::{Key, TlsFiles, TlsOwnFiles};
 use futures::FutureExt;
@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::policies::{self, status_json};
-use crate::protocol::{Failure, Fields, Response, asset_json, balance_json, settlement_json, swap_step_json};
+use crate::protocol::{
+    Failure, Fields, Response, asset_json, balance_json, event_json, settlement_json, swap_step_json,
+};
 use crate::signer::ExternalSigner;
 
 /// The Rust driver, without its input and output. Clones share the connection and the accounts.
@@ -77,6 +79,17 @@ impl Connection {
             "account" => self.open_account(request).await?.party().to_string().into(),
             "asset" => asset_json(&self.load_asset(request.text("asset")?).await?),
             "cursor" => self.ledger.cursor().await?.to_string().into(),
+            "earliest_cursor" => self.ledger.earliest_cursor().await?.to_string().into(),
+            "cursor_at_time" => self
+                .ledger
+                .cursor_at_time(UNIX_EPOCH + Duration::from_millis(request.get("time_ms")?))
+                .await?
+                .to_string()
+                .into(),
+            "address" => {
+                let party: ledger::Party = request.parsed("message")?;
+                json!({ "address": party.address(), "party": party.to_string() })
+            }
             "policy" => status_json(&self.ledger.policy(request.parsed("party")?).await?),
             "prepare_change" => policies::prepare(&self.ledger.policy(request.parsed("party")?).await?, request)?,
             "sign_change" => policies::change_json(&policies::sign(request).await?),
@@ -103,6 +116,16 @@ impl Connection {
             }
             "issue" => settlement_json(&account.issue(reference()?, request.parsed("to")?, amount().await?).await?),
             "pay" => settlement_json(&account.pay(reference()?, request.parsed("to")?, amount().await?).await?),
+            "pay_many" => settlement_json(&account.pay_many(reference()?, &self.payments(request).await?).await?),
+            "redeem" => settlement_json(&account.redeem(reference()?, amount().await?).await?),
+            "hold" => {
+                let expires_in = Duration::from_millis(request.get("expires_in_ms")?);
+                settlement_json(&account.hold(reference()?, request.parsed("to")?, amount().await?, expires_in).await?)
+            }
+            "capture" => {
+                let theirs = request.0["their_reference"].as_str();
+                settlement_json(&account.capture(reference()?, request.parsed("counterparty")?, theirs).await?)
+            }
             "propose" => settlement_json(&account.propose(reference()?, &trade().await?).await?),
             "accept" => settlement_json(&account.accept(reference()?, &trade().await?).await?),
             "reject" => settlement_json(&account.reject(reference()?, request.parsed("counterparty")?).await?),
@@ -115,10 +138,19 @@ impl Connection {
                 self.ledger.wait_for_attestation(&account.wait(reference()?).await?).await?;
                 Value::Null
             }
+            "lookup" if request.0["payer"].is_string() => {
+                account.lookup_from(reference()?, request.parsed("payer")?).await?.as_ref().map(settlement_json).into()
+            }
+            "proof" if request.0["payer"].is_string() => {
+                account.proof_from(reference()?, request.parsed("payer")?).await?.into()
+            }
             "lookup" => account.lookup(reference()?).await?.as_ref().map(settlement_json).into(),
             "proof" => account.proof(reference()?).await?.into(),
             "balance" => balance_json(&account.balance(&self.asset(request.text("asset")?).await?).await?),
-            "balances" => account.balances().await?.iter().map(balance_json).collect(),
+            "balances" => match request.cursor("at")? {
+                Some(at) => account.balances_at(&at).await?.iter().map(balance_json).collect(),
+                None => account.balances().await?.iter().map(balance_json).collect(),
+            },
             "proposals" => account.proposals().await?.iter().map(settlement_json).collect(),
             "funded_proposals" => account.funded_proposals().await?.iter().map(settlement_json).collect(),
             "rotate_key" => {
@@ -127,7 +159,7 @@ impl Connection {
             }
             "wait_for_recovery" => account.wait_for_recovery().await?.attempt.into(),
             "veto_recovery" => status_json(&account.veto_recovery().await?),
-            "events" => read_events(&account, request).await?,
+            "events" => self.read_events(account, request).await?,
             unknown => return Err(Failure::driver(format!("unknown op {unknown}"))),
         })
     }
@@ -184,6 +216,37 @@ impl Connection {
         })
     }
 
+    async fn payments(&self, request: Fields<'_>) -> Result<Vec<(ledger::Party, Amount)>, Failure> {
+        let mut payments = Vec::new();
+        for payment in &request.get::<Vec<Value>>("payments")? {
+            payments.push((Fields(payment).parsed("to")?, self.amount(Fields(&payment["amount"])).await?));
+        }
+        Ok(payments)
+    }
+
+    async fn read_events(&self, account: Account, request: Fields<'_>) -> Response {
+        let (after, until, limit) =
+            (request.cursor("after")?, request.cursor("until")?, request.get::<usize>("limit")?);
+        let deadline = Instant::now() + Duration::from_millis(request.get("wait_ms")?);
+        let stream = match request.get::<Option<Vec<String>>>("also")? {
+            Some(names) => {
+                let others = names.iter().map(|name| self.account(Fields(&json!({ "account": name }))));
+                self.ledger.events(&others.chain([Ok(account)]).collect::<Result<Vec<_>, _>>()?, after)?
+            }
+            None => account.events(after),
+        };
+        let (mut stream, mut events) = (until.clone().into_iter().fold(stream, settle::Events::until), Vec::new());
+        while events.len() < limit {
+            match timeout_at(deadline, stream.next()).await {
+                Ok(Ok(Some(event))) => events.push(event_json(&event)),
+                Ok(Err(error)) if events.is_empty() || until.is_some() => return Err(error.into()),
+                Err(_elapsed) if until.is_some() => return Err(Failure::cancelled()),
+                Ok(Ok(None) | Err(_)) | Err(_) => break,
+            }
+        }
+        Ok(events.into())
+    }
+
     async fn trade(&self, request: Fields<'_>) -> Result<Trade, Failure> {
         let deliver = self.amount(request.object("deliver")).await?;
         let receive = self.amount(request.object("receive")).await?;
@@ -223,24 +286,6 @@ fn verify_proof(request: Fields<'_>) -> Response {
     let keys = keys.map_err(|fault| Failure::driver(format!("invalid field provers: {fault}")))?;
     let mut trusted = FixedKeys::new(request.parsed("trusted")?).with_provers(keys, provers.len());
     Ok(settlement_json(&settle::verify_proof(&proof, &mut trusted)?))
-}
-
-async fn read_events(account: &Account, request: Fields<'_>) -> Response {
-    let after = request.get::<Option<String>>("after")?.map(|text| text.parse::<Cursor>()).transpose()?;
-    let limit: usize = request.get("limit")?;
-    let deadline = Instant::now() + Duration::from_millis(request.get("wait_ms")?);
-    let mut stream = account.events(after);
-    let mut events = Vec::new();
-    while events.len() < limit {
-        match timeout_at(deadline, stream.next()).await {
-            Ok(Ok(Some(event))) => events.push(
-                json!({ "settlement": settlement_json(event.settlement()), "cursor": event.cursor().to_string() }),
-            ),
-            Ok(Err(error)) if events.is_empty() => return Err(error.into()),
-            Ok(Ok(None) | Err(_)) | Err(_) => break,
-        }
-    }
-    Ok(events.into())
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

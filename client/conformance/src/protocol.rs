@@ -95,6 +95,10 @@ impl<'a> Fields<'a> {
         T::from_hex(self.text(name)?).map_err(|fault| invalid_field(name, &fault))
     }
 
+    pub(crate) fn cursor(self, name: &str) -> Result<Option<settle::Cursor>, Failure> {
+        Ok(self.get::<Option<String>>(name)?.map(|text| text.parse()).transpose()?)
+    }
+
     pub(crate) fn millis(self, name: &str) -> Result<Option<std::time::Duration>, Failure> {
         Ok(self.get::<Option<u64>>(name)?.map(std::time::Duration::from_millis))
     }
@@ -113,7 +117,21 @@ fn amount_json(amount: &Amount) -> Value {
 }
 
 pub(crate) fn balance_json(balance: &Balance) -> Value {
-    json!({ "available": amount_json(balance.available()), "locked": amount_json(balance.locked()) })
+    json!({
+        "available": amount_json(balance.available()),
+        "locked": amount_json(balance.locked()),
+        "total": amount_json(balance.total()),
+        "cursor": balance.cursor().to_string(),
+    })
+}
+
+pub(crate) fn event_json(event: &settle::Event) -> Value {
+    json!({
+        "settlement": settlement_json(event.settlement()),
+        "cursor": event.cursor().to_string(),
+        "party": event.party().to_string(),
+        "changes": event.changes().iter().map(amount_json).collect::<Value>(),
+    })
 }
 
 fn transfer_json(transfer: &Transfer) -> Value {
@@ -130,6 +148,8 @@ pub(crate) fn settlement_json(settlement: &Settlement) -> Value {
         .iter()
         .map(|(party, reference)| json!({ "party": party.to_string(), "reference": reference.to_string() }));
     json!({
+        "kind": settlement.kind().name(),
+        "time_ms": settlement.time().and_then(|time| Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis())),
         "state": settlement.state().name(),
         "transaction": settlement.transaction().to_string(),
         "batch": settlement.batch(),

@@ -11,6 +11,7 @@ use serde::Deserialize;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SignerFault {
     Error,
+    Refuse,
     Hang,
     InvalidSignature,
 }
@@ -31,6 +32,7 @@ impl Signer for ExternalSigner {
             let signature = match self.fault {
                 None => self.key.sign(prepared.body()),
                 Some(SignerFault::InvalidSignature) => self.key.signing_key().sign(&[0; 48]),
+                Some(SignerFault::Refuse) => return Err(client::settle::signer_refusal("over the limit")),
                 Some(SignerFault::Hang) => pending().await,
                 Some(SignerFault::Error) => return Err(Problem::new(ProblemKind::Unreachable, "the signer is down")),
             };

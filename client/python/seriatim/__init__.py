@@ -19,11 +19,21 @@ long as the ledger retains it.
 from . import _native, aio, testing
 from ._blocking import Account, Events, Ledger, connect, in_memory
 from ._changes import PartyFile, PolicyChange, PolicyStatus, Rotation, ledger_id
-from ._errors import Error, Invalid, OutcomeUnknown, Pruned, ReferenceConflict, Rejected, Restored, Unavailable
+from ._errors import (
+    Error,
+    Invalid,
+    OutcomeUnknown,
+    Pruned,
+    ReferenceConflict,
+    Rejected,
+    Restored,
+    SignerRefusal,
+    Unavailable,
+)
 from ._policy import Policy, PublicKey, Quorum, RecoveryStatus
 from ._proofs import TrustedKeys, verify_proof
 from ._signing import Key, KeySigner, Signer, SigningRequest, StoredKey
-from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, State, Transfer
+from ._values import Amount, Asset, Balance, Cursor, Event, Kind, Party, Settlement, State, Transfer, address, party_id
 
 __version__ = _native.VERSION
 
@@ -39,6 +49,7 @@ __all__ = [
     "Invalid",
     "Key",
     "KeySigner",
+    "Kind",
     "Ledger",
     "OutcomeUnknown",
     "Party",
@@ -56,16 +67,19 @@ __all__ = [
     "Rotation",
     "Settlement",
     "Signer",
+    "SignerRefusal",
     "SigningRequest",
     "State",
     "StoredKey",
     "Transfer",
     "TrustedKeys",
     "Unavailable",
+    "address",
     "aio",
     "connect",
     "in_memory",
     "ledger_id",
+    "party_id",
     "testing",
     "verify_proof",
 ]

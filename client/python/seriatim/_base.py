@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import os
 from asyncio import AbstractEventLoop, CancelledError
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, NoReturn
 
 from . import _native
-from ._convert import Duration, FilePath, from_unix_millis, to_millis, to_unix_millis
-from ._errors import Invalid
+from ._convert import Duration, FilePath, from_unix_millis, to_millis, to_party, to_unix_millis
+from ._errors import Invalid, Unavailable
 from ._policy import PublicKey, to_public_key
 from ._signing import KeySigner, Signers, StoredKey
-from ._values import Amount, Cursor, Event, Party, Settlement
+from ._values import Amount, Cursor, Event, Party, Settlement, amount_from
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -52,6 +52,12 @@ class BaseLedger(Connected):
     def _key(self, key: KeySigner, loop: AbstractEventLoop | None) -> _native.KeySigner:
         return self._signers.bind(self._native, key, loop)
 
+    def _events(self, accounts: Iterable[BaseAccount], after: Cursor | None, until: Cursor | None) -> _native.Events:
+        accounts = list(accounts)
+        if not all(isinstance(account, BaseAccount) for account in accounts):
+            raise TypeError("expected accounts from ledger.account(), not parties or keys")
+        return self._native.events([account._native for account in accounts], after, until)
+
     def _attestation(self, settlement: Settlement) -> _native.Call[object]:
         if isinstance(settlement._source, tuple):
             raise Invalid("this settlement is a copy: pass the result of account.lookup() instead")
@@ -80,6 +86,9 @@ class BaseAccount(Connected):
             raise Invalid("the account's party file must list the new key: pass StoredKey(path, create=True)")
         return self._native.rotate_key(to_public_key(old), self._ledger._key(new, loop), source)
 
+    def _owner(self, payer: Party | None) -> _native.Party:
+        return to_party(self._party if payer is None else payer)
+
     def _limited(self, timeout: Duration | None, not_after: datetime | None = None) -> _native.Account:
         if timeout is None and not_after is None:
             return self._native
@@ -90,8 +99,8 @@ class BaseAccount(Connected):
 
 
 class BaseEvents(Connected):
-    def __init__(self, native: _native.Events) -> None:
-        self._native = native
+    def __init__(self, native: _native.Events, *, has_end: bool = False) -> None:
+        self._native, self._has_end = native, has_end
 
     @property
     def cursor(self) -> Cursor | None:
@@ -104,7 +113,7 @@ class BaseEvents(Connected):
 
     @property
     def closed(self) -> bool:
-        """Whether the stream has ended, because it or its ledger was closed."""
+        """Whether the stream has ended, because it has reached ``until``, or it or its ledger was closed."""
         return self._native.is_closed()
 
     def close(self) -> None:
@@ -119,7 +128,15 @@ class BaseEvents(Connected):
 
     def _pop(self) -> Event | None:
         item = self._native.pop()
-        return None if item is None else Event(Settlement(item[0]), item[1])
+        return None if item is None else Event(Settlement(item[0]), item[1], item[2], tuple(map(amount_from, item[3])))
+
+    def _checked(self, event: Event | None) -> Event | None:
+        """Keep a timeout from looking like the end of a query."""
+        if event is None and self._has_end and not self.closed:
+            error = Unavailable("303 Timeout: the remaining events did not arrive in time: call again to continue")
+            error.code = 303
+            raise error
+        return event
 
 
 def connection(
@@ -130,6 +147,7 @@ def connection(
     key: FilePath | None,
     timeout: Duration,
     strategy: str | None,
+    conceal_balances: bool,
 ) -> _native.Call[_native._Connection]:
     addresses = [part.strip() for part in endpoints.split(",")] if isinstance(endpoints, str) else list(endpoints)
     own = None
@@ -138,13 +156,18 @@ def connection(
             raise Invalid("mutual TLS needs three files: pass ca, cert and key together")
         own = os.fspath(cert), os.fspath(key)
     authority = None if ca is None else os.fspath(ca)
-    return _native.connect(addresses, ledger, authority, own, to_millis("timeout", timeout), strategy)
+    return _native.connect(addresses, ledger, authority, own, to_millis("timeout", timeout), strategy, conceal_balances)
 
 
 def to_amount(amount: Amount) -> _native._Amount:
     if not isinstance(amount, Amount):
         raise TypeError(f'expected an Amount, such as usd("1.50"), not {type(amount).__name__}')
     return amount.asset.id, amount.asset.decimals, str(amount.minor_units)
+
+
+def to_payments(payments: Iterable[tuple[Party, Amount]]) -> list[tuple[_native.Party, _native._Amount]]:
+    pairs = payments.items() if isinstance(payments, Mapping) else payments
+    return [(to_party(to), to_amount(amount)) for to, amount in pairs]
 
 
 def to_trade(

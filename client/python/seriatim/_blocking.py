@@ -8,10 +8,10 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from . import _native
-from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_trade
+from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_payments, to_trade
 from ._calls import run
 from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
-from ._convert import Duration, FilePath, to_millis, to_party
+from ._convert import Duration, FilePath, to_millis, to_party, to_unix_millis
 from ._policy import PublicKey, RecoveryStatus, recovery_from
 from ._signing import KeySigner, Signer
 from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, balance_from
@@ -29,6 +29,7 @@ def connect(
     key: FilePath | None = None,
     timeout: Duration = 30,
     strategy: str | None = None,
+    conceal_balances: bool = True,
 ) -> Ledger:
     """Connect to a cluster.
 
@@ -40,12 +41,13 @@ def connect(
         key: The PEM file of that certificate's private key.
         timeout: The default timeout of each call, including retries, in seconds or as a timedelta.
         strategy: The contention strategy of accounts. The default is ``"shards:4:200"``.
+        conceal_balances: On a private ledger, hide the payer's balance from receivers, at the cost of a second commit.
 
     Raises:
         Invalid: An address, a file or the strategy is invalid.
         Unavailable: No node of the ledger responded in time.
     """
-    return Ledger(ledger, run(connection(endpoints, ledger, ca, cert, key, timeout, strategy)))
+    return Ledger(ledger, run(connection(endpoints, ledger, ca, cert, key, timeout, strategy, conceal_balances)))
 
 
 def in_memory(*, timeout: Duration = 30) -> Ledger:
@@ -130,6 +132,31 @@ class Ledger(BaseLedger):
     def cursor(self) -> Cursor:
         """Return the position at the end of the log, from which `Account.events` yields only new events."""
         return run(self._native.cursor())
+
+    def earliest_cursor(self) -> Cursor:
+        """Return the position before the oldest retained event. It is the next to be pruned, so use it at once."""
+        return run(self._native.earliest_cursor())
+
+    def cursor_at_time(self, time: datetime) -> Cursor:
+        """Return the position after all settlements up to and including a time, to the millisecond.
+
+        Raises:
+            Invalid: The time is in the future, or has no time zone.
+            Pruned: The time precedes the retained history.
+        """
+        return run(self._native.cursor_at_time(to_unix_millis("time", time)))
+
+    def events(
+        self, accounts: Iterable[Account], after: Cursor | None = None, *, until: Cursor | None = None
+    ) -> Events:
+        """Stream the events of up to 16,384 accounts. A settlement between two of them has an event for each.
+
+        Resume a cursor with the same accounts. For an added account, start from its balances at the cursor.
+
+        >>> [str(event.changes[0]) for event in ledger.events([alice, bob], until=ledger.cursor())]
+        ['10000.00 USD', '100 BOND']
+        """
+        return Events(self._events(accounts, after, until), has_end=until is not None)
 
     def wait_for_attestation(self, settlement: Settlement) -> None:
         """Wait until the ledger's provers have attested a settlement, up to the connection's timeout.
@@ -224,6 +251,79 @@ class Account(BaseAccount):
             OutcomeUnknown: The payment may have settled. Repeat the call.
         """
         call = self._limited(timeout, not_after).pay(reference, to_party(to), to_amount(amount))
+        return Settlement(run(call, reference))
+
+    def pay_many(
+        self,
+        reference: str,
+        payments: Iterable[tuple[Party, Amount]],
+        *,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Make up to 64 payments, of which either all or none happen.
+
+        A repeat may list them in any order. Each receiver can see all of them, even on a private ledger.
+
+        >>> len(alice.pay_many("S-1", [(bob.party, usd("97")), (bob.party, usd("3"))]).transfers)
+        2
+        """
+        call = self._limited(timeout, not_after).pay_many(reference, to_payments(payments))
+        return Settlement(run(call, reference))
+
+    def redeem(
+        self, reference: str, *, amount: Amount, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
+        """Destroy units of an asset that this party issues, out of its own balance.
+
+        >>> print(alice.redeem("R-1", amount=usd("500")).kind)
+        redemption
+        """
+        call = self._limited(timeout, not_after).redeem(reference, to_amount(amount))
+        return Settlement(run(call, reference))
+
+    def hold(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        amount: Amount,
+        expires_in: Duration,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Lock funds that only the receiver can capture. A repeat returns the hold's current state.
+
+        The funds return after `expires_in`, or through `withdraw` or `reject`. **The payer can withdraw until the
+        capture**, so a hold does not guarantee payment.
+
+        >>> print(alice.hold("H-1", to=bob.party, amount=usd("40"), expires_in=3600).state)
+        proposed
+        >>> print(bob.capture("H-1", from_=alice.party).transfers[0].amount)
+        40.00 USD
+        """
+        call = self._limited(timeout, not_after).hold(
+            reference, to_party(to), to_amount(amount), to_millis("expires_in", expires_in)
+        )
+        return Settlement(run(call, reference))
+
+    def capture(
+        self,
+        reference: str,
+        *,
+        from_: Party,
+        their_reference: str | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Receive the whole amount of a hold. The payer chooses that amount, so check the result's transfer.
+
+        Pass `their_reference` if the payer's reference differs from this party's.
+
+        Raises:
+            Rejected: The hold does not exist (code 420), has ended (422), or was captured under another reference (213).
+        """
+        call = self._limited(timeout, not_after).capture(reference, to_party(from_), their_reference)
         return Settlement(run(call, reference))
 
     def propose(
@@ -384,9 +484,14 @@ class Account(BaseAccount):
         """
         return Settlement(run(self._limited(timeout, not_after).wait(reference), reference))
 
-    def lookup(self, reference: str, *, timeout: Duration | None = None) -> Settlement | None:
-        """Return the settlement with this party's reference, or None. A write in flight may still use the reference."""
-        found = run(self._limited(timeout).lookup(reference))
+    def lookup(
+        self, reference: str, *, payer: Party | None = None, timeout: Duration | None = None
+    ) -> Settlement | None:
+        """Return the settlement with this party's reference, or None. A write in flight may still use the reference.
+
+        With `payer`, use that party's reference, and return None unless the settlement involves this party.
+        """
+        found = run(self._limited(timeout).lookup(reference, self._owner(payer)))
         return None if found is None else Settlement(found)
 
     def balance(self, asset: Asset, *, timeout: Duration | None = None) -> Balance:
@@ -397,17 +502,20 @@ class Account(BaseAccount):
         """
         return balance_from(run(self._limited(timeout).balance(str(asset))))
 
-    def balances(self, *, timeout: Duration | None = None) -> list[Balance]:
-        """Return the balance of every asset that the party holds."""
-        return [balance_from(fields) for fields in run(self._limited(timeout).balances())]
+    def balances(self, *, at: Cursor | None = None, timeout: Duration | None = None) -> list[Balance]:
+        """Return the balance of every asset that the party holds, now or at a retained position."""
+        return [balance_from(fields) for fields in run(self._limited(timeout).balances(at))]
 
     def proposals(self, *, timeout: Duration | None = None) -> list[Settlement]:
         """Return the open, unexpired proposals from and to this party."""
         return [Settlement(found) for found in run(self._limited(timeout).proposals())]
 
-    def proof(self, reference: str, *, timeout: Duration | None = None) -> str:
-        """Return a settlement's proof as JSON, for `verify_proof`. Fetch it before the ledger prunes the settlement."""
-        return run(self._limited(timeout).proof(reference))
+    def proof(self, reference: str, *, payer: Party | None = None, timeout: Duration | None = None) -> str:
+        """Return a settlement's proof as JSON, for `verify_proof`. Fetch it before the ledger prunes the settlement.
+
+        With `payer`, use that party's reference.
+        """
+        return run(self._limited(timeout).proof(reference, self._owner(payer)))
 
     def rotate_key(self, old: PublicKey, new: KeySigner) -> Rotation:
         """Replace one key in every role. The party keeps its id and holdings, and the account keeps working.
@@ -448,13 +556,15 @@ class Account(BaseAccount):
         """
         return [Settlement(found) for found in run(self._limited(timeout).funded_proposals())]
 
-    def events(self, after: Cursor | None = None) -> Events:
+    def events(self, after: Cursor | None = None, *, until: Cursor | None = None) -> Events:
         """Stream the party's events in log order, after a stored cursor or from the first batch.
+
+        Every change of the party's holdings has an event. With `until`, the iteration ends at that cursor.
 
         >>> next(alice.events()).settlement.reference_of(alice.party)
         'cash'
         """
-        return Events(self._native.events(after))
+        return Events(self._native.events(after, until), has_end=until is not None)
 
 
 class Events(BaseEvents):
@@ -465,11 +575,14 @@ class Events(BaseEvents):
     """
 
     def poll(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next event, or None if the timeout passes or the stream is closed."""
+        """Return the next event, or None if the timeout passes or the stream is closed.
+
+        If the stream has an end, None means that it was reached, and a timeout raises `Unavailable`.
+        """
         timeout_ms = None if timeout is None else to_millis("timeout", timeout)
         while (event := self._pop()) is None and run(self._native.fill(timeout_ms)):
             pass
-        return event
+        return self._checked(event)
 
     def __iter__(self) -> Events:
         return self

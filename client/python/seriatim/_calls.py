@@ -9,7 +9,7 @@ import sys
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
-from . import _native
+from . import _gevent, _native
 from ._errors import Error
 
 T = TypeVar("T")
@@ -23,6 +23,8 @@ os.register_at_fork(before=_native.before_fork, after_in_parent=_native.after_fo
 
 def run(call: _native.Call[T], reference: str | None = None) -> T:
     try:
+        if "gevent" in sys.modules and _gevent.is_active():
+            return _gevent.wait(call)
         running = call.start()
         # The interpreter runs signal handlers between the waits.
         while (result := running.wait(SIGNAL_INTERVAL_MS)) is None:

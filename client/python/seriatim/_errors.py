@@ -81,4 +81,8 @@ class Restored(Error):
     code = 321
 
 
+class SignerRefusal(Exception):
+    """Raise this in a signer to decline a transaction. The write then raises `Rejected` instead of `Unavailable`."""
+
+
 BY_KIND = {error.kind: error for error in Error.__subclasses__()}

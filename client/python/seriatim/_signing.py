@@ -19,7 +19,7 @@ from typing import Any, Literal, NoReturn, Protocol
 from . import _native
 from ._calls import run
 from ._convert import FilePath, from_unix_millis, to_party
-from ._errors import Invalid
+from ._errors import Invalid, SignerRefusal
 from ._policy import PublicKey, policy_from, to_public_key
 from ._values import Party
 
@@ -277,6 +277,8 @@ class Signers:
             if inspect.isawaitable(signature):
                 signature = await_signature(signature, loop, request)
             request.respond(to_signature(signature))
+        except SignerRefusal as refusal:
+            request.refuse(str(refusal).encode(errors="replace").decode())
         except BaseException as error:
             request.fail(f"the signer raised {error!r}")
             LOG.info("An external signer failed", exc_info=True)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import MISSING, dataclass, field
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from functools import total_ordering
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from . import _native
 from ._convert import from_unix_millis, to_party
@@ -21,6 +21,28 @@ Cursor: TypeAlias = str
 
 # No valid amount comes close. The limit stops Decimal("1e999999999") from being expanded.
 EXPONENT_MAX = 300
+
+
+def address(party: Party) -> str:
+    """Return a party's ``party1…`` address. Show addresses to people, because their checksum catches typing errors."""
+    return to_party(party).address()
+
+
+def party_id(address: str) -> Party:
+    """Return the hexadecimal id of an address or an id, which is the form that results contain."""
+    return str(to_party(address))
+
+
+class Extended:
+    """Supplies the defaults of fields that the pickles of release 0.4.0 lack."""
+
+    __slots__ = ()
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            default = getattr(self.__dataclass_fields__.get(name), "default", MISSING)
+            return object.__getattribute__(self, name) if default is MISSING else default
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +117,7 @@ class Amount:
 
     Attributes:
         asset: The asset.
-        minor_units: The quantity in the asset's smallest unit. It may be zero or negative in a balance.
+        minor_units: The quantity in the asset's smallest unit. It may be zero or negative in a balance or a change.
     """
 
     asset: Asset
@@ -154,16 +176,23 @@ class Amount:
 
 
 @dataclass(frozen=True, slots=True)
-class Balance:
+class Balance(Extended):
     """A party's holdings of one asset.
 
     Attributes:
         available: The amount that the party can spend.
-        locked: The amount that the party's proposals have locked.
+        locked: The amount that the party's proposals and holds have locked.
+        cursor: The position of the balance, after which its events continue. Equality ignores it.
     """
 
     available: Amount
     locked: Amount
+    cursor: Cursor = field(default="", compare=False, repr=False)
+
+    @property
+    def total(self) -> Amount:
+        """The available and the locked amount together. This is what `Event.changes` add up to."""
+        return self.available + self.locked
 
     @property
     def asset(self) -> Asset:
@@ -193,6 +222,23 @@ class State(str, Enum):
         return self.value
 
 
+class Kind(str, Enum):
+    """What a settlement does. Each member equals its name in lower case.
+
+    A hold is a `PAYMENT` in the state `State.PROPOSED`. The transfer of a `REDEMPTION` names the holder twice. `OTHER`
+    means that the ledger does not show who paid whom, or has pruned the details, so there may be no transfers.
+    """
+
+    PAYMENT = "payment"
+    ISSUE = "issue"
+    REDEMPTION = "redemption"
+    TRADE = "trade"
+    OTHER = "other"
+
+    def __str__(self) -> str:
+        return self.value
+
+
 class Settlement:
     """A payment, issue or trade, as the ledger recorded it. Equal values show one settlement in one state."""
 
@@ -200,7 +246,24 @@ class Settlement:
     _converted: _native._SettlementFields
 
     def __init__(self, source: _native.Settlement | _native._SettlementFields) -> None:
+        if isinstance(source, tuple) and not source[8:]:
+            # a pickle of release 0.4.0
+            source = (*source[:8], "other", None)
         self._source = source
+
+    @property
+    def kind(self) -> Kind:
+        """What the settlement does."""
+        return Kind(self._fields()[8])
+
+    @property
+    def time(self) -> datetime | None:
+        """When the transaction committed, in UTC. Events and new writes always have a time.
+
+        It is None for a listed proposal without a reference, and can be for the pruned end of a proposal.
+        """
+        millis = self._fields()[9]
+        return None if millis is None else from_unix_millis(millis)
 
     @property
     def state(self) -> State:
@@ -219,7 +282,7 @@ class Settlement:
 
     @property
     def terms(self) -> str | None:
-        """The id of a trade's terms."""
+        """The id of the terms of a trade, a hold or a payment with several transfers."""
         return self._fields()[3]
 
     @property
@@ -263,7 +326,7 @@ class Settlement:
         return f"<Settlement {references} {self.state}: {legs}>"
 
     def _identity(self) -> tuple[object, ...]:
-        return self.state, self.transaction, self.terms or self.references
+        return self.state, self.transaction, self.terms or self.references or self.transfers
 
     def _fields(self) -> _native._SettlementFields:
         if not hasattr(self, "_converted"):
@@ -272,16 +335,21 @@ class Settlement:
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class Event(Extended):
     """A change to one of a party's settlements.
 
     Attributes:
         settlement: The settlement in its new state.
         cursor: The position after this event. Store it in the same database transaction as the event's effects.
+        party: The account that the event is for.
+        changes: What the event adds to that account's `Balance.total` of each asset. A debit is negative. Locking and
+            unlocking funds changes no total.
     """
 
     settlement: Settlement
     cursor: Cursor
+    party: Party = field(default="", compare=False)
+    changes: tuple[Amount, ...] = field(default=(), compare=False)
 
 
 def amount_from(fields: _native._AmountFields) -> Amount:
@@ -289,4 +357,4 @@ def amount_from(fields: _native._AmountFields) -> Amount:
 
 
 def balance_from(fields: _native._BalanceFields) -> Balance:
-    return Balance(amount_from(fields[0]), amount_from(fields[1]))
+    return Balance(amount_from(fields[0]), amount_from(fields[1]), fields[2])

@@ -13,10 +13,10 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from . import _native
-from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_trade
+from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_payments, to_trade
 from ._calls import run_async
 from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
-from ._convert import Duration, FilePath, to_millis, to_party
+from ._convert import Duration, FilePath, to_millis, to_party, to_unix_millis
 from ._policy import PublicKey, RecoveryStatus, recovery_from
 from ._proofs import TrustedKeys, verification
 from ._signing import KeySigner, Signer
@@ -37,12 +37,13 @@ def connect(
     key: FilePath | None = None,
     timeout: Duration = 30,
     strategy: str | None = None,
+    conceal_balances: bool = True,
 ) -> Connecting:
     """Connect to a cluster.
 
     See `seriatim.connect`.
     """
-    return Connecting(ledger, connection(endpoints, ledger, ca, cert, key, timeout, strategy))
+    return Connecting(ledger, connection(endpoints, ledger, ca, cert, key, timeout, strategy, conceal_balances))
 
 
 def in_memory(*, timeout: Duration = 30) -> Connecting:
@@ -127,6 +128,26 @@ class Ledger(BaseLedger):
         """Return the position at the end of the log, from which `Account.events` yields only new events."""
         return await run_async(self._native.cursor())
 
+    async def earliest_cursor(self) -> Cursor:
+        """Return the position before the oldest retained event. It is the next to be pruned, so use it at once."""
+        return await run_async(self._native.earliest_cursor())
+
+    async def cursor_at_time(self, time: datetime) -> Cursor:
+        """Return the position after all settlements up to and including a time, to the millisecond.
+
+        See `seriatim.Ledger.cursor_at_time`.
+        """
+        return await run_async(self._native.cursor_at_time(to_unix_millis("time", time)))
+
+    def events(
+        self, accounts: Iterable[Account], after: Cursor | None = None, *, until: Cursor | None = None
+    ) -> Events:
+        """Stream the events of up to 16,384 accounts. A settlement between two of them has an event for each.
+
+        See `seriatim.Ledger.events`.
+        """
+        return Events(self._events(accounts, after, until), has_end=until is not None)
+
     async def wait_for_attestation(self, settlement: Settlement) -> None:
         """Wait until the ledger's provers have attested a settlement, up to the connection's timeout."""
         await run_async(self._attestation(settlement))
@@ -195,6 +216,66 @@ class Account(BaseAccount):
         See `seriatim.Account.pay`.
         """
         call = self._limited(timeout, not_after).pay(reference, to_party(to), to_amount(amount))
+        return Settlement(await run_async(call, reference))
+
+    async def pay_many(
+        self,
+        reference: str,
+        payments: Iterable[tuple[Party, Amount]],
+        *,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Make up to 64 payments, of which either all or none happen.
+
+        See `seriatim.Account.pay_many`.
+        """
+        call = self._limited(timeout, not_after).pay_many(reference, to_payments(payments))
+        return Settlement(await run_async(call, reference))
+
+    async def redeem(
+        self, reference: str, *, amount: Amount, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
+        """Destroy units of an asset that this party issues, out of its own balance.
+
+        See `seriatim.Account.redeem`.
+        """
+        call = self._limited(timeout, not_after).redeem(reference, to_amount(amount))
+        return Settlement(await run_async(call, reference))
+
+    async def hold(
+        self,
+        reference: str,
+        *,
+        to: Party,
+        amount: Amount,
+        expires_in: Duration,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Lock funds that only the receiver can capture. A repeat returns the hold's current state.
+
+        See `seriatim.Account.hold`.
+        """
+        call = self._limited(timeout, not_after).hold(
+            reference, to_party(to), to_amount(amount), to_millis("expires_in", expires_in)
+        )
+        return Settlement(await run_async(call, reference))
+
+    async def capture(
+        self,
+        reference: str,
+        *,
+        from_: Party,
+        their_reference: str | None = None,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """Receive the whole amount of a hold. The payer chooses that amount, so check the result's transfer.
+
+        See `seriatim.Account.capture`.
+        """
+        call = self._limited(timeout, not_after).capture(reference, to_party(from_), their_reference)
         return Settlement(await run_async(call, reference))
 
     async def propose(
@@ -326,9 +407,14 @@ class Account(BaseAccount):
         """
         return Settlement(await run_async(self._limited(timeout, not_after).wait(reference), reference))
 
-    async def lookup(self, reference: str, *, timeout: Duration | None = None) -> Settlement | None:
-        """Return the settlement with this party's reference, or None. A write in flight may still use the reference."""
-        found = await run_async(self._limited(timeout).lookup(reference))
+    async def lookup(
+        self, reference: str, *, payer: Party | None = None, timeout: Duration | None = None
+    ) -> Settlement | None:
+        """Return the settlement with this party's reference, or None. A write in flight may still use the reference.
+
+        With `payer`, use that party's reference, and return None unless the settlement involves this party.
+        """
+        found = await run_async(self._limited(timeout).lookup(reference, self._owner(payer)))
         return None if found is None else Settlement(found)
 
     async def balance(self, asset: Asset, *, timeout: Duration | None = None) -> Balance:
@@ -338,17 +424,20 @@ class Account(BaseAccount):
         """
         return balance_from(await run_async(self._limited(timeout).balance(str(asset))))
 
-    async def balances(self, *, timeout: Duration | None = None) -> list[Balance]:
-        """Return the balance of every asset that the party holds."""
-        return [balance_from(fields) for fields in await run_async(self._limited(timeout).balances())]
+    async def balances(self, *, at: Cursor | None = None, timeout: Duration | None = None) -> list[Balance]:
+        """Return the balance of every asset that the party holds, now or at a retained position."""
+        return [balance_from(fields) for fields in await run_async(self._limited(timeout).balances(at))]
 
     async def proposals(self, *, timeout: Duration | None = None) -> list[Settlement]:
         """Return the open, unexpired proposals from and to this party."""
         return [Settlement(found) for found in await run_async(self._limited(timeout).proposals())]
 
-    async def proof(self, reference: str, *, timeout: Duration | None = None) -> str:
-        """Return a settlement's proof as JSON, for `verify_proof`. Fetch it before the ledger prunes the settlement."""
-        return await run_async(self._limited(timeout).proof(reference))
+    async def proof(self, reference: str, *, payer: Party | None = None, timeout: Duration | None = None) -> str:
+        """Return a settlement's proof as JSON, for `verify_proof`. Fetch it before the ledger prunes the settlement.
+
+        With `payer`, use that party's reference.
+        """
+        return await run_async(self._limited(timeout).proof(reference, self._owner(payer)))
 
     async def rotate_key(self, old: PublicKey, new: KeySigner) -> Rotation:
         """Replace one key in every role. The party keeps its id and holdings, and the account keeps working.
@@ -379,12 +468,12 @@ class Account(BaseAccount):
         """
         return [Settlement(found) for found in await run_async(self._limited(timeout).funded_proposals())]
 
-    def events(self, after: Cursor | None = None) -> Events:
+    def events(self, after: Cursor | None = None, *, until: Cursor | None = None) -> Events:
         """Stream the party's events in log order, after a stored cursor or from the first batch.
 
         See `seriatim.Account.events`.
         """
-        return Events(self._native.events(after))
+        return Events(self._native.events(after, until), has_end=until is not None)
 
 
 class Events(BaseEvents):
@@ -394,11 +483,14 @@ class Events(BaseEvents):
     """
 
     async def poll(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next event, or None if the timeout passes or the stream is closed."""
+        """Return the next event, or None if the timeout passes or the stream is closed.
+
+        If the stream has an end, None means that it was reached, and a timeout raises `Unavailable`.
+        """
         timeout_ms = None if timeout is None else to_millis("timeout", timeout)
         while (event := self._pop()) is None and await run_async(self._native.fill(timeout_ms)):
             pass
-        return event
+        return self._checked(event)
 
     def __aiter__(self) -> Events:
         return self

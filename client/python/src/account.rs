@@ -13,8 +13,8 @@ use crate::events::Events;
 use crate::failure::{Failure, Fallible};
 use crate::keys::KeySigner;
 use crate::policy::{PolicyStatus, change_from, encode_changes, public_key, recovery_fields};
-use crate::runtime::{self, ProcessBound};
-use crate::values::{AmountFields, Party, Settlement, amount_fields};
+use crate::runtime::ProcessBound;
+use crate::values::{AmountFields, Party, Settlement, amount_fields, parse_cursor};
 
 /// The asset's id, the decimals with which the amount was converted, and the minor units.
 type AmountArgument = (String, Option<u8>, String);
@@ -86,13 +86,17 @@ impl From<SwapStep> for Step {
     }
 }
 
-fn balance_fields(balance: &settle::Balance) -> (AmountFields, AmountFields) {
-    (amount_fields(balance.available()), amount_fields(balance.locked()))
+fn balance_fields(balance: &settle::Balance) -> (AmountFields, AmountFields, String) {
+    (amount_fields(balance.available()), amount_fields(balance.locked()), balance.cursor().to_string())
 }
 
 impl Account {
     pub(crate) fn new(connection: Arc<Connection>, account: settle::Account) -> Self {
         Self(ProcessBound::new(Arc::new(Handle { connection, account, timeout: None })))
+    }
+
+    pub(crate) fn inner(&self) -> Fallible<&settle::Account> {
+        Ok(&self.0.get()?.account)
     }
 
     fn handle(&self) -> Fallible<Arc<Handle>> {
@@ -145,6 +149,39 @@ impl Account {
         Ok(Call::write(async move {
             let amount = handle.amount(amount).await?;
             Ok(Settlement(handle.account.pay(&reference, to, amount).await?))
+        }))
+    }
+
+    fn pay_many(&self, reference: String, payments: Vec<(Bound<'_, Party>, AmountArgument)>) -> Fallible<Call> {
+        let handle = self.handle()?;
+        let payments: Vec<_> = payments.into_iter().map(|(to, amount)| (to.get().0, amount)).collect();
+        Ok(Call::write(async move {
+            let mut resolved = Vec::new();
+            for (to, amount) in payments {
+                resolved.push((to, handle.amount(amount).await?));
+            }
+            Ok(Settlement(handle.account.pay_many(&reference, &resolved).await?))
+        }))
+    }
+
+    fn redeem(&self, reference: String, amount: AmountArgument) -> Fallible<Call> {
+        let handle = self.handle()?;
+        Ok(Call::write(async move {
+            Ok(Settlement(handle.account.redeem(&reference, handle.amount(amount).await?).await?))
+        }))
+    }
+
+    fn hold(&self, reference: String, to: &Party, amount: AmountArgument, expires_in_ms: u64) -> Fallible<Call> {
+        let (handle, to, expires_in) = (self.handle()?, to.0, Duration::from_millis(expires_in_ms));
+        Ok(Call::write(async move {
+            Ok(Settlement(handle.account.hold(&reference, to, handle.amount(amount).await?, expires_in).await?))
+        }))
+    }
+
+    fn capture(&self, reference: String, payer: &Party, their_reference: Option<String>) -> Fallible<Call> {
+        let (handle, payer) = (self.handle()?, payer.0);
+        Ok(Call::write(async move {
+            Ok(Settlement(handle.account.capture(&reference, payer, their_reference.as_deref()).await?))
         }))
     }
 
@@ -203,14 +240,14 @@ impl Account {
         Ok(Call::read(async move { Ok(Settlement(handle.account.wait(&reference).await?)) }))
     }
 
-    fn lookup(&self, reference: String) -> Fallible<Call> {
-        let handle = self.handle()?;
-        Ok(Call::read(async move { Ok(handle.account.lookup(&reference).await?.map(Settlement)) }))
+    fn lookup(&self, reference: String, payer: &Party) -> Fallible<Call> {
+        let (handle, payer) = (self.handle()?, payer.0);
+        Ok(Call::read(async move { Ok(handle.account.lookup_from(&reference, payer).await?.map(Settlement)) }))
     }
 
-    fn proof(&self, reference: String) -> Fallible<Call> {
-        let handle = self.handle()?;
-        Ok(Call::read(async move { Ok(handle.account.proof(&reference).await?) }))
+    fn proof(&self, reference: String, payer: &Party) -> Fallible<Call> {
+        let (handle, payer) = (self.handle()?, payer.0);
+        Ok(Call::read(async move { Ok(handle.account.proof_from(&reference, payer).await?) }))
     }
 
     fn proposals(&self) -> Fallible<Call> {
@@ -220,10 +257,14 @@ impl Account {
         }))
     }
 
-    fn balances(&self) -> Fallible<Call> {
-        let handle = self.handle()?;
+    fn balances(&self, at: Option<&str>) -> Fallible<Call> {
+        let (handle, at) = (self.handle()?, parse_cursor(at)?);
         Ok(Call::read(async move {
-            Ok(handle.account.balances().await?.iter().map(balance_fields).collect::<Vec<_>>())
+            let balances = match at {
+                Some(cursor) => handle.account.balances_at(&cursor).await?,
+                None => handle.account.balances().await?,
+            };
+            Ok(balances.iter().map(balance_fields).collect::<Vec<_>>())
         }))
     }
 
@@ -275,9 +316,7 @@ impl Account {
         }))
     }
 
-    fn events(&self, py: Python<'_>, after: Option<&str>) -> PyResult<Events> {
-        let handle = self.0.get()?;
-        let after = after.map(str::parse::<settle::Cursor>).transpose().map_err(Failure::from)?;
-        Ok(Events::start(runtime::current(py)?, handle.account.clone(), after))
+    fn events(&self, py: Python<'_>, after: Option<&str>, until: Option<&str>) -> PyResult<Events> {
+        Events::start(py, self.inner()?.events(parse_cursor(after)?), until)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use client::settle::{self, LedgerBuilder};
 use client::{PolicySigner, Signer, TlsFiles, TlsOwnFiles};
@@ -12,13 +12,14 @@ use pyo3::prelude::*;
 
 use crate::account::Account;
 use crate::call::Call;
+use crate::events::Events;
 use crate::failure::{Failure, Fallible};
 use crate::keys::KeySigner;
 use crate::lock;
 use crate::policy::{PolicyStatus, change_from, encode_changes, public_key};
 use crate::runtime::ProcessBound;
 use crate::signer::{ExternalSigner, Message, SigningQueue};
-use crate::values::{AssetFields, Key, Party, Settlement, asset_fields};
+use crate::values::{AssetFields, Key, Party, Settlement, asset_fields, parse_cursor};
 
 /// The asset cache is cleared when it reaches this size.
 const ASSETS_MAX: usize = 100_000;
@@ -31,8 +32,9 @@ pub(crate) fn connect(
     own: Option<(PathBuf, PathBuf)>,
     timeout_ms: u64,
     strategy: Option<&str>,
+    conceal_balances: bool,
 ) -> Fallible<Call> {
-    let mut builder = settle::Ledger::builder(name).endpoints(endpoints);
+    let mut builder = settle::Ledger::builder(name).endpoints(endpoints).conceal_balances(conceal_balances);
     if let Some(authority) = authority {
         let own = own.map(|(certificate, key)| TlsOwnFiles { certificate, key });
         builder = builder.tls(TlsFiles { authority, own });
@@ -180,6 +182,28 @@ impl Ledger {
     fn cursor(&self) -> Fallible<Call> {
         let connection = self.connection()?;
         Ok(Call::read(async move { Ok(connection.ledger.cursor().await?.to_string()) }))
+    }
+
+    fn earliest_cursor(&self) -> Fallible<Call> {
+        let connection = self.connection()?;
+        Ok(Call::read(async move { Ok(connection.ledger.earliest_cursor().await?.to_string()) }))
+    }
+
+    fn cursor_at_time(&self, unix_ms: u64) -> Fallible<Call> {
+        let (connection, time) = (self.connection()?, UNIX_EPOCH + Duration::from_millis(unix_ms));
+        Ok(Call::read(async move { Ok(connection.ledger.cursor_at_time(time).await?.to_string()) }))
+    }
+
+    fn events(
+        &self,
+        py: Python<'_>,
+        accounts: Vec<Bound<'_, Account>>,
+        after: Option<&str>,
+        until: Option<&str>,
+    ) -> PyResult<Events> {
+        let accounts =
+            accounts.into_iter().map(|account| account.get().inner().cloned()).collect::<Fallible<Vec<_>>>()?;
+        Events::start(py, self.0.get()?.ledger.events(&accounts, parse_cursor(after)?).map_err(Failure::from)?, until)
     }
 
     fn wait_for_attestation(&self, settlement: &Settlement) -> Fallible<Call> {

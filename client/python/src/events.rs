@@ -10,15 +10,14 @@ use std::time::Duration;
 use client::settle::{self, Cursor, Event};
 use futures::FutureExt;
 use pyo3::prelude::*;
-use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::call::Call;
 use crate::failure::{Failure, Fallible};
-use crate::runtime::ProcessBound;
-use crate::values::Settlement;
+use crate::runtime::{self, ProcessBound};
+use crate::values::{AmountFields, Settlement, amount_fields, parse_cursor};
 
 /// The reader refills the buffer when it is half empty, which makes the cost of waking threads negligible.
 const BUFFERED_MAX: usize = 256;
@@ -27,6 +26,9 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Events(ProcessBound<Stream>);
+
+/// The settlement, cursor, party and changes.
+type EventFields = (Settlement, String, String, Vec<AmountFields>);
 
 struct Stream {
     buffer: watch::Sender<Buffer>,
@@ -47,10 +49,12 @@ struct Buffer {
     /// False at the start and after an error, until Python waits for an event.
     is_wanted: bool,
     has_ended: bool,
+    /// Where the reader has ended by itself.
+    end: Option<Cursor>,
 }
 
-async fn read_ahead(account: settle::Account, after: Option<Cursor>, buffer: watch::Sender<Buffer>) {
-    let (mut events, mut changes) = (account.events(after), buffer.subscribe());
+async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<Buffer>) {
+    let mut changes = buffer.subscribe();
     while changes.wait_for(|buffer| buffer.is_wanted && buffer.items.len() < BUFFERED_MAX).await.is_ok() {
         let next = timeout(IDLE_INTERVAL, AssertUnwindSafe(events.next()).catch_unwind()).await;
         let item = match next {
@@ -71,14 +75,19 @@ async fn read_ahead(account: settle::Account, after: Option<Cursor>, buffer: wat
             buffer.items.len() == 1
         });
     }
-    buffer.send_modify(|buffer| buffer.has_ended = true);
+    buffer.send_modify(|buffer| {
+        if !std::mem::replace(&mut buffer.has_ended, true) {
+            buffer.end = events.cursor();
+        }
+    });
 }
 
 impl Events {
-    pub(crate) fn start(runtime: &Runtime, account: settle::Account, after: Option<Cursor>) -> Self {
-        let buffer = watch::Sender::new(Buffer { cursor: after.clone(), ..Buffer::default() });
-        let reader = runtime.spawn(read_ahead(account, after, buffer.clone())).abort_handle();
-        Self(ProcessBound::new(Stream { buffer, reader }))
+    pub(crate) fn start(py: Python<'_>, events: settle::Events, until: Option<&str>) -> PyResult<Self> {
+        let events = parse_cursor(until)?.into_iter().fold(events, settle::Events::until);
+        let buffer = watch::Sender::new(Buffer { cursor: events.cursor(), ..Buffer::default() });
+        let reader = runtime::current(py)?.spawn(read_ahead(events, buffer.clone())).abort_handle();
+        Ok(Self(ProcessBound::new(Stream { buffer, reader })))
     }
 }
 
@@ -97,7 +106,7 @@ impl Events {
         }))
     }
 
-    fn pop(&self) -> Fallible<Option<(Settlement, String)>> {
+    fn pop(&self) -> Fallible<Option<EventFields>> {
         let mut item = None;
         self.0.get()?.buffer.send_if_modified(|buffer| {
             item = buffer.items.pop_front();
@@ -106,11 +115,19 @@ impl Events {
             }
             buffer.items.len() == BUFFERED_MAX / 2
         });
-        Ok(item.transpose()?.map(|event| (Settlement(event.settlement().clone()), event.cursor().to_string())))
+        Ok(item.transpose()?.map(|event| {
+            (
+                Settlement(event.settlement().clone()),
+                event.cursor().to_string(),
+                event.party().to_string(),
+                event.changes().iter().map(amount_fields).collect(),
+            )
+        }))
     }
 
     fn cursor(&self) -> Fallible<Option<String>> {
-        Ok(self.0.get()?.buffer.borrow().cursor.as_ref().map(Cursor::to_string))
+        let buffer = self.0.get()?.buffer.borrow();
+        Ok(buffer.end.as_ref().filter(|_| buffer.items.is_empty()).or(buffer.cursor.as_ref()).map(Cursor::to_string))
     }
 
     fn is_closed(&self) -> Fallible<bool> {
@@ -122,6 +139,7 @@ impl Events {
         let Ok(stream) = self.0.get() else { return };
         stream.reader.abort();
         stream.buffer.send_modify(|buffer| {
+            buffer.end.take_if(|_| !buffer.items.is_empty());
             buffer.items.clear();
             buffer.has_ended = true;
         });

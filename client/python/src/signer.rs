@@ -27,7 +27,7 @@ const REQUESTS_MAX: usize = 16;
 
 /// A signer's id with a request, or with `None` once the signer is no longer used.
 pub(crate) type Message = (u64, Option<SigningRequest>);
-type Response = Result<[u8; 64], String>;
+type Response = Result<[u8; 64], Problem>;
 
 /// A [`Signer`] if its identity is a party, and a [`KeySigner`] if it is a public key.
 #[derive(Debug)]
@@ -44,13 +44,13 @@ impl<I> ExternalSigner<I> {
     }
 
     async fn request(&self, content: Content) -> Result<Signature, Problem> {
-        let closed = || refusal("the connection is closed");
+        let closed = || failure("the connection is closed");
         let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_closed| closed())?;
         let (sender, response) = oneshot::channel();
         let responder = ProcessBound::new(Mutex::new(Some((sender, permit))));
         let request = SigningRequest { content: canonical_bytes(&content), responder };
         self.queue.unbounded_send((self.id, Some(request))).map_err(|_closed| closed())?;
-        response.await.map_err(|_closed| closed())?.map(Signature::from_bytes).map_err(refusal)
+        response.await.map_err(|_closed| closed())?.map(Signature::from_bytes)
     }
 }
 
@@ -83,7 +83,7 @@ impl KeySigner for ExternalSigner<PublicKey> {
     }
 
     fn sign_message(&self, _: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
-        async { Err(refusal("a Python key signs only content that it can review")) }.boxed()
+        async { Err(failure("a Python key signs only content that it can review")) }.boxed()
     }
 
     fn sign_content<'a>(
@@ -101,12 +101,12 @@ impl<I> Drop for ExternalSigner<I> {
     }
 }
 
-fn refusal(reason: impl Into<String>) -> Problem {
+fn failure(reason: impl Into<String>) -> Problem {
     Problem::new(ProblemKind::Forbidden, reason.into())
 }
 
 fn invalid_signature() -> Problem {
-    refusal("the signer returned an invalid signature: sign request.message with the party's Ed25519 key")
+    failure("the signer returned an invalid signature: sign request.message with the party's Ed25519 key")
 }
 
 #[pyclass(frozen, module = "seriatim._native")]
@@ -140,7 +140,11 @@ impl SigningRequest {
     }
 
     fn fail(&self, reason: String) -> Fallible<()> {
-        self.send(Err(reason))
+        self.send(Err(failure(reason)))
+    }
+
+    fn refuse(&self, reason: &str) -> Fallible<()> {
+        self.send(Err(client::settle::signer_refusal(reason)))
     }
 }
 

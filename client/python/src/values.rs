@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use client::{DecimalAmount, KeyFault, settle};
 use pyo3::prelude::*;
@@ -16,7 +16,8 @@ pub(crate) type AssetFields = (String, Option<u8>, Option<String>);
 pub(crate) type AmountFields = (AssetFields, String);
 /// The payer, receiver and amount.
 type TransferFields = (String, String, AmountFields);
-/// The state, transaction, batch, terms, transfers, references, expiry in Unix milliseconds, and whether it is a repeat.
+/// The state, transaction, batch, terms, transfers, references, expiry, whether it is a repeat, kind and time. Times are in Unix
+/// milliseconds.
 type SettlementFields = (
     &'static str,
     String,
@@ -26,6 +27,8 @@ type SettlementFields = (
     Vec<(String, String)>,
     Option<u128>,
     bool,
+    &'static str,
+    Option<u128>,
 );
 
 pub(crate) fn asset_fields(asset: &settle::Asset) -> AssetFields {
@@ -37,6 +40,7 @@ pub(crate) fn amount_fields(amount: &settle::Amount) -> AmountFields {
 }
 
 pub(crate) fn settlement_fields(settlement: &settle::Settlement) -> SettlementFields {
+    let millis = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let transfer = |transfer: &settle::Transfer| {
         (transfer.payer().to_string(), transfer.receiver().to_string(), amount_fields(transfer.amount()))
     };
@@ -47,9 +51,15 @@ pub(crate) fn settlement_fields(settlement: &settle::Settlement) -> SettlementFi
         settlement.terms().map(|terms| terms.to_string()),
         settlement.transfers().iter().map(transfer).collect(),
         settlement.references().iter().map(|(party, reference)| (party.to_string(), reference.to_string())).collect(),
-        settlement.expires_at().map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()),
+        settlement.expires_at().map(millis),
         settlement.is_repeat(),
+        settlement.kind().name(),
+        settlement.time().map(millis),
     )
+}
+
+pub(crate) fn parse_cursor(text: Option<&str>) -> Fallible<Option<settle::Cursor>> {
+    Ok(text.map(str::parse).transpose()?)
 }
 
 /// Converts a decimal text to minor units.
@@ -84,6 +94,10 @@ impl Party {
     #[new]
     fn new(text: &str) -> Fallible<Self> {
         text.parse().map(Self).map_err(|fault| Failure::invalid(format_args!("invalid party: {fault}")))
+    }
+
+    fn address(&self) -> String {
+        self.0.address()
     }
 
     fn __str__(&self) -> String {

@@ -30,6 +30,8 @@ class BlockingSigner:
     def sign(self, request: s.SigningRequest) -> bytes:
         if self.fault == "error":
             raise ConnectionError("the key service is down")
+        if self.fault == "refuse":
+            raise s.SignerRefusal("over the limit")
         if self.fault == "hang":
             threading.Event().wait()
         return bytes(64) if self.fault == "invalid_signature" else self.key.sign(request)
@@ -77,18 +79,29 @@ def encode(value: object) -> Json:
             decimal = None if value.decimal is None else f"{value.decimal:f}"
             return {"asset": value.asset.id, "decimal": decimal, "minor_units": str(value.minor_units)}
         case s.Balance():
-            return {"available": value.available, "locked": value.locked}
+            return {"available": value.available, "locked": value.locked, "total": value.total, "cursor": value.cursor}
         case s.Transfer():
             return {"payer": value.payer, "receiver": value.receiver, "amount": value.amount}
         case s.PolicyStatus():
             pending = value.pending_recovery
             return {"id": value.id, "revision": value.revision, "recovery": pending and pending.attempt}
         case s.Event():
-            return {"settlement": value.settlement, "cursor": value.cursor}
+            return {
+                "settlement": value.settlement,
+                "cursor": value.cursor,
+                "party": value.party,
+                "changes": value.changes,
+            }
         case s.Settlement():
             fields = {name: getattr(value, name) for name in ("state", "transaction", "batch", "terms", "transfers")}
             references = [{"party": party, "reference": reference} for party, reference in value.references]
-            return fields | {"references": references, "repeat": value.is_repeat}
+            time_ms = value.time and (value.time - EPOCH) // timedelta(milliseconds=1)
+            return fields | {
+                "references": references,
+                "kind": value.kind,
+                "time_ms": time_ms,
+                "repeat": value.is_repeat,
+            }
     raise TypeError(f"cannot encode {value!r}")
 
 
@@ -156,10 +169,12 @@ class Driver:
                     account = await self.call(self.ledger.account, self.signer(*keys([request["seed"]]), request))
                 self.accounts[request["account"]] = account
                 return account.party
-            case "cursor":
-                return await self.call(self.ledger.cursor)
-            case "close":
-                return await self.call(self.ledger.close)
+            case "cursor" | "earliest_cursor" | "close":
+                return await self.call(getattr(self.ledger, request["op"]))
+            case "cursor_at_time":
+                return await self.call(self.ledger.cursor_at_time, EPOCH + timedelta(milliseconds=request["time_ms"]))
+            case "address":
+                return {"address": s.address(request["message"]), "party": s.party_id(request["message"])}
             case "asset":
                 return self.cache(await self.call(self.ledger.asset, request["asset"]))
             case "policy" | "complete_recovery":
@@ -199,17 +214,18 @@ class Driver:
         }
         if op == "balance":
             arguments.append(await self.asset(request["asset"]))
-        if op in ("issue", "pay"):
-            options["to"] = request["to"]
+        options |= {name: request[name] for name in ("to", "payer", "at") if name in request}
+        if op == "pay_many":
+            arguments.append([(it["to"], await self.amount(it["amount"])) for it in request["payments"]])
         if op in ("propose", "offer", "complete"):
             options["to"] = request["counterparty"]
-        if op in ("accept", "countersign", "reject"):
+        if op in ("accept", "countersign", "reject", "capture"):
             options["from_"] = request["counterparty"]
-        if op in ("accept", "countersign"):
+        if op in ("accept", "countersign", "capture"):
             options["their_reference"] = request.get("their_reference")
         if op in ("countersign", "complete"):
             arguments.append(bytes.fromhex(request["message"]))
-        if op in ("propose", "offer", "countersign", "complete") and "expires_in_ms" in request:
+        if op in ("propose", "offer", "countersign", "complete", "hold") and "expires_in_ms" in request:
             options["expires_in"] = request["expires_in_ms"] / 1000
         if op not in ("proof", "balance", "balances", "proposals", "lookup") and "not_after_ms" in request:
             options["not_after"] = EPOCH + timedelta(milliseconds=request["not_after_ms"])
@@ -223,14 +239,16 @@ class Driver:
     async def events(self, request: Json) -> list[s.Event]:
         found: list[s.Event] = []
         deadline = time.monotonic() + request["wait_ms"] / 1000
-        with self.accounts[request["account"]].events(after=request.get("after")) as events:
+        accounts = [self.accounts[name] for name in (request["account"], *request.get("also", []))]
+        span = {name: request.get(name) for name in ("after", "until")}
+        with self.ledger.events(accounts, **span) if "also" in request else accounts[0].events(**span) as events:
             try:
                 while len(found) < request["limit"]:
                     if (event := await self.call(events.poll, max(0, deadline - time.monotonic()))) is None:
                         break
                     found.append(event)
             except s.Error:
-                if not found:
+                if not found or "until" in request:
                     raise
         return found
 

@@ -4,9 +4,13 @@ use std::path::Path;
 use std::process::Command;
 
 fn run(module: &str) {
+    run_with("python3", module);
+}
+
+fn run_with(interpreter: &str, module: &str) {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it is inside the target directory");
     assert!(target.join("python/seriatim").exists(), "the package is not built: run ./test seriatim-python");
-    let status = Command::new("python3")
+    let status = Command::new(interpreter)
         .args(["-m", "unittest", "--verbose", module])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests"))
         .env("PYTHONPATH", target.join("python"))
@@ -74,4 +78,11 @@ fn python_sdk_cluster() {
 #[ignore = "needs python-sdk"]
 fn python_sdk_docs() {
     run("test_docs");
+}
+
+/// Debian installs gevent for its own Python only.
+#[test]
+#[ignore = "needs python3-gevent"]
+fn python_sdk_gevent() {
+    run_with("/usr/bin/python3", "test_gevent");
 }

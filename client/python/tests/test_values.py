@@ -71,6 +71,15 @@ class Values(Funded):
             alice.define_asset("USD", "US dollar", 0)
             self.assertRaisesRegex(s.Invalid, "decimals", alice.issue, "I", to=BOB, amount=amount)
 
+    def test_pickles_of_the_previous_release_load(self) -> None:
+        balance, event = self.alice.balance(self.usd), next(self.alice.events())
+        settlement = s.Settlement(event.settlement.__reduce__()[1][0][:8])
+        self.assertEqual((settlement, settlement.kind, settlement.time), (event.settlement, s.Kind.OTHER, None))
+        for value in balance, event:
+            old = object.__new__(type(value))
+            old.__setstate__(value.__getstate__()[:2])
+            self.assertEqual(pickle.loads(pickle.dumps(old)), value)
+
     def test_values_survive_pickling(self) -> None:
         proposed = self.alice.propose("T", to=BOB, deliver=self.usd(1), receive=self.bond(1))
         values = self.usd, proposed, proposed.state, proposed.transfers, self.local.trusted

@@ -16,6 +16,10 @@ pub type UpdateStream = BoxStream<'static, Result<wire::Update, Problem>>;
 /// The events of batches, in order.
 pub type EventStream = BoxStream<'static, Result<wire::BatchEvents, Problem>>;
 
+/// The events of batches with their effects, in order.
+#[doc(hidden)]
+pub type ChangeStream = BoxStream<'static, Result<wire::BatchChanges, Problem>>;
+
 /// The records of batches, in order.
 pub type EvidenceStream = BoxStream<'static, Result<wire::BatchEvidence, Problem>>;
 
@@ -101,6 +105,36 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
 
     /// What committed transactions did, batch by batch.
     fn watch_events(&self, _request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
+        unsupported()
+    }
+
+    /// Events for all changes of holdings.
+    #[doc(hidden)]
+    fn watch_changes(&self, _request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<ChangeStream, Problem>> {
+        unsupported()
+    }
+
+    /// The sums of an owner's outputs.
+    #[doc(hidden)]
+    fn get_balances(&self, _request: wire::GetBalancesRequest) -> BoxFuture<'static, Result<wire::Balances, Problem>> {
+        unsupported()
+    }
+
+    /// A position in the retained history.
+    #[doc(hidden)]
+    fn find_position(
+        &self,
+        _request: wire::FindPositionRequest,
+    ) -> BoxFuture<'static, Result<wire::LogPosition, Problem>> {
+        unsupported()
+    }
+
+    /// The statuses of several references.
+    #[doc(hidden)]
+    fn get_references(
+        &self,
+        _request: wire::GetReferencesRequest,
+    ) -> BoxFuture<'static, Result<wire::ReferenceStatuses, Problem>> {
         unsupported()
     }
 

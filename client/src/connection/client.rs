@@ -1,6 +1,7 @@
 //! The client: one set of calls over several endpoints. Each call has a deadline, and is retried where that is safe.
 
 mod attempts;
+mod books;
 mod cluster;
 mod cosigned;
 mod events;

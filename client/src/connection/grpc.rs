@@ -21,7 +21,9 @@ use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Response, Status};
 
 use self::connection::{MonitoredConnection, OpenCall};
-use crate::connection::api::{AttestationStream, BatchStream, EventStream, EvidenceStream, LedgerApi, UpdateStream};
+use crate::connection::api::{
+    AttestationStream, BatchStream, ChangeStream, EventStream, EvidenceStream, LedgerApi, UpdateStream,
+};
 use crate::connection::route::{ConfigurationFault, Route, unconnected};
 
 /// The largest message. A bundle of submissions (4 MiB) fits, with room for larger limits later.
@@ -197,12 +199,16 @@ impl LedgerApi for GrpcNode {
     unary!(submit_change, SubmitChangeRequest, AdminResponse);
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
     unary!(get_asset_status, GetAssetRequest, AssetStatus);
+    unary!(get_balances, GetBalancesRequest, Balances);
+    unary!(find_position, FindPositionRequest, LogPosition);
+    unary!(get_references, GetReferencesRequest, ReferenceStatuses);
     unary!(get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);
     unary!(get_policies, GetPoliciesRequest, GetPoliciesResponse);
     unary!(list_policy_changes, ListPolicyChangesRequest, ListPolicyChangesResponse);
     unary!(get_policy_statement, GetPolicyStatementRequest, GetPolicyStatementResponse);
     streaming!(stub: watch_updates, WatchUpdatesRequest, UpdateStream);
     streaming!(stub: watch_events, WatchEventsRequest, EventStream);
+    streaming!(stub: watch_changes, WatchEventsRequest, ChangeStream);
     streaming!(proofs: watch_evidence, WatchEvidenceRequest, EvidenceStream);
     streaming!(proofs: watch_attestations, WatchAttestationsRequest, AttestationStream);
 

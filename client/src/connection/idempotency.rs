@@ -2,7 +2,7 @@
 //! none of them pays again for a reference that another has used.
 
 use ledger::memory::ReferenceStatus;
-use ledger::{EventKind, Leg, Party, SettlementEvent};
+use ledger::{EventKind, Leg, Party, SettlementEvent, SettlementReference};
 use proto::Problem;
 use proto::convert::Consistency;
 
@@ -15,13 +15,22 @@ use crate::transaction::text::ReferenceForms;
 /// # Errors
 /// If no node responds in time.
 pub async fn find(client: &Client, party: &Party, forms: &ReferenceForms) -> Result<ReferenceStatus, Problem> {
-    for form in forms.earlier().iter().filter(|form| *form != forms.plain()) {
-        let status = client.reference_status(party, form, Consistency::Linearizable).await?;
-        if status.found.is_some() {
+    find_with(forms, |form| client.reference_status(party, form, Consistency::Linearizable)).await
+}
+
+/// As [`find`], with the caller's lookup.
+pub(crate) async fn find_with<'a, E, F: Future<Output = Result<ReferenceStatus, E>>>(
+    forms: &'a ReferenceForms,
+    status_of: impl Fn(&'a SettlementReference) -> F,
+) -> Result<ReferenceStatus, E> {
+    for form in forms.earlier() {
+        if form != forms.plain()
+            && let status @ ReferenceStatus { found: Some(_), .. } = status_of(form).await?
+        {
             return Ok(status);
         }
     }
-    client.reference_status(party, forms.plain(), Consistency::Linearizable).await
+    status_of(forms.plain()).await
 }
 
 /// Whether an event is of this kind and has these legs. A netted payment counts as a payment.

@@ -19,12 +19,12 @@ use crate::connection::signer::Signer;
 use crate::funding::legs::{allocations_to_settle, needs_of, open_legs, refundable_prefix, replace_allocations};
 use crate::funding::wallet::{Claim, Wallet, WalletOptions};
 use crate::transaction::build_fault::BuildFault;
-use crate::transaction::builder::TransactionBuilder;
+use crate::transaction::builder::{TransactionBuilder, chain};
 use crate::transaction::faults::AccountFault;
 use crate::transaction::key::Key;
 use crate::transaction::outcome::{Outcome, Unresolved, lost_input};
 use crate::transaction::outputs::allocations_of;
-use crate::transaction::prepared::{Prepared, group};
+use crate::transaction::prepared::Prepared;
 
 use execution::Needs;
 use funding::FundsQueues;
@@ -384,12 +384,6 @@ enum Refund<'a> {
     Reject(&'a Terms),
     Withdraw,
     Expire,
-}
-
-/// An atomic group in which `second` spends the first output of `first`.
-fn chain(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
-    second.spend_all(first.outputs().first());
-    group(vec![first, second.prepare()?], &second.context().limits)
 }
 
 fn outputs_of(claims: &[Claim]) -> Vec<LiveOutput> {

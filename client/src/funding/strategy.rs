@@ -61,6 +61,7 @@ use metrics::SharedMetrics;
 use selection::{Selector, SizedPool};
 use sizes::SizeEstimate;
 
+pub(crate) use engine::Refresh;
 pub(crate) use request::RequestGuard;
 
 pub use command::{CoSigner, SignsAll};
@@ -218,6 +219,16 @@ pub async fn open_for(
     config: &StrategyConfig,
     options: &StrategyOptions,
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
+    open_refreshing(client, owner, config, options, Refresh::Always).await
+}
+
+pub(crate) async fn open_refreshing(
+    client: &Client,
+    owner: StrategyOwner,
+    config: &StrategyConfig,
+    options: &StrategyOptions,
+    refresh: Refresh,
+) -> Result<Arc<dyn Strategy>, OpenFault> {
     client.read_for(Arc::clone(&owner.signer));
     if let Some(outbox) = &options.outbox {
         // if no node answers, fail here and not only after each transaction's deadline
@@ -245,6 +256,7 @@ pub async fn open_for(
         retries_max: options.retries_max,
         funds_timeout: bounded(options.patience),
         refresh_every: bounded(options.refresh_every),
+        refresh,
     };
     let batched = |batch: usize, linger: Duration| EngineOptions {
         batch_max: batch.max(1),

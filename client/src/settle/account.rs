@@ -2,18 +2,22 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use flaws::{Flaw, is_planted};
-use ledger::{LogTime, Party};
+use ledger::memory::ReferenceStatus;
+use ledger::{AssetType, LogTime, Party, SettlementReference};
+use proto::convert::Balances;
 
 use super::connection::TIMEOUT_MAX;
+use super::lookups::SharedLookups;
 use super::signing::CheckedSigner;
 use super::swaps::OpenSwaps;
 use super::turns::Turns;
-use super::{Error, Ledger, lock, millis};
-use crate::funding::strategy::{self, AssetScope, OpenFault, StrategyOptions, StrategyOwner, Swapper};
+use super::{Error, Ledger, lock, log_time};
+use crate::funding::strategy::{self, AssetScope, OpenFault, Refresh, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};
 
 /// A party with a signer. Clones share their state, and any number of calls can run concurrently.
@@ -42,6 +46,11 @@ pub(super) struct AccountState {
     strategy: Mutex<Option<Arc<Swapper>>>,
     pub(super) turns: Turns,
     pub(super) swaps: Mutex<OpenSwaps>,
+    pub(super) opened_at: LogTime,
+    /// How many further new writes look up their reference first, because a recent write was a repeat.
+    pub(super) expected_repeats: AtomicU32,
+    pub(super) references: SharedLookups<(Party, SettlementReference), ReferenceStatus>,
+    pub(super) balances: SharedLookups<Option<AssetType>, Balances>,
 }
 
 impl Account {
@@ -76,8 +85,7 @@ impl Account {
     /// ```
     #[must_use = "the limit applies only to the returned handle"]
     pub fn not_after(&self, time: SystemTime) -> Self {
-        let time = LogTime::from_unix_millis(millis(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()));
-        Self { not_after: (!is_planted(Flaw::NotAfterIgnored)).then_some(time), ..self.clone() }
+        Self { not_after: (!is_planted(Flaw::NotAfterIgnored)).then_some(log_time(time)), ..self.clone() }
     }
 
     /// Returns a handle with another timeout. A write that times out can still commit.
@@ -97,15 +105,30 @@ impl Account {
         let signer = Arc::new(CheckedSigner::new(signer, timeout));
         let owner = StrategyOwner { signer: signer.shared(), assets: AssetScope::ALL };
         let options = StrategyOptions { submitter: Some(ledger.0.submitter.clone()), ..StrategyOptions::default() };
-        let strategy = match strategy::open_for(&client, owner, &ledger.0.strategy, &options).await {
-            Ok(strategy) => {
-                Mutex::new(Some(Arc::new(strategy.swapper().map_err(Error::unsettled)?.with_exact_claims())))
-            }
-            Err(OpenFault::Problem(problem)) => return Err(problem.into()),
-            Err(fault) => return Err(Error::invalid(fault)),
+        let strategy =
+            match strategy::open_refreshing(&client, owner, &ledger.0.strategy, &options, Refresh::OnDemand).await {
+                Ok(strategy) => {
+                    Mutex::new(Some(Arc::new(strategy.swapper().map_err(Error::unsettled)?.with_limited_claims())))
+                }
+                Err(OpenFault::Problem(problem)) => return Err(problem.into()),
+                Err(fault) => return Err(Error::invalid(fault)),
+            };
+        let opened_at = client.now();
+        let (file, turns, swaps, expected_repeats, references, balances) = Default::default();
+        let state = AccountState {
+            ledger: ledger.clone(),
+            party,
+            signer,
+            file,
+            client,
+            strategy,
+            turns,
+            swaps,
+            opened_at,
+            expected_repeats,
+            references,
+            balances,
         };
-        let (file, turns, swaps) = Default::default();
-        let state = AccountState { ledger: ledger.clone(), party, signer, file, client, strategy, turns, swaps };
         Ok(Self { state: Arc::new(state), timeout, not_after: None })
     }
 

@@ -4,11 +4,12 @@ use std::fmt::{self, Display};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use ledger::books::MinorUnits;
 use ledger::{AssetDescription, AssetType, Leg, Party, Quantity};
 
 use super::{Error, ErrorKind};
 use crate::funding::strategy::Unsettled;
-use crate::{AmountFault, DecimalAmount, Shortage, Total, with_decimals};
+use crate::{AmountFault, DecimalAmount, Shortage, with_decimals};
 
 /// An issuer's symbol, with its name and decimals. Displays as `SYMBOL@ISSUER`, which [`super::Ledger::asset`] accepts.
 #[derive(Debug, Clone)]
@@ -26,13 +27,6 @@ enum Units {
     Payable(Quantity),
     /// The digits of a balance that exceeds the range of a quantity.
     Huge(String),
-}
-
-/// A party's holdings of one asset.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Balance {
-    available: Amount,
-    locked: Amount,
 }
 
 impl Asset {
@@ -115,6 +109,12 @@ impl Asset {
         Amount { asset: self.clone(), units: Units::Payable(quantity) }
     }
 
+    pub(super) fn sum(&self, sum: MinorUnits) -> Amount {
+        let units =
+            sum.to_i128().map_or_else(|| Units::Huge(sum.to_string()), |units| Units::Payable(Quantity::new(units)));
+        Amount { asset: self.clone(), units }
+    }
+
     /// The error for a request that pays this asset. A shortage is stated in decimals.
     pub(super) fn explain(&self, fault: Unsettled) -> Error {
         let Unsettled::Shortage(shortage) = &fault else { return Error::unsettled(fault) };
@@ -189,42 +189,6 @@ impl Amount {
             Units::Payable(_) => Err(self.asset.invalid(AmountFault::NotPositive)),
             Units::Huge(_) => Err(self.asset.invalid(AmountFault::TooLarge)),
         }
-    }
-}
-
-impl Balance {
-    /// The amount that the party can spend, including the funds of expired proposals and the funds that open swaps reserve.
-    ///
-    /// ```
-    /// # client::example!(alice, usd => {
-    /// assert_eq!(alice.balance(&usd).await?.available().to_string(), "1000.00 USD");
-    /// # });
-    /// ```
-    #[must_use]
-    pub const fn available(&self) -> &Amount {
-        &self.available
-    }
-
-    /// The amount that the party's open proposals lock.
-    ///
-    /// ```
-    /// # client::example!(alice, bob, usd, bond => {
-    /// alice.propose("T-1", &Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?)).await?;
-    /// assert_eq!(alice.balance(&usd).await?.locked().to_string(), "100.00 USD");
-    /// # });
-    /// ```
-    #[must_use]
-    pub const fn locked(&self) -> &Amount {
-        &self.locked
-    }
-
-    pub(super) fn new(asset: &Asset, (available, locked): (Total, Total)) -> Self {
-        let amount = |total: Total| {
-            let digits = total.to_string();
-            let units = digits.parse().map_or(Units::Huge(digits), |units| Units::Payable(Quantity::new(units)));
-            Amount { asset: asset.clone(), units }
-        };
-        Self { available: amount(available), locked: amount(locked) }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime};
 
-use ledger::{AssetType, ClusterId, Party};
+use ledger::{AssetType, ClusterId, LogTime, Party};
 use proto::ProblemKind;
 use proto::convert::Consistency;
 use seams::{Clock, SystemClock, compiled_once};
@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::account::AccountState;
+use super::lookups::SharedLookups;
 use super::settlement::system_time;
 use super::{Account, Asset, Error, ErrorKind, lock};
 use crate::funding::strategy::StrategyConfig;
@@ -43,6 +44,7 @@ pub(super) struct Connection {
     pub(super) timeout: Duration,
     /// Only assets with a description, which never changes.
     assets: Mutex<BTreeMap<AssetType, Asset>>,
+    asset_lookups: SharedLookups<AssetType, Asset>,
     accounts: Mutex<Vec<Weak<AccountState>>>,
     restore_check: Mutex<RestoreCheck>,
     pub(super) is_closed: watch::Sender<bool>,
@@ -64,6 +66,7 @@ pub struct LedgerBuilder {
     tls: Option<TlsFiles>,
     timeout: Duration,
     strategy: StrategyConfig,
+    conceals_balances: bool,
 }
 
 impl LedgerBuilder {
@@ -112,6 +115,18 @@ impl LedgerBuilder {
         Self { strategy, ..self }
     }
 
+    /// Sets whether accounts on a private ledger split off each payment first, so that its receiver cannot see the payer's balance.
+    /// That takes one more commit, and needs the strategy `shards`. The default is true.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// let builder = Ledger::builder("venue").conceal_balances(false);
+    /// # });
+    /// ```
+    pub fn conceal_balances(self, conceal: bool) -> Self {
+        Self { conceals_balances: conceal, ..self }
+    }
+
     /// Changes the settings of the underlying client. [`ClientBuilder::sign_observed_head`] is on by default.
     ///
     /// ```
@@ -148,7 +163,7 @@ impl LedgerBuilder {
     /// If a setting is invalid, or no node of the ledger responds within the timeout.
     #[compiled_once]
     pub async fn connect(self) -> Result<Ledger, Error> {
-        let Self { mut client, tls, timeout, strategy } = self;
+        let Self { mut client, tls, timeout, strategy, conceals_balances } = self;
         if matches!(strategy, StrategyConfig::Naive | StrategyConfig::Split { .. } | StrategyConfig::Command) {
             return Err(Error::invalid(format_args!(
                 "accounts do not support the strategy `{strategy}`: use `shards`"
@@ -158,6 +173,9 @@ impl LedgerBuilder {
             client = client.tls(TlsIdentity::calling(files).map_err(Error::invalid)?);
         }
         let client = client.connect().map_err(Error::invalid)?;
+        if conceals_balances {
+            client.conceal_balances();
+        }
         client.cluster().await.map_err(|problem| match LedgerMismatch::of(&problem) {
             Some(LedgerMismatch::OtherLedger) => Error::new(ErrorKind::Invalid, problem.kind.code(), problem),
             Some(_) | None => problem.into(),
@@ -168,6 +186,7 @@ impl LedgerBuilder {
             strategy,
             timeout,
             assets: Mutex::default(),
+            asset_lookups: SharedLookups::default(),
             accounts: Mutex::default(),
             restore_check: Mutex::default(),
             is_closed: watch::Sender::new(false),
@@ -186,7 +205,8 @@ impl Ledger {
     /// ```
     pub fn builder(name: &str) -> LedgerBuilder {
         let client = Client::builder().ledger(ClusterId::of_name(name)).sign_observed_head(true).confirm_time();
-        LedgerBuilder { client, tls: None, timeout: TIMEOUT, strategy: STRATEGY }.timeout(TIMEOUT)
+        LedgerBuilder { client, tls: None, timeout: TIMEOUT, strategy: STRATEGY, conceals_balances: true }
+            .timeout(TIMEOUT)
     }
 
     /// Creates an empty ledger for tests, which applies the production rules. Its clock is stopped at the current time. To
@@ -328,6 +348,17 @@ impl Ledger {
         check.finding.clone()
     }
 
+    /// Whether the ledger's clock has reached `time`. It stands still on an idle ledger, so this advances it if necessary.
+    #[compiled_once]
+    pub(super) async fn has_passed(&self, time: LogTime) -> Result<bool, Error> {
+        let client = self.client();
+        let is_reached = || async {
+            client.forgotten_references(Consistency::Linearizable).await.map(|status| status.head.log_time >= time)
+        };
+        Ok(client.now() >= time
+            && (is_reached().await? || (client.reach_log_time(time, client.deadline()).await && is_reached().await?)))
+    }
+
     /// Runs an application's read.
     pub(super) async fn read<T, F>(&self, limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
     where
@@ -357,25 +388,34 @@ impl Ledger {
     }
 
     pub(super) async fn find_asset(&self, id: AssetType) -> Result<Asset, Error> {
-        if let Some(known) = lock(&self.0.assets).get(&id) {
-            return Ok(known.clone());
-        }
-        let asset = Asset::new(id, self.client().description(&id, Consistency::Linearizable).await?);
-        self.cache(&asset);
-        Ok(asset)
+        Ok(self.find_assets([id].into()).await?[&id].clone())
     }
 
     pub(super) async fn find_assets(&self, mut ids: BTreeSet<AssetType>) -> Result<BTreeMap<AssetType, Asset>, Error> {
-        let cached = |id: &AssetType| Some((*id, lock(&self.0.assets).get(id)?.clone()));
-        let mut assets: BTreeMap<_, _> = ids.iter().filter_map(cached).collect();
-        ids.retain(|id| !assets.contains_key(id));
+        let mut assets = self.take_cached(&mut ids);
         if !ids.is_empty() {
-            let mut descriptions = holdings::descriptions(self.client(), ids.clone()).await?;
-            for id in ids {
-                self.cache(assets.entry(id).or_insert(Asset::new(id, descriptions.remove(&id))));
-            }
+            let ledger = self.clone();
+            let found = self.0.asset_lookups.get_all(ids.clone(), move |ids| ledger.read_assets(ids)).await?;
+            assets.extend(ids.into_iter().map(|id| (id, found[&id].clone())));
         }
         Ok(assets)
+    }
+
+    async fn read_assets(self, ids: Vec<AssetType>) -> Result<Vec<Asset>, Error> {
+        let mut ids = BTreeSet::from_iter(ids);
+        let mut assets = self.take_cached(&mut ids);
+        let mut descriptions = holdings::descriptions(self.client(), ids.clone()).await?;
+        for id in ids {
+            self.cache(assets.entry(id).or_insert(Asset::new(id, descriptions.remove(&id))));
+        }
+        Ok(assets.into_values().collect())
+    }
+
+    fn take_cached(&self, ids: &mut BTreeSet<AssetType>) -> BTreeMap<AssetType, Asset> {
+        let cached = |id: &AssetType| Some((*id, lock(&self.0.assets).get(id)?.clone()));
+        let assets: BTreeMap<_, _> = ids.iter().filter_map(cached).collect();
+        ids.retain(|id| !assets.contains_key(id));
+        assets
     }
 
     fn cache(&self, asset: &Asset) {

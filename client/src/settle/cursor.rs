@@ -2,19 +2,29 @@
 
 use std::fmt::{self, Display};
 use std::str::FromStr;
+use std::time::SystemTime;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::identifier::canonical_bytes;
-use ledger::{ClusterId, Hash, Head, Sequence};
-use proto::convert::Consistency;
+use ledger::{ClusterId, Hash, Head, LogTime, Party, Sequence, SettlementEvent};
+use proto::ProblemKind;
+use proto::convert::{Consistency, LogPosition};
+use proto::wire::find_position_request::After;
 use seams::compiled_once;
 
-use super::{Error, Ledger};
+use super::{Error, ErrorKind, Ledger, log_time};
 use crate::connection::continuity::contains_log;
 
 /// Names the format: hexadecimal Borsh bytes of a [`Position`], then the start of their BLAKE3 hash.
 const PREFIX: &str = "cursor1-";
+/// The same, with a [`PartyPrefix`] after the position.
+const PREFIX_WITH_PARTY: &str = "cursor2-";
 const CHECKSUM_BYTES: usize = 4;
+
+/// Orders the accounts that share an event. It is as long as a cursor's 256 characters allow.
+type PartyPrefix = [u8; 12];
+/// Orders the cursors and events of one history.
+pub(super) type Rank = (u64, (Sequence, u16), PartyPrefix);
 
 /// A position in the log. Store it as text of at most 256 characters, and parse it after a restart. It identifies the ledger's
 /// history, so resuming from it fails if the ledger has been restored from a backup.
@@ -38,6 +48,29 @@ pub(super) struct Position {
     log_root: Hash,
     /// The transaction and number of the last event read, if the batch has further events.
     pub(super) within: Option<(Sequence, u16)>,
+    /// The last account for which that event was read, if it concerns further accounts of the stream.
+    #[borsh(skip)]
+    party: Option<PartyPrefix>,
+}
+
+impl Cursor {
+    pub(super) const fn batch(&self) -> u64 {
+        self.0.batch
+    }
+
+    pub(super) fn rank(&self) -> Rank {
+        (
+            self.0.batch,
+            self.0.within.unwrap_or((Sequence::new(u64::MAX), u16::MAX)),
+            self.0.party.unwrap_or([u8::MAX; _]),
+        )
+    }
+
+    /// The position in the same batch after an event, for one party and those before it, or else for all.
+    pub(super) fn after(&self, event: &SettlementEvent, party: Option<&Party>) -> Self {
+        let party = party.and_then(|party| party.as_bytes().first_chunk().copied());
+        Self(Position { within: Some((event.sequence, event.number)), party, ..self.0 })
+    }
 }
 
 impl Ledger {
@@ -57,6 +90,61 @@ impl Ledger {
         self.read(self.0.timeout, read).await
     }
 
+    /// The position before the oldest retained event. It is the next to be pruned, so use it at once.
+    ///
+    /// ```
+    /// # client::example!(ledger, bob => {
+    /// let mut retained = bob.events(Some(ledger.earliest_cursor().await?));
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the cluster is unavailable.
+    #[compiled_once]
+    pub async fn earliest_cursor(&self) -> Result<Cursor, Error> {
+        self.read(self.0.timeout, || async { Ok(self.cursor_of(self.client().find_position(None).await?)) }).await
+    }
+
+    /// The position after all settlements up to and including `time`, by the ledger's clock, which counts milliseconds.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// let closing = bob.balances_at(&ledger.cursor_at_time(paid.time().unwrap()).await?).await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the time is in the future, or [`ErrorKind::Pruned`] if it precedes the retained history.
+    #[compiled_once]
+    pub async fn cursor_at_time(&self, time: SystemTime) -> Result<Cursor, Error> {
+        self.read(self.0.timeout, || self.find_time(log_time(time))).await
+    }
+
+    async fn find_time(&self, time: LogTime) -> Result<Cursor, Error> {
+        let find = || self.client().find_position(Some(After::TimeMs(time.unix_millis())));
+        let (mut found, now) = (find().await?, self.client().now());
+        if time > now.max(found.newest.log_time) {
+            return Err(Error::invalid(
+                "the time is in the future: check its time zone, or use `cursor` for the present",
+            ));
+        }
+        // until the ledger's clock has passed the time, further settlements can get it
+        if found.newest.log_time <= time && time < now {
+            if !self.has_passed(time.plus_millis(1)).await? {
+                let message =
+                    "the ledger's clock has not passed that time: repeat the call later, or check this machine's clock";
+                return Err(Error::of(ErrorKind::Unavailable, ProblemKind::StaleRead, message).transient(true));
+            }
+            found = find().await?;
+        }
+        Ok(self.cursor_of(found))
+    }
+
+    fn cursor_of(&self, LogPosition { batch, size, log_root, newest, .. }: LogPosition) -> Cursor {
+        self.cursor_at(&Head { batch, size, log_root, ..newest })
+    }
+
     /// The position after a head that [`Self::client`] has returned, for use with its low-level streams.
     ///
     /// ```
@@ -70,7 +158,7 @@ impl Ledger {
     pub fn cursor_at(&self, head: &Head) -> Cursor {
         let incarnation = self.client().ledger_in_use().and_then(|ledger| ledger.incarnation());
         let Head { cluster, batch, size, log_root, .. } = *head;
-        Cursor(Position { cluster, incarnation, batch, size, log_root, within: None })
+        Cursor(Position { cluster, incarnation, batch, size, log_root, within: None, party: None })
     }
 
     /// Checks that the ledger still has the cursor's history, and returns the batch at which a low-level stream resumes.
@@ -112,9 +200,11 @@ impl Ledger {
 
 impl Display for Cursor {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bytes = canonical_bytes(&self.0);
+        let (mut bytes, prefix) =
+            (canonical_bytes(&self.0), if self.0.party.is_some() { PREFIX_WITH_PARTY } else { PREFIX });
+        bytes.extend(self.0.party.iter().flatten());
         let checksum = hex::encode(&blake3::hash(&bytes).as_bytes()[..CHECKSUM_BYTES]);
-        write!(formatter, "{PREFIX}{}{checksum}", hex::encode(bytes))
+        write!(formatter, "{prefix}{}{checksum}", hex::encode(bytes))
     }
 }
 
@@ -123,9 +213,17 @@ impl FromStr for Cursor {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let decode = || {
-            let bytes = hex::decode(text.trim_start_matches('\u{feff}').trim().strip_prefix(PREFIX)?).ok()?;
-            let (position, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-            Position::try_from_slice(position).ok().filter(|_| blake3::hash(position).as_bytes().starts_with(checksum))
+            let (prefix, digits) = text.trim_start_matches('\u{feff}').trim().split_at_checked(PREFIX.len())?;
+            let bytes = hex::decode(digits).ok()?;
+            let (content, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+            let position = match prefix {
+                PREFIX => Position::try_from_slice(content),
+                PREFIX_WITH_PARTY => {
+                    borsh::from_slice(content).map(|(position, party)| Position { party: Some(party), ..position })
+                }
+                _ => return None,
+            };
+            position.ok().filter(|_| blake3::hash(content).as_bytes().starts_with(checksum))
         };
         let corrupt = || {
             Error::invalid(

@@ -196,7 +196,11 @@ impl Error {
                  that policy: open it with `account_from_file`, or with `account_with_keys` and the current keys";
             return Self::coded(ErrorKind::Rejected, SIGNATURE_INVALID, message);
         }
-        let is_outdated = matches!(rejection, Rejection::Expired { .. } | Rejection::HeadUnknown { .. });
+        // a resolved group shows only its last member, and another attempt shows the cause
+        let is_outdated = matches!(
+            rejection,
+            Rejection::Expired { .. } | Rejection::HeadUnknown { .. } | Rejection::GroupMemberRejected { .. }
+        );
         Self::new(ErrorKind::Rejected, rejection.code(), rejection)
             .transient(is_outdated || lost_input(rejection).is_some())
     }
@@ -261,6 +265,7 @@ impl From<Problem> for Error {
             None if has_retired_keys(&problem) && problem.kind == ProblemKind::Forbidden => {
                 Self::coded(ErrorKind::Rejected, SIGNATURE_INVALID, &problem.message)
             }
+            None if signing::has_refused(&problem) => plain(ErrorKind::Rejected),
             None if signing::has_failed(&problem) => plain(ErrorKind::Unavailable),
             None if problem.kind == ProblemKind::PositionUnavailable => plain(ErrorKind::Pruned),
             None => {

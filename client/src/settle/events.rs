@@ -1,41 +1,47 @@
-//! A party's settlements in log order, without gaps or duplicates across failovers and restarts.
+//! The settlements of accounts in log order, each with its effect on the account's holdings.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use ledger::transaction::ReceivedTransaction;
-use ledger::{Body, Contract, EventKind, Intent, Sequence, SettlementEvent, TransactionId};
-use proto::convert::{BatchEvents, Consistency};
-use proto::{Problem, ProblemKind};
+use ledger::books::{ChangeEvent, EventSource, MinorUnits};
+use ledger::{AssetType, Body, Contract, EventKind, Intent, Party, Sequence, SettlementEvent, TransactionId};
+use proto::Problem;
+use proto::convert::{BatchChanges, Consistency};
 use seams::compiled_once;
-use tokio::time::sleep;
 
-use super::settlement::inherit;
-use super::{Account, Cursor, Error, LOOKUPS_MAX, Settlement};
+use super::feed::Feed;
+use super::reads::body_of;
+use super::settlement::{assets_of, inherit};
+use super::{Account, Amount, Asset, Cursor, Error, Kind, LOOKUPS_MAX, Ledger, Settlement};
 use crate::Client;
 
-/// The most batches that are buffered, and that share the lookups for their events.
-const BATCHES_MAX: usize = 64;
+/// The most accounts in one stream: as many read credentials as a node accepts.
+const ACCOUNTS_MAX: usize = 16_384;
 
-/// A stream of a party's events. It reads ahead by a bounded amount, and reconnects by itself.
+/// A stream of the events of one or more accounts. It reads ahead by a bounded amount, and reconnects by itself.
 pub struct Events {
-    account: Account,
+    ledger: Ledger,
+    accounts: Vec<Account>,
+    timeout: Duration,
+    has_end: bool,
     /// Owns the read in progress, so that cancelling [`Self::next`] loses nothing. The mutex only makes the type `Sync`.
     pages: Mutex<BoxStream<'static, Result<Page, Error>>>,
     buffered: Page,
     cursor: Option<Cursor>,
 }
 
-/// Consecutive positions, each with its settlement unless it only reports progress.
-type Page = VecDeque<(Cursor, Option<Settlement>)>;
+/// Consecutive positions, each with its event unless it only reports progress.
+type Page = VecDeque<(Cursor, Option<Event>)>;
 
-/// A change in the state of a settlement.
+/// A change in the state of a settlement, as one account sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
+    party: Party,
+    changes: Vec<Amount>,
     settlement: Settlement,
     cursor: Cursor,
 }
@@ -44,7 +50,7 @@ impl Account {
     /// Streams the settlements that involve this party, after a cursor or from the start of the log. To process each event
     /// exactly once, store its cursor in the same database transaction as its effects.
     ///
-    /// Redemptions, and payments that other tools make without a reference, change balances but have no event.
+    /// Every change of the party's holdings has an event, also if another tool made it without a reference.
     ///
     /// An event ends your proposal if it has the proposal's reference, or is `Settled` with its [terms](Settlement::terms).
     /// Confirm any other event for those terms with [`Self::lookup`]: the proposal's transaction may have been pruned, or the
@@ -59,19 +65,60 @@ impl Account {
     /// ```
     #[must_use]
     pub fn events(&self, after: Option<Cursor>) -> Events {
-        let reader = Reader { account: self.clone(), cursor: after.clone(), batches: None };
-        let pages = stream::unfold(reader, |mut reader| {
-            // in its own task, a read neither times out nor blocks others while the caller is not polling
-            let (read, page) = async move { Some((reader.next_page().await, reader)) }.remote_handle();
-            drop(seams::tasks::spawn(read));
-            page
-        });
-        Events { account: self.clone(), pages: Mutex::new(pages.boxed()), buffered: Page::new(), cursor: after }
+        Events::new(self.ledger().clone(), vec![self.clone()], self.timeout, after, None)
+    }
+}
+
+impl Ledger {
+    /// As [`Account::events`], for up to 16,384 accounts of this connection. A settlement between two of them has an event for each.
+    /// Resume a cursor with the same accounts. For an added account, start from its [balances at the cursor](Account::balances_at).
+    ///
+    /// ```
+    /// # client::example!(ledger, alice, bob => {
+    /// let mut events = ledger.events([&alice, &bob], None)?;
+    /// assert!(events.next().await?.is_some());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If there are no accounts or too many, or one belongs to another connection.
+    pub fn events<'a>(
+        &self,
+        accounts: impl IntoIterator<Item = &'a Account>,
+        after: Option<Cursor>,
+    ) -> Result<Events, Error> {
+        let accounts: Vec<_> = accounts.into_iter().take(ACCOUNTS_MAX + 1).cloned().collect();
+        if !(1..=ACCOUNTS_MAX).contains(&accounts.len()) {
+            return Err(Error::invalid(format_args!(
+                "a stream needs 1 to {ACCOUNTS_MAX} accounts: for more, open several streams"
+            )));
+        }
+        if !accounts.iter().all(|account| Arc::ptr_eq(&account.ledger().0, &self.0)) {
+            return Err(Error::invalid("an account belongs to another connection: open it on this one"));
+        }
+        Ok(Events::new(self.clone(), accounts, self.0.timeout, after, None))
     }
 }
 
 impl Events {
-    /// Waits for the next event. Returns `None` only after [`super::Ledger::close`]. Cancelling the call loses no event.
+    /// Ends the stream at a cursor, including the event that has this cursor. Then [`Self::next`] returns `None` only when it has
+    /// returned every event. An outage or a closed connection is an error.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// let mut history = alice.events(None).until(ledger.cursor().await?);
+    /// while let Some(event) = history.next().await? {
+    ///     println!("{:?}", event.changes());
+    /// }
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn until(self, end: Cursor) -> Self {
+        Self::new(self.ledger, self.accounts, self.timeout, self.cursor, Some(end))
+    }
+
+    /// Waits for the next event. Returns `None` at the [end](Self::until), or without one, after [`Ledger::close`].
+    /// Cancelling the call loses no event.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -88,12 +135,12 @@ impl Events {
     /// [`super::ErrorKind::Unavailable`] if no node responds within the timeout: call again to continue.
     #[compiled_once]
     pub async fn next(&mut self) -> Result<Option<Event>, Error> {
-        let mut is_closed = self.account.ledger().0.is_closed.subscribe();
+        let mut is_closed = self.ledger.0.is_closed.subscribe();
         while !*is_closed.borrow_and_update() {
-            while let Some((cursor, settlement)) = self.buffered.pop_front() {
-                self.cursor = Some(cursor.clone());
-                if let Some(settlement) = settlement {
-                    return Ok(Some(Event { settlement, cursor }));
+            while let Some((cursor, event)) = self.buffered.pop_front() {
+                self.cursor = Some(cursor);
+                if event.is_some() {
+                    return Ok(event);
                 }
             }
             let pages = self.pages.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -101,10 +148,13 @@ impl Events {
             tokio::select! {
                 biased;
                 _closed = is_closed.changed() => {}
-                Some(page) = pages.next() => self.buffered = page?,
+                page = pages.next() => match page {
+                    Some(page) => self.buffered = page?,
+                    None => return Ok(None),
+                },
             }
         }
-        Ok(None)
+        if self.has_end { Err(Error::closed()) } else { Ok(None) }
     }
 
     /// The position after all events returned so far. It also advances while [`Self::next`] waits. If the party has few events,
@@ -121,9 +171,65 @@ impl Events {
     pub fn cursor(&self) -> Option<Cursor> {
         self.cursor.clone()
     }
+
+    fn new(
+        ledger: Ledger,
+        accounts: Vec<Account>,
+        timeout: Duration,
+        after: Option<Cursor>,
+        until: Option<Cursor>,
+    ) -> Self {
+        let (mut feed, has_end) = (
+            Feed::new(&ledger, accounts.iter().map(Account::party).collect(), timeout, after.clone()),
+            until.is_some(),
+        );
+        feed.until = until;
+        let pages = stream::unfold(feed, |mut feed| {
+            // in its own task, a read neither times out nor blocks others while the caller is not polling
+            let (read, page) = async move { Some((next_page(&mut feed).await.transpose()?, feed)) }.remote_handle();
+            drop(seams::tasks::spawn(read));
+            page
+        });
+        Self {
+            ledger,
+            accounts,
+            timeout,
+            has_end,
+            pages: Mutex::new(pages.fuse().boxed()),
+            buffered: Page::new(),
+            cursor: after,
+        }
+    }
 }
 
 impl Event {
+    /// The account that the event is for.
+    ///
+    /// ```
+    /// # client::example!(alice => {
+    /// assert_eq!(alice.events(None).next().await?.unwrap().party(), alice.party());
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn party(&self) -> Party {
+        self.party
+    }
+
+    /// What the event adds to the account's [total](super::Balance::total) of each asset: negative for a debit, and never zero.
+    /// Locking and unlocking funds changes no total.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice, bob, usd => {
+    /// let mut events = alice.events(Some(ledger.cursor().await?));
+    /// alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(events.next().await?.unwrap().changes()[0].to_string(), "-1.00 USD");
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn changes(&self) -> &[Amount] {
+        &self.changes
+    }
+
     /// The settlement in the state that it reached with this event.
     ///
     /// ```
@@ -137,7 +243,7 @@ impl Event {
         &self.settlement
     }
 
-    /// The position from which this party's stream continues with the next event.
+    /// The position from which the stream continues with the next event.
     ///
     /// ```
     /// # client::example!(alice => {
@@ -153,108 +259,89 @@ impl Event {
 
 impl fmt::Debug for Events {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Events").field("account", &self.account).finish_non_exhaustive()
+        formatter.debug_struct("Events").field("accounts", &self.accounts.len()).finish_non_exhaustive()
     }
 }
 
-type Batches = BoxStream<'static, Vec<Result<BatchEvents, Problem>>>;
-
-struct Reader {
-    account: Account,
-    /// The end of the last page.
-    cursor: Option<Cursor>,
-    /// Present only if it continues at the cursor.
-    batches: Option<Batches>,
-}
-
-impl Reader {
-    async fn next_page(&mut self) -> Result<Page, Error> {
-        let (account, cursor) = (&self.account, self.cursor.as_ref());
-        loop {
-            let mut stream = match self.batches.take() {
-                Some(stream) => stream,
-                None => account.ledger().retry(account.timeout, || subscribe(account, cursor)).await?,
-            };
-            let mut batches = Vec::new();
-            let received = stream.next().await.unwrap_or_default();
-            let failure = received.into_iter().try_for_each(|batch| batch.map(|batch| batches.push(batch))).err();
-            if !batches.is_empty() {
-                let page =
-                    account.ledger().retry(account.timeout, || page_of(account, cursor, batches.clone())).await?;
-                self.cursor = page.back().map(|(cursor, _)| cursor.clone());
-                self.batches = failure.is_none().then_some(stream);
-                return Ok(page);
-            }
-            if let Some(error) = failure.map(Error::from).filter(|error| !error.is_transient()) {
-                return Err(error);
-            }
-            sleep(account.client().jittered_pause(2)).await;
-        }
-    }
-}
-
-async fn subscribe(account: &Account, after: Option<&Cursor>) -> Result<Batches, Error> {
-    let from_batch = match after {
-        Some(cursor) => {
-            let skips = is_planted(Flaw::CursorSkipsRestOfBatch) && cursor.0.within.is_some();
-            account.ledger().check_cursor(cursor).await? + u64::from(skips)
-        }
-        None => 1,
+async fn next_page(feed: &mut Feed) -> Result<Option<Page>, Error> {
+    let (ledger, before) = (feed.ledger.clone(), feed.cursor.clone());
+    let Some(batches) = feed.next().await? else { return Ok(None) };
+    let describe = || async {
+        let mut batches = batches.clone();
+        add_proposals(ledger.client(), &mut batches).await?;
+        let events = batches.iter().flat_map(|batch| &batch.events);
+        let ids = events
+            .flat_map(|it| assets_of(&it.event.legs).chain(it.changes.iter().map(|change| change.asset)))
+            .collect();
+        Ok((ledger.find_assets(ids).await?, batches))
     };
-    Ok(account.client().events(from_batch, &[account.party()]).await?.ready_chunks(BATCHES_MAX).boxed())
+    let (assets, batches) = ledger.retry(feed.timeout, describe).await.inspect_err(|_| feed.rewind(before))?;
+    let mut page = Page::new();
+    for batch in &batches {
+        let end = feed.end_of(&batch.head);
+        let mut events = events_of(batch, &end, &assets);
+        let last = events.pop().map(|last| Event { cursor: end.clone(), ..last });
+        page.extend(events.into_iter().map(|event| (event.cursor.clone(), Some(event))).chain([(end, last)]));
+    }
+    Ok(Some(page))
 }
 
-async fn page_of(account: &Account, after: Option<&Cursor>, mut batches: Vec<BatchEvents>) -> Result<Page, Error> {
-    let last_read = after.and_then(|cursor| cursor.0.within);
-    for batch in &mut batches {
-        batch.events.retain(|event| Some((event.sequence, event.number)) > last_read);
-    }
-    add_proposals(account.client(), &mut batches).await?;
-    let ids =
-        batches.iter().flat_map(|batch| &batch.events).flat_map(|event| &event.legs).map(|leg| leg.asset).collect();
-    let assets = account.ledger().find_assets(ids).await?;
-    let mut page = Page::new();
-    for BatchEvents { head, mut events } in batches {
-        let (end, last) = (account.ledger().cursor_at(&head), events.pop());
-        for event in events {
-            let mut cursor = end.clone();
-            cursor.0.within = Some((event.sequence, event.number));
-            page.push_back((cursor, Some(Settlement::of_event(&event, head.batch, &assets))));
+fn events_of(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetType, Asset>) -> Vec<Event> {
+    let mut events = Vec::new();
+    for ChangeEvent { event, source, parties, changes } in &batch.events {
+        let mut settlement = Settlement::of_event(event, &batch.head, assets);
+        if *source == EventSource::Redemption {
+            settlement.kind = Kind::Redemption;
         }
-        page.push_back((end, last.map(|event| Settlement::of_event(&event, head.batch, &assets))));
+        for (party, settlement) in parties.iter().zip(std::iter::repeat_n(settlement, parties.len())) {
+            let mut sums = BTreeMap::<_, MinorUnits>::new();
+            changes
+                .iter()
+                .filter(|it| it.party == *party)
+                .for_each(|it| *sums.entry(it.asset).or_default() += it.units);
+            let changes = sums
+                .into_iter()
+                .filter(|(_, sum)| *sum != MinorUnits::ZERO)
+                .map(|(id, sum)| assets[&id].sum(sum))
+                .collect();
+            let cursor = end.after(event, Some(party).filter(|_| parties.last() != Some(party)));
+            events.push(Event { party: *party, changes, settlement, cursor });
+        }
     }
-    Ok(page)
+    events
 }
 
 /// The transaction that ends a proposal does not repeat the proposer's reference, so this fetches it from the proposal.
-async fn add_proposals(client: &Client, batches: &mut [BatchEvents]) -> Result<(), Problem> {
+async fn add_proposals(client: &Client, batches: &mut [BatchChanges]) -> Result<(), Problem> {
     let size = batches.last().map(|batch| batch.head.size).unwrap_or_default();
     let is_incomplete = |event: &SettlementEvent| {
         let has_reference = |party| event.references.iter().any(|(owner, _)| *owner == party);
-        event.terms.is_some() && event.kind != EventKind::Proposed && !event.parties().all(has_reference)
+        let is_direct = event.kind == EventKind::Settled && event.legs.iter().all(|leg| has_reference(leg.payer));
+        event.terms.is_some() && event.kind != EventKind::Proposed && !is_direct
     };
     let ends: Vec<_> =
-        batches.iter_mut().flat_map(|batch| &mut batch.events).filter(|event| is_incomplete(event)).collect();
-    let mut origins: BTreeMap<_, BTreeSet<TransactionId>> =
-        ends.iter().map(|end| ((end.transaction, end.terms), BTreeSet::new())).collect();
-    let ids = ends.iter().map(|end| end.transaction).collect();
+        batches.iter_mut().flat_map(|batch| &mut batch.events).filter(|it| is_incomplete(&it.event)).collect();
+    let mut origins: BTreeMap<_, _> =
+        ends.iter().map(|end| ((end.event.transaction, end.event.terms), (end.parties[0], BTreeSet::new()))).collect();
+    let ids = ends.iter().map(|end| (end.event.transaction, end.parties[0])).collect();
     for (id, body) in bodies(client, ids, size).await? {
         let Intent::Movements(movements) = body.intent else { continue };
         for input in movements.inputs {
             if let Contract::Allocation(locked) = input.contract
-                && let Some(origins) = origins.get_mut(&(id, Some(locked.terms)))
+                && let Some((_, origins)) = origins.get_mut(&(id, Some(locked.terms)))
             {
                 origins.insert(input.origin.transaction);
             }
         }
     }
-    let (mut proposals, ids) = (BTreeMap::new(), origins.values().flatten().copied().collect());
+    let ids = origins.values().flat_map(|(reader, ids)| ids.iter().map(|id| (*id, *reader))).collect();
+    let mut proposals = BTreeMap::new();
     for (id, body) in bodies(client, ids, size).await? {
         let events = SettlementEvent::of(id, size, &body).into_iter().filter(|event| event.kind == EventKind::Proposed);
         proposals.extend(events.map(|event| ((id, event.terms), event)));
     }
-    for end in ends {
-        for origin in origins.get(&(end.transaction, end.terms)).into_iter().flatten() {
+    for ChangeEvent { event: end, .. } in ends {
+        for origin in &origins[&(end.transaction, end.terms)].1 {
             if let Some(proposed) = proposals.get(&(*origin, end.terms)).filter(|proposed| !proposed.legs.is_empty()) {
                 inherit(end, proposed);
             }
@@ -263,19 +350,14 @@ async fn add_proposals(client: &Client, batches: &mut [BatchEvents]) -> Result<(
     Ok(())
 }
 
-/// Those of the transactions that are not pruned.
+/// Those of the transactions that are not pruned. Each is read with the credential of one of its parties.
 async fn bodies(
     client: &Client,
-    ids: BTreeSet<TransactionId>,
+    ids: BTreeMap<TransactionId, Party>,
     size: Sequence,
 ) -> Result<Vec<(TransactionId, Body)>, Problem> {
-    let fetch = |id| async move {
-        let Some(bytes) = client.transaction(&id, Consistency::AtLeast(size), true).await?.body else {
-            return Ok(None);
-        };
-        let received = ReceivedTransaction::decode(&bytes)
-            .map_err(|fault| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string()))?;
-        Ok::<_, Problem>(Some((id, received.into_transaction().body)))
+    let fetch = |(id, reader)| async move {
+        body_of(&client.reading_as([reader]), id, Consistency::AtLeast(size)).await.map(|body| Some(id).zip(body))
     };
     let found: Vec<_> = stream::iter(ids).map(fetch).buffered(LOOKUPS_MAX).try_collect().await?;
     Ok(found.into_iter().flatten().collect())

@@ -1,15 +1,19 @@
 //! Writes that involve no counterparty's consent: payments, issues and asset definitions.
 
+use std::collections::BTreeMap;
+
 use ledger::note::DECIMALS_MAX;
-use ledger::{AssetDescription, AssetType, EventKind, Leg, Party, Terms};
+use ledger::{AssetDescription, AssetType, EventKind, Leg, Limits, Party, Terms};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
 use super::write::{Call, Committed, Write};
-use super::{Account, Amount, Asset, Error, ErrorKind, Settlement, Transfer};
+use super::{Account, Amount, Asset, Error, ErrorKind, Kind, Settlement, Transfer};
 use crate::connection::idempotency::has_content;
+use crate::funding::legs::needs_of;
 use crate::funding::strategy::Request;
 use crate::quoted_text;
+use crate::transaction::faults::{Shortage, Unsettled};
 
 impl Account {
     /// Pays another party. Repeating the call returns the original payment.
@@ -33,11 +37,42 @@ impl Account {
         if !call.must_read_first().map_err(named)? && !turn.0.must_wait() {
             let pending = call.enqueue(payment.request(), Some(Box::new(turn))).map_err(named)?;
             match self.wait_for(pending, call.deadline).await.map_err(named)? {
-                Ok(settled) => return Ok(payment.settlement(&call, (settled.transaction, settled.batch))),
+                Ok(settled) => return Ok(payment.settlement(&call, settled.into())),
                 Err(fault) => (turn, failure) = (call.take_turn(), Some(payment.amount.asset().explain(fault))),
             }
         }
         Box::pin(call.spawn(payment, turn, failure)).await.map_err(named)
+    }
+
+    /// Makes up to 64 payments, in any assets, of which either all or none happen. A repeat may list them in any order.
+    /// Each receiver can see all of them, even on a private ledger.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let platform = Key::from_seed([3; 32]).party();
+    /// alice.pay_many("sale-9", &[(bob.party(), usd.amount("97")?), (platform, usd.amount("3")?)]).await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the list is empty or too long, or pays this party. Otherwise as [`Self::pay`].
+    #[compiled_once]
+    pub async fn pay_many(&self, reference: &str, payments: &[(Party, Amount)]) -> Result<Settlement, Error> {
+        let (count, count_max) = (payments.len(), Limits::V1.legs_max);
+        if !(1..=count_max).contains(&count) {
+            return Err(Error::invalid(format_args!(
+                "`pay_many` takes 1 to {count_max} payments, not {count}: for more, call `pay` concurrently, with a reference for each"
+            )));
+        }
+        if payments.iter().any(|(to, _)| *to == self.party()) {
+            return Err(Error::invalid("`pay_many` cannot pay the payer itself: remove that payment"));
+        }
+        if let [(to, amount)] = payments {
+            return self.pay(reference, *to, amount.clone()).await;
+        }
+        let legs = payments.iter().map(|(to, amount)| amount.leg(self.party(), *to)).collect::<Result<_, _>>()?;
+        let assets = payments.iter().map(|(_, amount)| (amount.asset().id(), amount.asset().clone())).collect();
+        self.write(reference, Payments { legs, assets }).await
     }
 
     /// Creates new units of this party's own asset, and pays them to `to`.
@@ -97,7 +132,7 @@ impl Payment {
     }
 
     fn settlement(&self, call: &Call, committed: Committed) -> Settlement {
-        call.settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())])
+        call.settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())]).caused_by(self.kind)
     }
 }
 
@@ -119,14 +154,58 @@ impl Write for Payment {
     }
 
     async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        call.original(call.status().await?, |event| has_content(event, self.kind, &[self.leg])).await
+        match call.original(call.status().await?, |event| has_content(event, self.kind, &[self.leg])).await? {
+            Some(other) if other.kind == Kind::Redemption => Err(Error::conflict(other)),
+            found => Ok(found),
+        }
+    }
+}
+
+/// Several payments, as the legs of terms.
+struct Payments {
+    legs: Vec<Leg>,
+    assets: BTreeMap<AssetType, Asset>,
+}
+
+impl Payments {
+    /// A shortage does not name its asset, but the amount usually does.
+    fn explain(&self, terms: &Terms, fault: Unsettled) -> Error {
+        if let Unsettled::Shortage(Shortage::Insufficient { wanted, .. } | Shortage::Locked { wanted, .. }) = fault {
+            let mut needs = needs_of(terms, &Vec::from_iter((0..).take(self.legs.len()))).unwrap_or_default();
+            needs.retain(|(_, needed)| *needed == wanted);
+            if let [(asset, _)] = needs[..] {
+                return self.assets[&asset].explain(fault);
+            }
+        }
+        Error::unsettled(fault)
+    }
+}
+
+impl Write for Payments {
+    type Output = Settlement;
+
+    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+        let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.forms.plain());
+        let request = Request::Settle(Proposal { terms: terms.clone(), allocations: Vec::new() });
+        let settled = call.enqueue(request, None)?.await.map_err(|fault| self.explain(&terms, fault))?;
+        Ok(Settlement {
+            terms: Some(terms.id()),
+            ..call.settlement(settled.into(), Transfer::all(&self.legs, &self.assets))
+        })
+    }
+
+    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        call.original(call.status().await?, |event| has_content(event, EventKind::Settled, &self.legs)).await
     }
 }
 
 impl Write for AssetDescription {
     type Output = Asset;
+
     // once references are pruned, the ledger commits a second description but keeps the first
-    const READS_FIRST: bool = true;
+    fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
+        true
+    }
 
     async fn attempt(&self, call: &Call) -> Result<Asset, Error> {
         call.send(|transaction| _ = transaction.describe(self.clone())).await?;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use checker::Verdict;
-use ledger::{EventKind, Leg};
+use ledger::books::hold::without_marker;
+use ledger::{EventKind, Leg, Party};
 use proto::ProblemKind;
 use proto::convert::Consistency;
 use seams::compiled_once;
@@ -56,7 +57,13 @@ pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlem
     Ok(Settlement {
         terms: proved.terms.filter(|_| proved.event == EventKind::Settled),
         references: proved.references.clone(),
-        ..Settlement::new(State::Settled, proved.transaction, proved.legs.iter().map(transfer).collect())
+        time: Some(proved.time),
+        ..Settlement::new(
+            State::Settled,
+            proved.transaction,
+            without_marker(&proved.legs).iter().map(transfer).collect(),
+        )
+        .caused_by(proved.event)
     })
 }
 
@@ -75,10 +82,36 @@ impl Account {
     /// Code 306 if the reference is unused, or [`ErrorKind::Pruned`].
     #[compiled_once]
     pub async fn proof(&self, reference: &str) -> Result<String, Error> {
+        self.proof_from(reference, self.party()).await
+    }
+
+    /// As [`Self::proof`], by a counterparty's reference.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// let json = bob.proof_from("P-1", alice.party()).await?;
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::proof`]. Code 306 also if the settlement does not involve this party.
+    #[compiled_once]
+    pub async fn proof_from(&self, reference: &str, payer: Party) -> Result<String, Error> {
+        let unused = || {
+            Error::of(
+                ErrorKind::Invalid,
+                ProblemKind::NotFound,
+                "no settlement of this party has the reference: check it, and name the payer if the reference is the payer's",
+            )
+        };
+        if payer != self.party() && self.lookup_from(reference, payer).await?.is_none() {
+            return Err(unused().with_reference(reference));
+        }
         let forms: Vec<_> = parse_reference(reference)?.all().cloned().collect();
         let read = || async {
             for form in &forms {
-                match self.client().reference_proof(&self.party(), form).await {
+                match self.client().reference_proof(&payer, form).await {
                     Ok(Some(proof)) => return Ok(proof.to_json()),
                     Ok(None) => {}
                     Err(problem) if problem.kind == ProblemKind::NotFound => {
@@ -88,11 +121,7 @@ impl Account {
                     Err(problem) => return Err(problem.into()),
                 }
             }
-            Err(Error::of(
-                ErrorKind::Invalid,
-                ProblemKind::NotFound,
-                "this party has not used the reference: check it, or ask the payer for the proof",
-            ))
+            Err(unused())
         };
         self.ledger().read(self.timeout, read).await.map_err(|error| error.with_reference(reference))
     }

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use futures::future::{OptionFuture, join};
 use ledger::view::LiveOutput;
-use ledger::{Contract, EventKind, Party, Rejection, TermsId};
+use ledger::{Contract, EventKind, Leg, Party, Rejection, SettlementEvent, Terms, TermsId};
 use proto::convert::{Consistency, Proposal, TermsStatus};
 use seams::compiled_once;
 
 use super::trade::Side;
 use super::write::{Call, Write};
-use super::{Account, Error, ErrorKind, Settlement, State, Trade, Transfer, millis};
-use crate::connection::idempotency::{self, has_content, same_legs};
+use super::{Account, Amount, Error, ErrorKind, Settlement, State, Trade, Transfer, millis};
+use crate::connection::idempotency::{has_content, same_legs};
 use crate::funding::legs::refundable_prefix;
 use crate::funding::strategy::Request;
 use crate::{ReferenceForms, quoted_text};
@@ -32,7 +33,9 @@ impl Account {
     /// As [`Self::pay`].
     #[compiled_once]
     pub async fn propose(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
-        self.write(reference, Propose(trade.side_of(self.party(), reference)?)).await
+        let (legs, amounts) =
+            (trade.side_of(self.party(), reference)?.legs, vec![trade.deliver.clone(), trade.receive.clone()]);
+        self.write(reference, Propose { legs, amounts, expires_in: trade.expires_in.unwrap_or(EXPIRY) }).await
     }
 
     /// Accepts the counterparty's proposal, which settles the trade. The proposal must have the same reference, unless you set
@@ -90,14 +93,19 @@ impl Account {
 
     /// The terms that a proposer's reference names. An unused reference may be a terms id.
     async fn terms_named(&self, proposer: Party, name: &ReferenceForms) -> Result<Option<TermsId>, Error> {
-        Ok(match idempotency::find(self.client(), &proposer, name).await?.found {
+        Ok(match self.status(proposer, name).await?.found {
             Some((event, _)) => event.terms.filter(|_| event.parties().any(|party| party == self.party())),
             None => name.plain().as_str().parse().ok(),
         })
     }
 
-    /// The proposal with this name, if funds are locked to it.
-    async fn funded_proposal(&self, proposer: Party, name: &ReferenceForms) -> Result<Proposal, Error> {
+    /// The proposal with this name, if funds are locked to it. `expected` are its probable terms, which are read at the same time.
+    pub(super) async fn funded_proposal(
+        &self,
+        proposer: Party,
+        name: &ReferenceForms,
+        expected: Option<TermsId>,
+    ) -> Result<Proposal, Error> {
         let missing = || {
             let (proposer, name) = (proposer.address(), quoted_text(name.plain().as_str()));
             let message = format!(
@@ -105,8 +113,14 @@ impl Account {
             );
             Error::coded(ErrorKind::Rejected, (420, "NotProposed"), message)
         };
-        let terms = self.terms_named(proposer, name).await?.ok_or_else(missing)?;
-        if let Some(open) = self.client().proposal(&terms, Consistency::Linearizable).await? {
+        let read = |terms| async move { self.client().proposal(&terms, Consistency::Linearizable).await };
+        let (terms, early) = join(self.terms_named(proposer, name), OptionFuture::from(expected.map(read))).await;
+        let terms = terms?.ok_or_else(missing)?;
+        let open = match early {
+            Some(Ok(Some(open))) if expected == Some(terms) => Some(open),
+            _ => read(terms).await?,
+        };
+        if let Some(open) = open {
             return (open.terms.names(&self.party()) && open.terms.names(&proposer))
                 .then_some(open)
                 .ok_or_else(missing);
@@ -128,25 +142,39 @@ fn ended(how: &str) -> Error {
     Error::coded(ErrorKind::Rejected, (422, "ProposalEnded"), message)
 }
 
-struct Propose(Side);
+/// Reports rejection 204, `AllocationExpired`, as the end of the proposal.
+pub(super) fn unless_expired(error: Error) -> Error {
+    if error.code() == 204 { ended("has expired") } else { error }
+}
+
+/// Locks the caller's leg, which is the first.
+pub(super) struct Propose {
+    pub(super) legs: Vec<Leg>,
+    /// The amounts of the legs that are transfers.
+    pub(super) amounts: Vec<Amount>,
+    pub(super) expires_in: Duration,
+}
 
 impl Write for Propose {
     type Output = Settlement;
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
-        let (terms, trade) = (self.0.terms(call), &self.0.trade);
-        let expires_at = call.account.client().now().plus_millis(millis(trade.expires_in.unwrap_or(EXPIRY)));
-        let committed = call.fund(Request::Propose { terms: terms.clone(), expires_at }, trade.deliver.asset()).await?;
+        let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.forms.plain());
+        let (id, expires_at) = (terms.id(), call.account.client().now().plus_millis(millis(self.expires_in)));
+        let committed = call.fund(Request::Propose { terms, expires_at }, self.amounts[0].asset()).await?;
+        let transfers =
+            self.legs.iter().zip(&self.amounts).map(|(leg, amount)| Transfer::new(leg, amount.asset())).collect();
         Ok(Settlement {
             state: State::Proposed,
+            terms: Some(id),
             expires_at: Some(expires_at),
-            ..self.0.settlement(call, committed, &terms)
+            ..call.settlement(committed, transfers)
         })
     }
 
     async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
         // a desk may have settled the same trade without a proposal
-        call.original(call.status().await?, |event| same_legs(&event.legs, &self.0.legs)).await
+        call.original(call.status().await?, |event| same_legs(&event.legs, &self.legs)).await
     }
 }
 
@@ -157,7 +185,8 @@ impl Write for Accept {
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
         let (account, Side { trade, legs, theirs }) = (&call.account, &self.0);
-        let proposal = account.funded_proposal(trade.counterparty, theirs).await?;
+        let expected = Terms::referenced(vec![legs[1], legs[0]], &trade.counterparty, theirs.plain());
+        let proposal = account.funded_proposal(trade.counterparty, theirs, Some(expected.id())).await?;
         let terms = proposal.terms.clone();
         if !same_legs(&terms.legs, legs) {
             let assets = account.ledger().find_assets(terms.legs.iter().map(|leg| leg.asset).collect()).await?;
@@ -170,27 +199,36 @@ impl Write for Accept {
             );
             return Err(Error::coded(ErrorKind::Rejected, (432, "TradeMismatch"), message));
         }
-        match call.fund(Request::Settle(proposal), trade.deliver.asset()).await {
-            Ok(committed) => Ok(self.0.settlement(call, committed, &terms)),
-            // AllocationExpired
-            Err(error) if error.code() == 204 => Err(ended("has expired")),
-            Err(error) => Err(error),
-        }
+        let committed = call.fund(Request::Settle(proposal), trade.deliver.asset()).await.map_err(unless_expired)?;
+        Ok(self.0.settlement(call, committed, &terms))
     }
 
     async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        let (status, Side { trade, legs, theirs }) = (call.status().await?, &self.0);
+        let Side { trade, legs, theirs } = &self.0;
+        call.acceptance(trade.counterparty, theirs, |event| has_content(event, EventKind::Settled, legs)).await
+    }
+}
+
+impl Call {
+    /// As [`Self::original`], for a write that settles the proposal with this name.
+    pub(super) async fn acceptance(
+        &self,
+        proposer: Party,
+        theirs: &ReferenceForms,
+        is_same: impl FnOnce(&SettlementEvent) -> bool,
+    ) -> Result<Option<Settlement>, Error> {
+        let status = self.status().await?;
         if status.found.is_none() {
             return Ok(None);
         }
         // Two proposals can have equal amounts. The proposer's reference is older, so it is pruned first.
-        let named = call.account.terms_named(trade.counterparty, theirs).await?;
-        let is_named = |event: &ledger::SettlementEvent| match named {
+        let named = self.account.terms_named(proposer, theirs).await?;
+        let is_named = |event: &SettlementEvent| match named {
             _ if event.terms == theirs.plain().as_str().parse().ok() => true,
             Some(terms) => event.terms == Some(terms),
-            None => event.nonce == ledger::Terms::referenced(Vec::new(), &trade.counterparty, theirs.plain()).nonce,
+            None => event.nonce == Terms::referenced(Vec::new(), &proposer, theirs.plain()).nonce,
         };
-        call.original(status, |event| has_content(event, EventKind::Settled, legs) && is_named(event)).await
+        self.original(status, |event| is_same(event) && is_named(event)).await
     }
 }
 
@@ -201,11 +239,14 @@ struct Cancel {
 
 impl Write for Cancel {
     type Output = Settlement;
-    const READS_FIRST: bool = true;
+
+    fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
+        true
+    }
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
         let (account, party) = (&call.account, call.account.party());
-        let Proposal { terms, allocations } = account.funded_proposal(self.proposer, &call.forms).await?;
+        let Proposal { terms, allocations } = account.funded_proposal(self.proposer, &call.forms, None).await?;
         let is_own =
             |output: &LiveOutput| matches!(output.contract, Contract::Allocation(locked) if locked.payer == party);
         // anyone can lock further funds to the terms, and only a rejection returns those
@@ -227,7 +268,7 @@ impl Write for Cancel {
 
     async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
         let (account, client) = (&call.account, call.account.client());
-        let status = idempotency::find(client, &self.proposer, &call.forms).await?;
+        let status = account.status(self.proposer, &call.forms).await?;
         let found = match (&status.found, call.forms.plain().as_str().parse()) {
             (Some((event, _)), _) if !event.parties().any(|party| party == account.party()) => None,
             (None, Ok(terms)) => {

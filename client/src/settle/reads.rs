@@ -5,16 +5,18 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ledger::memory::ReferenceStatus;
+use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Contract, LogTime, SettlementEvent, TermsId};
+use ledger::{Body, Contract, LogTime, Party, SettlementEvent, TermsId, TransactionId};
 use proto::convert::{Consistency, Proposal, TermsStatus};
+use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use tokio::time::{sleep, timeout};
 
-use super::settlement::inherit;
+use super::settlement::{assets_of, inherit};
 use super::write::parse_reference;
-use super::{Account, Asset, Balance, Error, LOOKUPS_MAX, Settlement, State, Transfer, lock};
-use crate::{ReferenceForms, Total, holdings, idempotency};
+use super::{Account, Error, LOOKUPS_MAX, Settlement, State, Transfer, lock};
+use crate::{Client, ReferenceForms, idempotency};
 
 /// The pauses between polls, which grow from about one commit's latency.
 pub(super) fn poll_intervals() -> impl FnMut() -> Duration {
@@ -42,6 +44,25 @@ impl Account {
     pub async fn lookup(&self, reference: &str) -> Result<Option<Settlement>, Error> {
         let forms = parse_reference(reference)?;
         self.ledger().read(self.timeout, || self.find(&forms)).await
+    }
+
+    /// As [`Self::lookup`], by a counterparty's reference. Returns `None` unless the settlement involves this party. The payer
+    /// chooses what a reference names, so check the state and the transfers.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(bob.lookup_from("P-1", alice.party()).await?, Some(paid));
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::lookup`].
+    #[compiled_once]
+    pub async fn lookup_from(&self, reference: &str, payer: Party) -> Result<Option<Settlement>, Error> {
+        let forms = parse_reference(reference)?;
+        let read = || async { self.settlement_of(self.status(payer, &forms).await?).await };
+        Ok(self.ledger().read(self.timeout, read).await?.filter(|found| found.involves(self.party())))
     }
 
     /// Waits until this party's proposal has ended, or its countersigned swap has settled. Check the result's
@@ -78,44 +99,6 @@ impl Account {
             .map_err(|error| error.unchecked().with_reference(reference))
     }
 
-    /// The party's balance of one asset.
-    ///
-    /// ```
-    /// # client::example!(alice, usd => {
-    /// assert_eq!(alice.balance(&usd).await?.available(), &usd.amount("1000")?);
-    /// # });
-    /// ```
-    ///
-    /// # Errors
-    /// If the cluster is unavailable.
-    #[compiled_once]
-    pub async fn balance(&self, asset: &Asset) -> Result<Balance, Error> {
-        let mut totals = self.ledger().read(self.timeout, || self.totals()).await?;
-        Ok(Balance::new(asset, totals.remove(&asset.id()).unwrap_or_default()))
-    }
-
-    /// All of the party's balances at one point in the log. They include any assets that others have sent unasked.
-    ///
-    /// ```
-    /// # client::example!(alice => {
-    /// for balance in alice.balances().await? {
-    ///     println!("{} ({} locked)", balance.available(), balance.locked());
-    /// }
-    /// # });
-    /// ```
-    ///
-    /// # Errors
-    /// If the cluster is unavailable.
-    #[compiled_once]
-    pub async fn balances(&self) -> Result<Vec<Balance>, Error> {
-        let read = || async {
-            let totals = self.totals().await?;
-            let assets = self.ledger().find_assets(totals.keys().copied().collect()).await?;
-            Ok(assets.values().zip(totals.into_values()).map(|(asset, totals)| Balance::new(asset, totals)).collect())
-        };
-        self.ledger().read(self.timeout, read).await
-    }
-
     /// The unexpired proposals from and to this party.
     ///
     /// ```
@@ -133,7 +116,18 @@ impl Account {
     }
 
     async fn find(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
-        self.settlement_of(idempotency::find(self.client(), &self.party(), forms).await?).await
+        self.settlement_of(self.status(self.party(), forms).await?).await
+    }
+
+    #[compiled_once]
+    pub(super) async fn status(&self, party: Party, forms: &ReferenceForms) -> Result<ReferenceStatus, Error> {
+        idempotency::find_with(forms, |form| {
+            let client = self.client().clone();
+            self.state
+                .references
+                .get((party, form.clone()), |all| async move { Ok(client.reference_statuses(&all).await?) })
+        })
+        .await
     }
 
     async fn find_ended(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
@@ -143,6 +137,9 @@ impl Account {
         match (self.find(forms).await?, passed, failure) {
             (None, Some(time), _) => Err(self.overdue(time).await),
             (None, None, Some(failure)) => Err(failure),
+            (Some(other), ..) if lock(&self.state.swaps).conflicts_with(forms.plain(), &other) => {
+                Err(Error::conflict(other))
+            }
             (found, ..) => Ok(found.filter(|found| found.state != State::Proposed)),
         }
     }
@@ -151,14 +148,17 @@ impl Account {
     #[compiled_once]
     pub(super) async fn settlement_of(&self, status: ReferenceStatus) -> Result<Option<Settlement>, Error> {
         let Some((first, head)) = status.found else { return Ok(None) };
-        let assets = self.ledger().find_assets(first.legs.iter().map(|leg| leg.asset).collect()).await?;
+        let assets = self.ledger().find_assets(assets_of(&first.legs).collect()).await?;
         if let Some((mut end, head)) = status.ended {
             inherit(&mut end, &first);
-            return Ok(Some(Settlement::of_event(&end, head.batch, &assets)));
+            return Ok(Some(Settlement::of_event(&end, &head, &assets)));
         }
-        let mut found = Settlement::of_event(&first, head.batch, &assets);
+        let mut found = Settlement::of_event(&first, &head, &assets);
+        if found.may_be_redemption() {
+            found.kind = self.kind_of_own_payment(found.transaction).await?;
+        }
         let Some((terms, expires_at)) = found.terms.zip(found.expires_at) else { return Ok(Some(found)) };
-        let has_passed = self.has_passed(expires_at).await?;
+        let has_passed = self.ledger().has_passed(expires_at).await?;
         let mut current = self.client().query_terms(&terms, Consistency::Linearizable).await?;
         current.proposals.retain_mut(|open| {
             retain_proposed(open, &first);
@@ -166,7 +166,8 @@ impl Account {
         });
         let now = if has_passed { expires_at.max(current.head.log_time) } else { current.head.log_time };
         if let Some(end) = self.end_of(terms, current.terms_status(now)).await? {
-            (found.state, found.transaction, found.batch) = (end.state, end.transaction, end.batch);
+            (found.state, found.transaction, found.batch, found.time) =
+                (end.state, end.transaction, end.batch, end.time);
         } else if current.proposals.first().and_then(expiry).unwrap_or(expires_at) <= now {
             // an expiry has no transaction until the funds are returned
             found.state = State::Expired;
@@ -184,30 +185,18 @@ impl Account {
             TermsStatus::Expired(None) | TermsStatus::Open | TermsStatus::Unknown => return Ok(None),
         };
         let sequenced = self.client().transaction(&transaction, Consistency::Linearizable, false).await?.sequenced;
-        let batch = sequenced.map(|(_, batch)| batch);
-        Ok(Some(Settlement { terms: Some(terms), batch, ..Settlement::new(state, transaction, Vec::new()) }))
-    }
-
-    /// The available and the locked total of each asset.
-    async fn totals(&self) -> Result<BTreeMap<AssetType, (Total, Total)>, Error> {
-        let (outputs, _) = holdings::snapshot(self.client(), &self.party()).await?;
-        let (mut totals, now) = (BTreeMap::<_, (Total, Total)>::new(), self.client().now());
-        for LiveOutput { contract, .. } in outputs {
-            let Some((asset, quantity)) = contract.value() else { continue };
-            let (available, locked) = totals.entry(asset).or_default();
-            match contract {
-                Contract::Allocation(funds) if funds.expires_at > now || funds.return_to != self.party() => {
-                    locked.add(quantity)
-                }
-                Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => available.add(quantity),
-            }
-        }
-        Ok(totals)
+        let (time, batch) = sequenced.map(|(record, batch)| (record.log_time, batch)).unzip();
+        Ok(Some(Settlement {
+            terms: Some(terms),
+            batch,
+            time,
+            ..Settlement::new(state, transaction, Vec::new())
+        }))
     }
 
     pub(super) async fn list_funded(&self) -> Result<Vec<Settlement>, Error> {
         let funded = self.client().proposals_funded_by(&self.party()).await?;
-        let ids = funded.iter().flat_map(|open| &open.terms.legs).map(|leg| leg.asset).collect();
+        let ids = funded.iter().flat_map(|open| assets_of(&open.terms.legs)).collect();
         let assets = self.ledger().find_assets(ids).await?;
         let described: BTreeMap<_, _> = self.list_proposals().await?.into_iter().map(|it| (it.terms, it)).collect();
         let describe = |open: Proposal| {
@@ -224,7 +213,7 @@ impl Account {
             let mut page = client.proposals(&self.party(), after.as_ref(), Consistency::Linearizable).await?;
             let now = client.now().max(page.head.log_time);
             page.proposals.retain(|open| expiry(open) > Some(now));
-            let ids = page.proposals.iter().flat_map(|open| &open.terms.legs).map(|leg| leg.asset).collect();
+            let ids = page.proposals.iter().flat_map(|open| assets_of(&open.terms.legs)).collect();
             let (assets, consistency) = (&self.ledger().find_assets(ids).await?, Consistency::AtLeast(page.head.size));
             let describe = |mut open: Proposal| async move {
                 let terms = open.terms.id();
@@ -235,7 +224,7 @@ impl Account {
                 let found = match client.referenced_proposal(&terms, consistency).await? {
                     Some((event, head)) => {
                         retain_proposed(&mut open, &event);
-                        (expiry(&open) > Some(now)).then(|| Settlement::of_event(&event, head.batch, assets))
+                        (expiry(&open) > Some(now)).then(|| Settlement::of_event(&event, &head, assets))
                     }
                     None => open.allocations.first().map(|first| {
                         Settlement::new(
@@ -273,4 +262,16 @@ fn expiry(proposal: &Proposal) -> Option<LogTime> {
         Contract::Position(_) | Contract::Grant(_) => None,
     };
     proposal.allocations.iter().filter_map(expiry).max()
+}
+
+/// A transaction's content, unless it is pruned.
+pub(super) async fn body_of(
+    client: &Client,
+    id: TransactionId,
+    consistency: Consistency,
+) -> Result<Option<Body>, Problem> {
+    let Some(bytes) = client.transaction(&id, consistency, true).await?.body else { return Ok(None) };
+    let received = ReceivedTransaction::decode(&bytes)
+        .map_err(|fault| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string()))?;
+    Ok(Some(received.into_transaction().body))
 }

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::time::{Duration, SystemTime};
 
-use ledger::{AssetType, EventKind, Leg, LogTime, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
+use ledger::books::hold::without_marker;
+use ledger::{
+    AssetType, EventKind, Head, Leg, LogTime, Party, SettlementEvent, SettlementReference, TermsId, TransactionId,
+};
 
 use super::{Amount, Asset};
 use crate::as_netted_payment;
@@ -12,7 +15,9 @@ use crate::as_netted_payment;
 /// A payment, issue or trade that is on the ledger. Two values are equal if they show the same settlement in the same state.
 #[derive(Debug, Clone)]
 pub struct Settlement {
+    pub(super) kind: Kind,
     pub(super) state: State,
+    pub(super) time: Option<LogTime>,
     pub(super) transaction: TransactionId,
     pub(super) batch: Option<u64>,
     pub(super) terms: Option<TermsId>,
@@ -20,6 +25,22 @@ pub struct Settlement {
     pub(super) references: Vec<(Party, SettlementReference)>,
     pub(super) expires_at: Option<LogTime>,
     pub(super) is_repeat: bool,
+}
+
+/// What a settlement does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Kind {
+    /// One party pays one or more others. A hold is a payment in the state [`State::Proposed`].
+    Payment,
+    /// An issuer pays out of new supply.
+    Issue,
+    /// Supply is destroyed. The transfer names the holder as both payer and receiver.
+    Redemption,
+    /// Several parties pay each other.
+    Trade,
+    /// The ledger does not show who paid whom, or has pruned the details. An event's changes are still exact.
+    Other,
 }
 
 /// The state of a settlement. Funds change hands only in [`Self::Settled`].
@@ -47,6 +68,33 @@ pub struct Transfer {
 }
 
 impl Settlement {
+    /// What the settlement does.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(paid.kind(), Kind::Payment);
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// When the [transaction](Self::transaction) committed, by the ledger's clock. Events and new writes always have a time. It is
+    /// unknown for a listed proposal without a reference, and can be for the pruned end of a proposal.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice, bob, usd => {
+    /// let paid = alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(paid.time(), Some(ledger.now()));
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn time(&self) -> Option<SystemTime> {
+        self.time.map(system_time)
+    }
+
     /// The state when the settlement was read.
     ///
     /// ```
@@ -84,7 +132,7 @@ impl Settlement {
         self.batch
     }
 
-    /// The id of a trade, which is the same for both parties and in every state. A payment has none.
+    /// The id of a trade, a hold or a payment with several transfers. It is the same for all parties and in every state.
     ///
     /// ```
     /// # client::example!(alice, bob, purchase, sale => {
@@ -97,7 +145,7 @@ impl Settlement {
         self.terms
     }
 
-    /// The transfers that were made or proposed. Empty in the event for a withdrawal or expiry if the proposal was pruned.
+    /// The transfers that were made or proposed. Can be empty if the kind is [`Kind::Other`].
     ///
     /// ```
     /// # client::example!(alice, purchase => {
@@ -161,8 +209,15 @@ impl Settlement {
         self.is_repeat
     }
 
-    pub(super) const fn new(state: State, transaction: TransactionId, transfers: Vec<Transfer>) -> Self {
+    pub(super) fn new(state: State, transaction: TransactionId, transfers: Vec<Transfer>) -> Self {
+        let kind = match transfers.as_slice() {
+            [] => Kind::Other,
+            [first, rest @ ..] if rest.iter().all(|it| it.payer == first.payer) => Kind::Payment,
+            _ => Kind::Trade,
+        };
         Self {
+            kind,
+            time: None,
             state,
             transaction,
             batch: None,
@@ -174,7 +229,22 @@ impl Settlement {
         }
     }
 
-    pub(super) fn of_event(event: &SettlementEvent, batch: u64, assets: &BTreeMap<AssetType, Asset>) -> Self {
+    /// Transfers alone do not distinguish an issue from a payment.
+    pub(super) fn caused_by(self, event: EventKind) -> Self {
+        if event == EventKind::Issued { Self { kind: Kind::Issue, ..self } } else { self }
+    }
+
+    /// Whether an issuer pays itself, as it does to give a redemption a reference.
+    pub(super) fn may_be_redemption(&self) -> bool {
+        let is_own = |it: &Transfer| it.payer == it.receiver && it.payer == it.amount.asset().id().issuer;
+        self.kind == Kind::Payment && self.transfers.iter().all(is_own)
+    }
+
+    pub(super) fn involves(&self, party: Party) -> bool {
+        self.transfers.iter().any(|it| it.payer == party || it.receiver == party)
+    }
+
+    pub(super) fn of_event(event: &SettlementEvent, head: &Head, assets: &BTreeMap<AssetType, Asset>) -> Self {
         let netted = as_netted_payment(event);
         let event = netted.as_ref().unwrap_or(event);
         let state = match event.kind {
@@ -185,11 +255,12 @@ impl Settlement {
             EventKind::Expired => State::Expired,
         };
         Self {
-            batch: Some(batch),
+            batch: Some(head.batch),
+            time: Some(head.log_time),
             terms: event.terms.filter(|_| netted.is_none()),
             references: event.references.clone(),
             expires_at: event.allocations.iter().map(|(_, locked)| locked.expires_at).min(),
-            ..Self::new(state, event.transaction, Transfer::all(&event.legs, assets))
+            ..Self::new(state, event.transaction, Transfer::all(&event.legs, assets)).caused_by(event.kind)
         }
     }
 }
@@ -204,6 +275,31 @@ pub(super) fn inherit(end: &mut SettlementEvent, proposed: &SettlementEvent) {
 
 pub(super) fn system_time(time: LogTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(time.unix_millis())
+}
+
+/// The assets of the transfers that these legs stand for.
+pub(super) fn assets_of(legs: &[Leg]) -> impl Iterator<Item = AssetType> {
+    without_marker(legs).iter().map(|leg| leg.asset)
+}
+
+impl Kind {
+    /// The kind's name for logs and databases.
+    ///
+    /// ```
+    /// # client::example!(=> {
+    /// assert_eq!(Kind::Payment.name(), "payment");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Payment => "payment",
+            Self::Issue => "issue",
+            Self::Redemption => "redemption",
+            Self::Trade => "trade",
+            Self::Other => "other",
+        }
+    }
 }
 
 impl State {
@@ -272,14 +368,14 @@ impl Transfer {
 
     pub(super) fn all(legs: &[Leg], assets: &BTreeMap<AssetType, Asset>) -> Vec<Self> {
         let asset = |id| assets.get(&id).cloned().unwrap_or_else(|| Asset::new(id, None));
-        legs.iter().map(|leg| Self::new(leg, &asset(leg.asset))).collect()
+        without_marker(legs).iter().map(|leg| Self::new(leg, &asset(leg.asset))).collect()
     }
 }
 
 impl PartialEq for Settlement {
     fn eq(&self, other: &Self) -> bool {
         (self.state, self.transaction, self.terms) == (other.state, other.transaction, other.terms)
-            && (self.terms.is_some() || self.references == other.references)
+            && (self.terms.is_some() || (self.references == other.references && self.transfers == other.transfers))
     }
 }
 

@@ -16,6 +16,24 @@ use crate::connection::policy::has_retired_keys;
 use crate::{Client, KeySigner, PolicySigner, Prepared, Signer};
 
 const RESOURCE: &str = "signer";
+const REFUSAL_RESOURCE: &str = "signer-refusal";
+
+/// The error with which a [`Signer`] declines a transaction. The write then fails as [`super::ErrorKind::Rejected`]. Any other error
+/// makes it [`super::ErrorKind::Unavailable`], which tells the application to repeat it.
+///
+/// ```
+/// # client::example!(=> {
+/// assert_eq!(Error::from(signer_refusal("the amount exceeds the daily limit")).kind(), ErrorKind::Rejected);
+/// # });
+/// ```
+pub fn signer_refusal(reason: impl std::fmt::Display) -> Problem {
+    let problem = Problem::new(ProblemKind::Forbidden, format!("the signer refused, so nothing was sent: {reason}"));
+    Problem { resource: Some((REFUSAL_RESOURCE.to_owned(), String::new())), ..problem }
+}
+
+pub(super) fn has_refused(problem: &Problem) -> bool {
+    problem.resource.as_ref().is_some_and(|(kind, _)| kind == REFUSAL_RESOURCE)
+}
 
 #[derive(Debug)]
 pub(super) struct CheckedSigner {
@@ -58,7 +76,7 @@ impl CheckedSigner {
         let silent =
             |_elapsed| Err(Problem::new(ProblemKind::Unreachable, format!("no response within {:?}", self.timeout)));
         timeout(self.timeout, signing).await.unwrap_or_else(silent).map_err(|problem| {
-            if has_retired_keys(&problem) || crate::LedgerMismatch::of(&problem).is_some() {
+            if has_retired_keys(&problem) || has_refused(&problem) || crate::LedgerMismatch::of(&problem).is_some() {
                 return problem;
             }
             Problem {

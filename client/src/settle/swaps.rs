@@ -10,8 +10,8 @@ use seams::compiled_once;
 use tokio::time::sleep;
 
 use super::trade::Side;
-use super::write::{Call, Write};
-use super::{Account, Error, ErrorKind, Settlement, Trade, lock};
+use super::write::{Call, Committed, Write};
+use super::{Account, Error, ErrorKind, Settlement, Trade, lock, millis};
 use crate::connection::idempotency::{has_content, same_legs};
 use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
 use crate::{SwapAcceptance, SwapFault, SwapOffer, look_alike};
@@ -40,10 +40,19 @@ pub(super) struct OpenSwaps {
 struct Countersigned {
     offer: SwapOffer,
     acceptance: SwapAcceptance,
+    signed_at: LogTime,
     failure: Option<Error>,
 }
 
 impl OpenSwaps {
+    /// Whether the reference already belonged to another settlement when this account countersigned.
+    pub(super) fn conflicts_with(&self, reference: &SettlementReference, found: &Settlement) -> bool {
+        let is_other = |signed: &Countersigned| {
+            found.terms != Some(signed.offer.terms().id()) && found.time < Some(signed.signed_at)
+        };
+        self.countersigned.get(reference).is_some_and(|all| all.values().all(is_other))
+    }
+
     /// Why the swap failed, if all of this account's countersignatures with the reference are void.
     pub(super) fn failure(&self, reference: &SettlementReference) -> Option<Error> {
         let failures = self.countersigned.get(reference)?.values().map(|signed| signed.failure.clone());
@@ -173,7 +182,10 @@ struct Offer(Side);
 
 impl Write for Offer {
     type Output = SwapStep;
-    const READS_FIRST: bool = true;
+
+    fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
+        true
+    }
 
     async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
         let (swaps, terms) = (&call.account.state.swaps, self.0.terms(call));
@@ -202,7 +214,13 @@ struct Countersign(Side, SwapOffer);
 
 impl Write for Countersign {
     type Output = SwapStep;
-    const READS_FIRST: bool = true;
+
+    /// The counterparty has just found the swap unsettled, and the ledger refuses a used reference. So a read is needed only to
+    /// recognise a repeat of this account's call, or of a call before a restart.
+    fn reads_first(&self, call: &Call, is_known: bool) -> bool {
+        let validity = self.0.trade.expires_in.unwrap_or(SwapOptions::default().validity);
+        is_known || self.1.valid_until() <= call.account.state.opened_at.plus_millis(millis(validity))
+    }
 
     async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
         let (Self(side, offer), state, reference) = (self, &call.account.state, call.reference()?);
@@ -225,7 +243,12 @@ impl Write for Countersign {
         let (acceptance, outcome) =
             swapper.accept(offer, offer.terms(), &options).await.map_err(|fault| side.explain(fault))?;
         let transaction = acceptance.transaction();
-        let signed = Countersigned { offer: offer.clone(), acceptance: acceptance.clone(), failure: None };
+        let signed = Countersigned {
+            offer: offer.clone(),
+            acceptance: acceptance.clone(),
+            signed_at: call.account.client().now(),
+            failure: None,
+        };
         lock(&state.swaps).countersigned.entry(reference.clone()).or_default().insert(transaction, signed);
 
         let state = Arc::downgrade(state);
@@ -291,8 +314,12 @@ impl Complete {
 
 impl Write for Complete {
     type Output = Settlement;
-    // the ledger answers the same transaction with its first outcome, which would not show as a repeat
-    const READS_FIRST: bool = true;
+
+    /// The ledger answers the same transaction with its first outcome, which would not show as a repeat. An offer that is still open
+    /// has not been submitted.
+    fn reads_first(&self, call: &Call, _is_known: bool) -> bool {
+        !lock(&call.account.state.swaps).offers.contains_key(call.forms.plain())
+    }
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
         let (Self(side, acceptance), account, reference) = (self, &call.account, call.reference()?);
@@ -300,7 +327,7 @@ impl Write for Complete {
         check_validity(call.account.not_after, acceptance.body().valid_until)?;
         // Once history is pruned, nodes cannot report the outcome of an expired transaction. The reference still shows it.
         let valid_until = acceptance.body().valid_until;
-        if account.has_passed(valid_until).await? {
+        if account.ledger().has_passed(valid_until).await? {
             return Err(needs_new_offer(Error::swap(SwapFault::Expired { valid_until }).transient(true)));
         }
         self.check_keys(call).await?;
@@ -314,7 +341,7 @@ impl Write for Complete {
         let committed = match open {
             Some(open) => {
                 let settled = open.settle(acceptance).map_err(Error::swap)?.await;
-                settled.map(|settled| (settled.transaction, settled.batch)).map_err(Error::unsettled)
+                settled.map(Committed::from).map_err(Error::unsettled)
             }
             None => {
                 let latest = side.swapper(call)?.1.latest_expiry(account.client().now());

@@ -15,7 +15,7 @@ use crate::ReferenceForms;
 pub struct Trade {
     pub(super) counterparty: Party,
     pub(super) deliver: Amount,
-    receive: Amount,
+    pub(super) receive: Amount,
     pub(super) expires_in: Option<Duration>,
     pub(super) their_reference: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! Runs an account's writes with the same reference one at a time, in the order of their calls.
 
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::BuildHasher;
 use std::sync::{Arc, Mutex};
 
@@ -11,9 +11,20 @@ use tokio::sync::oneshot;
 
 use super::lock;
 
-/// The waiting writes of each reference that has a write in flight. The key is a hash, because a collision only delays a write.
+/// At least this many recent references are remembered: those of an offer's validity at the peak rate.
+const RECENT_MIN: usize = 100_000;
+
 #[derive(Clone, Default)]
-pub(super) struct Turns(Arc<Mutex<HashMap<u64, Waiting, FixedState>>>);
+pub(super) struct Turns(Arc<Mutex<References>>);
+
+/// The keys are hashes, because a collision only delays a write.
+#[derive(Default)]
+struct References {
+    /// The waiting writes of each reference that has a write in flight.
+    queues: HashMap<u64, Waiting, FixedState>,
+    recent: HashSet<u64, FixedState>,
+    older: HashSet<u64, FixedState>,
+}
 
 type Waiting = VecDeque<oneshot::Sender<()>>;
 
@@ -21,13 +32,21 @@ type Waiting = VecDeque<oneshot::Sender<()>>;
 pub(super) struct Turn {
     turns: Turns,
     key: u64,
+    /// Whether the account has recently been called with the reference.
+    pub(super) is_known: bool,
     start: Option<oneshot::Receiver<()>>,
 }
 
 impl Turns {
     pub(super) fn join(&self, reference: &SettlementReference) -> Turn {
         let key = FixedState::default().hash_one(reference);
-        let start = match lock(&self.0).entry(key) {
+        let References { queues, recent, older } = &mut *lock(&self.0);
+        if recent.len() >= RECENT_MIN {
+            std::mem::swap(recent, older);
+            recent.clear();
+        }
+        let is_known = !recent.insert(key) || older.contains(&key);
+        let start = match queues.entry(key) {
             Entry::Vacant(free) => {
                 free.insert(VecDeque::new());
                 None
@@ -38,7 +57,7 @@ impl Turns {
                 Some(start)
             }
         };
-        Turn { turns: self.clone(), key, start }
+        Turn { turns: self.clone(), key, is_known, start }
     }
 }
 
@@ -57,7 +76,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut queues = lock(&self.turns.0);
+        let queues = &mut lock(&self.turns.0).queues;
         // under the lock, so that the turn cannot arrive between this check and dropping the receiver
         if self.start.take().is_some_and(|mut start| start.try_recv().is_err()) {
             return;
@@ -88,6 +107,6 @@ mod tests {
         }
         assert_eq!(last.wait().now_or_never(), Some(()));
         drop((last, other));
-        assert!(lock(&turns.0).is_empty());
+        assert!(lock(&turns.0).queues.is_empty());
     }
 }

@@ -9,6 +9,7 @@
 //! 1. A failure is reported as definite only after a later linearizable read has shown that the write is not on the ledger.
 //! 2. An account's writes with one reference run one at a time, so none is rejected while an earlier one is in flight.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
@@ -24,20 +25,38 @@ use super::connection::{REATTEMPT_MIN, RESTORE_CHECK_INTERVAL, no_result};
 use super::turns::Turn;
 use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
 use crate::funding::strategy::{self, Request, RequestGuard};
-use crate::{Outcome, Prepared, Rebuilds, ReferenceForms, TransactionBuilder, idempotency};
+use crate::transaction::outcome::SignedSubmission;
+use crate::{Outcome, Prepared, Rebuilds, ReferenceForms, TransactionBuilder};
 
 /// How far ahead `not_after` may be: 30 days. This bounds how early an attempt can have committed, and so shows whether its
 /// reference can have been pruned.
 const NOT_AFTER_LEAD_MS_MAX: u64 = 30 * 86_400_000;
 
-/// A committed transaction and its batch.
-pub(super) type Committed = (TransactionId, u64);
+/// Repeats come in runs, so after one, writes look up their references first until this many have turned out to be new.
+const EXPECTED_REPEATS: u32 = 8;
+
+/// A committed transaction.
+#[derive(Clone, Copy)]
+pub(super) struct Committed {
+    transaction: TransactionId,
+    batch: u64,
+    time: Option<LogTime>,
+}
+
+impl From<strategy::Settled> for Committed {
+    fn from(settled: strategy::Settled) -> Self {
+        Self { transaction: settled.transaction, batch: settled.batch, time: settled.kept.log_time }
+    }
+}
 
 /// One kind of write.
 pub(super) trait Write: Send + Sync + 'static {
     type Output: Send;
-    /// Set if an attempt can succeed without the ledger checking it for repetition.
-    const READS_FIRST: bool = false;
+
+    /// Whether an attempt could hide a repeat. `is_known` tells whether the account has recently been called with the reference.
+    fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
+        false
+    }
 
     fn attempt(&self, call: &Call) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 
@@ -83,21 +102,10 @@ impl Account {
         }
     }
 
-    /// Whether the ledger's clock has reached `time`. It stands still on an idle ledger, so this advances it if necessary.
-    #[compiled_once]
-    pub(super) async fn has_passed(&self, time: LogTime) -> Result<bool, Error> {
-        let client = self.client();
-        let is_reached = || async {
-            client.forgotten_references(Consistency::Linearizable).await.map(|status| status.head.log_time >= time)
-        };
-        Ok(client.now() >= time
-            && (is_reached().await? || (client.reach_log_time(time, client.deadline()).await && is_reached().await?)))
-    }
-
     /// This handle's `not_after`, if the ledger's clock has reached it.
     pub(super) async fn passed_limit(&self) -> Result<Option<LogTime>, Error> {
         let Some(time) = self.not_after else { return Ok(None) };
-        Ok(self.has_passed(time).await?.then_some(time))
+        Ok(self.ledger().has_passed(time).await?.then_some(time))
     }
 
     /// The error for a write that a read did not find after its `not_after` had passed.
@@ -133,7 +141,12 @@ impl Call {
         if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(NOT_AFTER_LEAD_MS_MAX)) {
             return Err(Error::invalid("`not_after` is more than 30 days ahead: choose an earlier time"));
         }
-        Ok(!self.forms.earlier().is_empty() || limit.is_some_and(|(not_after, now)| now >= not_after))
+        let expects_repeat = self.account.state.expected_repeats.load(Ordering::Relaxed) > 0;
+        Ok(
+            expects_repeat
+                || !self.forms.earlier().is_empty()
+                || limit.is_some_and(|(not_after, now)| now >= not_after),
+        )
     }
 
     /// Runs the loop in its own task. `failure` is the result of an attempt that the caller has already made.
@@ -149,13 +162,18 @@ impl Call {
             if timeout_at(deadline, turn.wait()).await.is_err() {
                 return Err(Error::unknown("an earlier call with this reference is still in flight"));
             }
-            self.run(&write, failure).await
+            let reads_first = failure.is_none() && (self.must_read_first()? || write.reads_first(&self, turn.is_known));
+            self.run(&write, reads_first, failure).await
         });
         account.wait_for(task, deadline).await?.unwrap_or_else(|stopped| Err(Error::unknown(stopped)))
     }
 
-    async fn run<W: Write>(&self, write: &W, mut first_failure: Option<Error>) -> Result<W::Output, Error> {
-        let reads_first = first_failure.is_none() && (self.must_read_first()? || W::READS_FIRST);
+    async fn run<W: Write>(
+        &self,
+        write: &W,
+        reads_first: bool,
+        mut first_failure: Option<Error>,
+    ) -> Result<W::Output, Error> {
         if reads_first && let Some(done) = Box::pin(self.check(write)).await? {
             return Ok(done);
         }
@@ -205,7 +223,10 @@ impl Call {
     }
 
     pub(super) async fn status(&self) -> Result<ReferenceStatus, Error> {
-        Ok(idempotency::find(self.account.client(), &self.account.party(), &self.forms).await?)
+        let status = self.account.status(self.account.party(), &self.forms).await?;
+        let update = |left: u32| if status.found.is_some() { Some(EXPECTED_REPEATS) } else { left.checked_sub(1) };
+        let _unchanged = self.account.state.expected_repeats.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+        Ok(status)
     }
 
     /// The settlement that has the reference, or a conflict if its event is not the same write.
@@ -222,15 +243,18 @@ impl Call {
     }
 
     /// The result of this call's own transaction.
-    pub(super) fn settlement(&self, (transaction, batch): Committed, transfers: Vec<Transfer>) -> Settlement {
+    pub(super) fn settlement(
+        &self,
+        Committed { transaction, batch, time }: Committed,
+        transfers: Vec<Transfer>,
+    ) -> Settlement {
         let references = vec![(self.account.party(), self.forms.plain().clone())];
-        Settlement { batch: Some(batch), references, ..Settlement::new(State::Settled, transaction, transfers) }
+        Settlement { batch: Some(batch), time, references, ..Settlement::new(State::Settled, transaction, transfers) }
     }
 
     /// Has the strategy fund and submit a request that pays `asset`.
     pub(super) async fn fund(&self, request: Request, asset: &Asset) -> Result<Committed, Error> {
-        let settled = self.enqueue(request, None)?.await.map_err(|fault| asset.explain(fault))?;
-        Ok((settled.transaction, settled.batch))
+        self.enqueue(request, None)?.await.map(Committed::from).map_err(|fault| asset.explain(fault))
     }
 
     pub(super) fn enqueue(&self, request: Request, guard: Option<RequestGuard>) -> Result<strategy::Settlement, Error> {
@@ -241,37 +265,51 @@ impl Call {
 
     /// Builds and submits a transaction that spends none of the party's positions.
     pub(super) async fn send(&self, build: impl FnOnce(&mut TransactionBuilder)) -> Result<Committed, Error> {
-        let mut transaction = self.account.client().begin().await?;
-        transaction.renew(transaction.context().not_after(self.account.not_after));
+        let mut transaction = self.begin().await?;
         build(&mut transaction);
         self.sign_and_submit(transaction.into_prepared().map_err(Error::unsettled)?).await
     }
 
-    #[compiled_once]
+    pub(super) async fn begin(&self) -> Result<TransactionBuilder, Error> {
+        let mut transaction = self.account.client().begin().await?;
+        transaction.renew(transaction.context().not_after(self.account.not_after));
+        Ok(transaction)
+    }
+
     pub(super) async fn sign_and_submit(&self, prepared: Prepared) -> Result<Committed, Error> {
-        let client = self.account.client();
-        let signed =
-            client.sign_with(&*self.account.state.signer, prepared).await?.finish().map_err(Error::unsettled)?;
-        let signers = &[self.account.state.signer.shared()];
-        let mut outcome = self.account.ledger().0.submitter.submit(signed.clone()).await;
-        outcome = client.reauthorize(&signed, signers, outcome).await;
-        loop {
-            // the call's deadline limits the attempts
-            let is_outdated = Rebuilds::default().should_rebuild(client, &outcome);
-            let is_unauthorised = outcome.is_unauthorised();
-            match outcome {
-                Outcome::Committed { record, batch } => return Ok((record.transaction, batch)),
-                Outcome::Rejected { rejection, .. } => return Err(Error::rejection(&rejection)),
-                Outcome::Refused { problem } if is_outdated => return Err(Error::from(problem).transient(true)),
-                Outcome::Refused { problem } => return Err(problem.into()),
-                Outcome::Unknown { problem, .. } if is_unauthorised || Instant::now() >= self.deadline => {
-                    return Err(Error::unknown(problem.message));
-                }
-                Outcome::Unknown { token, .. } => {
-                    sleep(client.jittered_pause(3)).await;
-                    outcome = client.resolve_own(&token, signers).await;
-                }
+        self.committed(self.submit(vec![prepared]).await?)
+    }
+
+    /// Signs and submits a transaction or an atomic group, and resolves its outcome until the deadline. After an error, nothing was sent.
+    #[compiled_once]
+    pub(super) async fn submit(&self, members: Vec<Prepared>) -> Result<Outcome, Error> {
+        let (client, signers, mut signed) = (self.account.client(), &[self.account.state.signer.shared()], Vec::new());
+        for member in members {
+            signed.push(client.sign_with(&*signers[0], member).await?.finish().map_err(Error::unsettled)?);
+        }
+        let mut outcome = Outcome::of_group(self.account.ledger().0.submitter.enqueue(&signed).await.await);
+        outcome = client.reauthorize_group(SignedSubmission::of(&signed), signers, outcome).await;
+        while let Outcome::Unknown { token, .. } = &outcome
+            && !outcome.is_unauthorised()
+            && Instant::now() < self.deadline
+        {
+            sleep(client.jittered_pause(3)).await;
+            outcome = client.resolve_own(token, signers).await;
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn committed(&self, outcome: Outcome) -> Result<Committed, Error> {
+        // the call's deadline limits the attempts
+        let is_outdated = Rebuilds::default().should_rebuild(self.account.client(), &outcome);
+        match outcome {
+            Outcome::Committed { record, batch } => {
+                Ok(Committed { transaction: record.transaction, batch, time: Some(record.log_time) })
             }
+            Outcome::Rejected { rejection, .. } => Err(Error::rejection(&rejection)),
+            Outcome::Refused { problem } if is_outdated => Err(Error::from(problem).transient(true)),
+            Outcome::Refused { problem } => Err(problem.into()),
+            Outcome::Unknown { problem, .. } => Err(Error::unknown(problem.message)),
         }
     }
 }

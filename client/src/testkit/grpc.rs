@@ -69,6 +69,7 @@ macro_rules! forward {
 impl<N: LedgerApi> Ledger for NodeService<N> {
     type SubmitStreamStream = Messages<wire::SubmissionResult>;
     type SubmitBatchesStream = Messages<wire::SubmitResponse>;
+    type WatchChangesStream = Messages<wire::BatchChanges>;
     type WatchEventsStream = Messages<wire::BatchEvents>;
     type WatchUpdatesStream = Messages<wire::Update>;
 
@@ -87,6 +88,10 @@ impl<N: LedgerApi> Ledger for NodeService<N> {
         submit_change(SubmitChangeRequest) -> wire::AdminResponse;
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_balances(GetBalancesRequest) -> wire::Balances;
+        find_position(FindPositionRequest) -> wire::LogPosition;
+        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
+        watch_changes(WatchEventsRequest) -> Self::WatchChangesStream, messages;
         get_signed_description(GetAssetRequest) -> wire::GetSignedDescriptionResponse;
         get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
         list_policy_changes(ListPolicyChangesRequest) -> wire::ListPolicyChangesResponse;

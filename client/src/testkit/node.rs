@@ -25,7 +25,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::LocalLedgerInner;
 use super::state::LocalLedgerState;
-use crate::connection::api::{BatchStream, EventStream, LedgerApi, UpdateStream};
+use crate::connection::api::{BatchStream, ChangeStream, EventStream, LedgerApi, UpdateStream};
+use crate::transaction::outputs::sum_outputs;
 
 /// How many messages a pipeline queues in each direction.
 const PIPELINE_MESSAGES: usize = 4;
@@ -442,6 +443,48 @@ impl LedgerApi for LocalNode {
         };
         let checked = check_credentials(&self.core, &request.passes);
         ready(checked.and_then(|()| watch(self, request.from_batch, &request.parties, render))).boxed()
+    }
+
+    fn watch_changes(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<ChangeStream, Problem>> {
+        let render = move |state: &LocalLedgerState, parties: &[Party], batch, is_newest| {
+            let changes = state.changes(batch, parties, request.with_unattributed)?;
+            (!changes.events.is_empty() || is_newest).then(|| (&changes).into())
+        };
+        let checked = check_credentials(&self.core, &request.passes);
+        ready(checked.and_then(|()| watch(self, request.from_batch, &request.parties, render))).boxed()
+    }
+
+    fn get_balances(&self, request: wire::GetBalancesRequest) -> BoxFuture<'static, Result<wire::Balances, Problem>> {
+        self.answer(|core| {
+            check_credentials(core, &request.passes)?;
+            let (owner, state) = (convert::identifier("owner", &request.owner)?, core.state());
+            let asset = request.asset.as_ref().map(|asset| convert::asset(Some(asset))).transpose()?;
+            let assets = sum_outputs(
+                &state.holdings(&owner, None, usize::MAX).0,
+                asset,
+                LogTime::from_unix_millis(request.now_ms),
+            );
+            Ok((&convert::Balances { head: state.head(), assets }).into())
+        })
+    }
+
+    fn find_position(
+        &self,
+        request: wire::FindPositionRequest,
+    ) -> BoxFuture<'static, Result<wire::LogPosition, Problem>> {
+        self.answer(|core| core.state().position(request).map(Into::into))
+    }
+
+    fn get_references(
+        &self,
+        request: wire::GetReferencesRequest,
+    ) -> BoxFuture<'static, Result<wire::ReferenceStatuses, Problem>> {
+        self.answer(|core| {
+            let status = |named| {
+                convert::reference(named).map(|(party, it)| (&core.state().reference_status(&party, &it)).into())
+            };
+            Ok(wire::ReferenceStatuses { statuses: request.references.iter().map(status).collect::<Result<_, _>>()? })
+        })
     }
 
     fn find_reference(

@@ -8,6 +8,7 @@ use ledger::apply::{
     AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, MemberResult, PolicyRefusal, PolicyTable,
     apply_with_policies,
 };
+use ledger::books::changes_of;
 use ledger::bundle::BundleBuilder;
 use ledger::certificate::{Attested, ValidatorSet, VerdictBitmap};
 use ledger::check::{LedgerIdentity, check_submissions};
@@ -28,8 +29,10 @@ use ledger::{
     Allocation, AssetDescription, AssetType, Contract, Hash, Head, Intent, Limits, LogTime, OutcomeRecord, OutputId,
     Party, RecordedOutcome, Rejection, Sequence, SettlementEvent, Terms, TermsAction, TermsId, TransactionId,
 };
-use proto::convert::{Answer, AssetStatus, BatchEvents, Consumed, Decision, Proposal, Update};
-use proto::{Problem, ProblemKind};
+use proto::convert::{
+    Answer, AssetStatus, BatchChanges, BatchEvents, Consumed, Decision, LogPosition, Proposal, Update,
+};
+use proto::{Problem, ProblemKind, wire};
 
 use crate::transaction::outputs::allocations_of;
 
@@ -247,22 +250,40 @@ impl LocalLedgerState {
         Some(update)
     }
 
-    /// The events of a batch that concern `parties`; `None` if the batch does not exist yet.
+    /// The stated events of a batch that concern `parties`; `None` if the batch does not exist yet.
     pub(super) fn events(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchEvents> {
-        let Update { head, records, .. } = &self.updates.get(&batch)?.update;
+        let BatchChanges { head, events } = self.changes(batch, parties, with_unattributed)?;
+        let stated = events.into_iter().map(|it| it.event).filter(|it| it.terms.is_some() || !it.references.is_empty());
+        Some(BatchEvents { head, events: stated.collect() })
+    }
+
+    pub(super) fn changes(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchChanges> {
+        let Update { head, records, created, consumed, .. } = &self.updates.get(&batch)?.update;
+        let stated: Vec<_> = records.iter().flat_map(|record| self.events_of(record)).collect();
         // a refund does not contain its terms, so a node finds the counterparties only until the proposal's batch is pruned
-        let refund_concerns = |(origin, locked): &(Origin, Allocation)| {
+        let terms_of = |(origin, locked): &(Origin, Allocation)| {
             let is_retained = self.places.get(&origin.transaction).is_some_and(|(_, at)| *at >= self.pruned_before);
-            let terms = self.terms.get(&locked.terms).filter(|_| is_retained);
-            terms.map_or(with_unattributed, |terms| parties.iter().any(|party| terms.names(party)))
+            self.terms.get(&locked.terms).filter(|_| is_retained)
         };
-        let concerns = |event: &SettlementEvent| {
-            parties.is_empty()
-                || event.parties().any(|party| parties.contains(&party))
-                || (event.legs.is_empty() && event.allocations.iter().any(refund_concerns))
-        };
-        let events = records.iter().flat_map(|record| self.events_of(record)).filter(concerns).collect();
-        Some(BatchEvents { head: *head, events })
+        let (is_watched, mut events) = (|party: &Party| parties.is_empty() || parties.contains(party), Vec::new());
+        for mut it in changes_of(records, created, consumed.iter().map(|it| (it.output, it.spender)), &stated) {
+            let refunded: Vec<_> =
+                it.event.allocations.iter().filter(|_| it.event.legs.is_empty()).map(terms_of).collect();
+            it.add_parties(refunded.iter().flatten().flat_map(|terms| terms.parties()));
+            if it.parties.iter().any(is_watched) || (with_unattributed && refunded.contains(&None)) {
+                events.push(it.only_for(is_watched));
+            }
+        }
+        Some(BatchChanges { head: *head, events })
+    }
+
+    pub(super) fn position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
+        let pruned = || Problem::position_unavailable(self.pruned_before);
+        let read =
+            |batch| self.updates.get(&batch).map(|it| (it.update.head, it.update.records.len())).ok_or_else(pruned);
+        LogPosition::find(request, (self.pruned_before, self.head()), read, |size| {
+            self.root_at(size.get()).ok_or_else(pruned)
+        })
     }
 
     fn events_of(&self, record: &OutcomeRecord) -> Vec<SettlementEvent> {

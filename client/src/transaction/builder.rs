@@ -6,14 +6,14 @@ use ledger::rejection::Part;
 use ledger::transaction::{SeenHead, SupplyChange};
 use ledger::view::LiveOutput;
 use ledger::{
-    Allocation, AssetDescription, AssetType, Body, Contract, Grant, Head, Input, Intent, LogTime, Movements, Note,
+    Allocation, AssetDescription, AssetType, Body, Contract, Grant, Head, Input, Intent, Leg, LogTime, Movements, Note,
     Party, Position, Quantity, Reference, ReferenceTarget, Rejection, SettlementReference, Terms, TermsAction,
     TermsEntry, Unlock,
 };
 
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::{Context, ObservedHead};
-use crate::transaction::prepared::Prepared;
+use crate::transaction::prepared::{Prepared, group};
 
 /// Collects movements. Whatever a party puts in or receives from settled terms, and does not pay, returns to it as change:
 /// one position per asset. The required signers follow from whose rights are used.
@@ -122,6 +122,11 @@ impl TransactionBuilder {
     /// Creates new supply, signed by the asset's issuer.
     pub fn issue(&mut self, asset: AssetType, to: Party, quantity: Quantity) -> &mut Self {
         self.require_positive(Part::Supply, quantity).change_supply(asset, Some(quantity)).payment(to, asset, quantity)
+    }
+
+    /// Creates the supply with which its issuer pays a leg.
+    pub(crate) fn issue_for(&mut self, leg: &Leg) -> &mut Self {
+        self.change_supply(leg.asset, Some(leg.quantity)).move_balance(leg.payer, leg.asset, Some(leg.quantity))
     }
 
     /// Destroys supply that `owner` puts in. The asset's issuer has to sign, too.
@@ -359,6 +364,12 @@ impl TransactionBuilder {
         self.fault.get_or_insert(fault);
         self
     }
+}
+
+/// An atomic group in which `second` spends the first output of `first`.
+pub(crate) fn chain(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
+    second.spend_all(first.outputs().first());
+    group(vec![first, second.prepare()?], &second.context().limits)
 }
 
 /// Converts an index. The limits refuse a transaction in which it does not fit.

@@ -1,8 +1,9 @@
 //! The outputs that a transaction created, derived from its body and its outcome record without asking a node.
 
+use ledger::books::{AssetBalance, AssetBalances, add_to};
 use ledger::transaction::Origin;
 use ledger::view::{LiveOutput, Place};
-use ledger::{Body, Contract, Intent, OutcomeRecord, TermsId};
+use ledger::{AssetType, Body, Contract, Intent, LogTime, OutcomeRecord, TermsId};
 
 /// The outputs that a committed transaction created, in output order. Empty for commands, whose outputs do not follow from
 /// the body.
@@ -30,4 +31,13 @@ pub(crate) fn filtered_outputs_of(
         LiveOutput { id: origin.output_id(contract), origin, place, contract: *contract }
     };
     (0_u16..).zip(&movements.outputs).filter(|(_, contract)| wanted(contract)).map(output).collect()
+}
+
+/// The sums of one asset or of all. Allocations that have expired by `now` count as free.
+pub(crate) fn sum_outputs(outputs: &[LiveOutput], asset: Option<AssetType>, now: LogTime) -> AssetBalances {
+    let mut sums = AssetBalances::new();
+    for output in outputs.iter().filter(|output| asset.is_none_or(|asset| asset == output.contract.asset())) {
+        add_to(&mut sums, output.contract.asset(), AssetBalance::of(&output.contract, now));
+    }
+    sums
 }

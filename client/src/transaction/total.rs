@@ -3,58 +3,46 @@
 use std::fmt;
 
 use ledger::Quantity;
-
-/// The weight of the high part, in minor units.
-const BASE: i128 = 10_000_000_000_000_000_000;
+use ledger::books::MinorUnits;
 
 /// A sum of quantities, written as its minor units.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Total {
-    /// The sum is `high` times [`BASE`] plus `low`.
-    high: i128,
-    low: i128,
-}
+pub struct Total(MinorUnits);
 
 impl Total {
     /// Adds a quantity to the sum.
     pub fn add(&mut self, quantity: Quantity) {
-        let units = quantity.minor_units();
-        let low = self.low + units.rem_euclid(BASE);
-        self.high += units.div_euclid(BASE) + low / BASE;
-        self.low = low % BASE;
+        self.0 += quantity.into();
     }
 
     pub(crate) fn subtract(&mut self, quantity: Quantity) {
-        let units = quantity.minor_units();
-        let low = self.low - units.rem_euclid(BASE);
-        self.high += low.div_euclid(BASE) - units.div_euclid(BASE);
-        self.low = low.rem_euclid(BASE);
+        self.0 = self.0 - quantity.into();
     }
 
     /// The sum, or the nearest quantity if it is out of range.
     pub(crate) fn saturated(self) -> Quantity {
-        // give both parts the same sign, so that an overflow of the first is an overflow of the sum
-        let (high, low) = if self.high < 0 { (self.high + 1, self.low - BASE) } else { (self.high, self.low) };
-        Quantity::new(high.saturating_mul(BASE).saturating_add(low))
+        Quantity::new(self.0.to_i128().unwrap_or(if self.0 < MinorUnits::ZERO { i128::MIN } else { i128::MAX }))
+    }
+}
+
+#[doc(hidden)]
+impl From<Total> for MinorUnits {
+    fn from(total: Total) -> Self {
+        total.0
     }
 }
 
 impl fmt::Display for Total {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `low` is never negative, so a negative sum is rounded down in `high`
-        let (sign, high, low) = match (self.high, self.low) {
-            (high @ ..0, 0) => ("-", -high, 0),
-            (high @ ..0, low) => ("-", -high - 1, BASE - low),
-            (high, low) => ("", high, low),
-        };
-        let digits = if high == 0 { low.to_string() } else { format!("{high}{low:019}") };
-        formatter.pad(&format!("{sign}{digits}"))
+        formatter.pad(&self.0.to_string())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const BASE: i128 = 10_000_000_000_000_000_000;
 
     fn total(units: &[i128]) -> String {
         let mut total = Total::default();

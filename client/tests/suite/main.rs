@@ -4,6 +4,7 @@
 mod support;
 mod address_book;
 mod audit;
+mod costs;
 mod everyday;
 mod evidence;
 mod grpc;

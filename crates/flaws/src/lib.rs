@@ -218,6 +218,10 @@ flaws! {
     CursorSkipsRestOfBatch;
     /// The SDK leaves the reference out of a payment.
     PaymentWithoutReference;
+    /// Nodes report no event for a change of holdings that has neither a reference nor terms.
+    ChangeWithoutEvent;
+    /// The SDK reads a balance's cursor before the balance.
+    BalanceCursorReadFirst;
     /// An instruction is queued and stopped while an immediate one with its reference is in flight.
     InFlightPaymentIgnored;
     /// An approval without a version covers an amendment that the approver has not seen.

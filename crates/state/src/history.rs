@@ -31,7 +31,7 @@ pub struct HoldingsPage {
 
 /// A position in a holder's list of outputs: the last output of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HoldingsCursor(OwnerKey);
+pub struct HoldingsCursor(pub(super) OwnerKey);
 
 impl HoldingsCursor {
     /// The encoding used on the wire.
@@ -220,8 +220,17 @@ impl LedgerState {
         after: Option<&HoldingsCursor>,
         limit: usize,
     ) -> Result<HoldingsPage, StateFault> {
+        self.outputs_under(holder.as_bytes(), after.map(|cursor| cursor.0), limit)
+    }
+
+    pub(super) fn outputs_under(
+        &self,
+        prefix: &[u8],
+        after: Option<OwnerKey>,
+        limit: usize,
+    ) -> Result<HoldingsPage, StateFault> {
         self.view(|view| {
-            let mut keys = view.owner_keys(holder.as_bytes(), after.map(|cursor| cursor.0), limit + 1)?;
+            let mut keys = view.owner_keys(prefix, after, limit + 1)?;
             let more = keys.len() > limit;
             keys.truncate(limit);
             let next = keys.last().filter(|_| more).copied().map(HoldingsCursor);

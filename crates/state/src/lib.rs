@@ -13,6 +13,7 @@
 
 mod archive;
 mod assets;
+mod balances;
 mod attestations;
 mod bundles;
 mod codec;
@@ -74,6 +75,7 @@ use attestations::Proofs;
 pub use attestations::{
     ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_MAX as ATTESTATIONS_MAX, ProofProgress, ProverProgress,
 };
+pub use balances::BalanceScan;
 pub use coverage::ArchiveConfirmation;
 use coverage::{CoverageRow, CoverageSettings};
 use evidence::EvidenceRetention;

@@ -1,6 +1,7 @@
 //! Queries on what may happen only once: references and the ends of terms. They reach back as far as the ledger's memory
 //! ([`ledger::memory`]), and read a batch while this node has it, and else what is left of it ([`super::remnants`]).
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 
 use flaws::{Flaw, is_planted};
@@ -15,6 +16,9 @@ use ledger::{
 use super::remnants::{self, Winner};
 use super::tables::{self, View};
 use super::{BatchRecord, LedgerState, StateFault, codec, proposals};
+
+/// The events of transactions, with the heads after their batches.
+type DecodedEvents = BTreeMap<Sequence, (Vec<SettlementEvent>, Head)>;
 
 /// The transaction that has settled terms or committed a note.
 #[derive(Debug, Clone, Copy)]
@@ -55,7 +59,7 @@ impl LedgerState {
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
-        self.view(|view| view.referenced(party, reference, &self.limits))
+        self.view(|view| view.referenced(party, reference, &self.limits, &mut DecodedEvents::new()))
     }
 
     /// The same, with the end of a proposal and with what is forgotten, all at one head.
@@ -67,10 +71,31 @@ impl LedgerState {
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<ReferenceStatus, StateFault> {
+        self.status_of(party, reference, &mut DecodedEvents::new())
+    }
+
+    /// The statuses of several references, each at its own head. A transaction that has several of them is decoded once.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn reference_statuses(
+        &self,
+        references: &[(Party, SettlementReference)],
+    ) -> Result<Vec<ReferenceStatus>, StateFault> {
+        let mut decoded = DecodedEvents::new();
+        references.iter().map(|(party, reference)| self.status_of(party, reference, &mut decoded)).collect()
+    }
+
+    fn status_of(
+        &self,
+        party: &Party,
+        reference: &SettlementReference,
+        decoded: &mut DecodedEvents,
+    ) -> Result<ReferenceStatus, StateFault> {
         self.view(|view| {
             let (head, forgotten) = view.forgotten_references();
             let mut status = ReferenceStatus::absent(head, forgotten);
-            status.found = view.referenced(party, reference, &self.limits)?;
+            status.found = view.referenced(party, reference, &self.limits, decoded)?;
             if let Some((proposal, _)) = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed) {
                 status.ended = view.end_of(proposal, &self.limits)?;
             }
@@ -175,11 +200,15 @@ impl View<'_> {
         party: &Party,
         reference: &SettlementReference,
         limits: &Limits,
+        decoded: &mut DecodedEvents,
     ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
         let Some(claim) = self.claim(&NoteId::of_reference(party, reference).index_key())? else { return Ok(None) };
-        let (events, head) = self.events_of_claim(claim, limits)?;
-        let event = events.into_iter().find(|event| event.has_reference(party, reference));
-        Ok(Some((event.ok_or(StateFault::Row("transactions (reference)"))?, head)))
+        let (events, head) = match decoded.entry(claim.sequence) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(self.events_of_claim(claim, limits)?),
+        };
+        let event = events.iter().find(|event| event.has_reference(party, reference)).cloned();
+        Ok(Some((event.ok_or(StateFault::Row("transactions (reference)"))?, *head)))
     }
 
     /// The claim of terms that have settled, with its transaction and the number of its event.

@@ -18,12 +18,12 @@ const SHORT_ID_CHARACTERS: usize = 10;
 pub(super) fn number(number: impl Display) -> Markup {
     let text = number.to_string();
     let (sign, text) = text.split_at(usize::from(text.starts_with('-')));
-    let (whole, fraction) = text.split_at(text.find('.').unwrap_or(text.len()));
+    let (thousands, rest) = text.split_at(text.find('.').unwrap_or(text.len()).saturating_sub(3));
     html! {
         span .number {
             (sign)
-            @for group in whole.as_bytes().rchunks(3).rev() { span { (String::from_utf8_lossy(group)) } }
-            (fraction)
+            @for group in thousands.as_bytes().rchunks(3).rev() { span { (String::from_utf8_lossy(group)) } }
+            span { (rest) }
         }
     }
 }

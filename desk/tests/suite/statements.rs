@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::testkit::LocalLedger;
+use client::verdict::{FixedKeys, verify_proof};
 use client::{Account, Key};
 use desk::DeskFault;
 use desk_engine::{DeskLocations, back_up};
@@ -327,7 +328,8 @@ fn a_restore_takes_back_movements_also_if_it_has_undone_no_event() {
             if has_undone_event {
                 desk.settle(pay("undone", "2 USD")).await;
             } else {
-                pay_by_wallet(&old, folder.path(), 200).await;
+                let issuer = Account::open(&old.client(), key(folder.path(), "alice")).await.unwrap();
+                assert!(issuer.redeem("USD".parse().unwrap(), Quantity::new(200)).await.unwrap().is_committed());
             }
             assert_eq!(movements(&desk, "alice").await.len(), 3);
             restored(&old, kept, Some(2)).await
@@ -464,5 +466,22 @@ fn netted_movements_are_marked() {
         assert_eq!([0, 1, 2].map(|row| found["movements"][row]["netted"] == true), [false, true, true]);
         let file = text(desk.send("GET", "parties/alice/statement?format=csv", &[], ()).await).await;
         assert_eq!(file.matches(",netted,").count(), 2, "{file}");
+    });
+}
+
+#[test]
+fn a_payment_without_a_reference_is_in_the_blotter_with_its_proof() {
+    with_desk(async |desk, ledger, folder| {
+        pay_by_wallet(ledger, folder, 123).await;
+        desk.settle(pay("later", "1 USD")).await;
+        let listed = desk.get("settlements").await;
+        let paid =
+            listed["settlements"].as_array().unwrap().iter().find(|it| it.to_string().contains("\"123\"")).unwrap();
+        let session = cookie(&desk, &desk.token).await;
+        let page = async |path: &str| text(visit(&desk, path, &[("cookie", &session)], None).await).await;
+        assert!(page("/blotter").await.contains("1.23"));
+        let proof = page(&format!("/settlements/{}/proof", paid["position"].as_str().unwrap())).await;
+        let proved = verify_proof(proof.as_bytes(), &mut FixedKeys::new(ledger.trusted())).unwrap();
+        assert_eq!(proved.about()[0].legs[0].quantity, Quantity::new(123));
     });
 }

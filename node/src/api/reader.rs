@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 use super::{Api, faults};
 
-/// The most read credentials in one call. Verifying them costs about as much as the largest submission.
-pub const PASSES_MAX: usize = 8_192;
+/// The most read credentials in one call. Verifying them costs about as much as two of the largest submissions.
+pub const PASSES_MAX: usize = 16_384;
 /// The number of verified credentials at which the cache is cleared. They take about 16 MB.
-const VERIFIED_MAX: usize = 8 * PASSES_MAX;
+const VERIFIED_MAX: usize = 4 * PASSES_MAX;
 
 /// A caller whose read credentials are verified.
 #[derive(Debug, Clone)]

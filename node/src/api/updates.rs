@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
 use futures::{Stream, StreamExt, stream};
+use ledger::books::{ChangeEvent, changes_of};
 use ledger::view::LiveOutput;
 use ledger::{Contract, OutcomeRecord, OutputId, Party, SettlementEvent};
 use proto::convert::{Consistency, Consumed, Proposal, Update};
@@ -33,6 +34,8 @@ const UPDATES_WAITING_MAX: usize = 1;
 /// Old batches read ahead for one watcher. Each may be as large as a bundle, but reading one at a time would wait for threads
 /// instead of the disk.
 const READ_AHEAD: usize = 4;
+/// The changes of a bundle up to this size are derived faster than another thread starts.
+const INLINE_BYTES_MAX: usize = 2_048;
 
 /// A watcher of events learns this often how far a search through old batches has come. So it can tell a search from a stall.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,8 +48,8 @@ pub enum UpdateContent {
     Outputs,
     /// All events, and nothing else.
     Events,
-    /// The same, with the refunds whose proposals are pruned, whoever may be their counterparties.
-    EventsWithUnattributed,
+    /// Events for all changes of holdings, with their effects.
+    Changes,
 }
 
 /// A batch as one watcher sees it.
@@ -56,6 +59,8 @@ pub struct FilteredUpdate {
     pub update: Update,
     /// The events.
     pub events: Vec<SettlementEvent>,
+    /// The events of [`UpdateContent::Changes`].
+    pub changes: Vec<ChangeEvent>,
 }
 
 /// The updates that a watcher wants.
@@ -67,6 +72,8 @@ pub struct UpdateFilter {
     pub parties: BTreeSet<Party>,
     /// What to send of each batch.
     pub content: UpdateContent,
+    /// Whether to include the refunds whose proposals are pruned, whoever may be their counterparties.
+    pub with_unattributed: bool,
     /// Whether to include the outcome records.
     pub with_records: bool,
     /// Whether to report the newest head when batches are left out.
@@ -96,9 +103,7 @@ impl PermittedFilter {
         if has_every_batch {
             filter.parties.clone_from(own);
         }
-        if filter.content == UpdateContent::EventsWithUnattributed {
-            filter.content = UpdateContent::Events;
-        }
+        filter.with_unattributed = false;
         Ok(Self { filter, has_every_batch, is_confined: true, needs_open_ledger: false })
     }
 }
@@ -112,6 +117,8 @@ struct DecodedBatch {
     is_private: bool,
     /// For each outcome record. Only watchers of records need them.
     audiences: OnceCell<Vec<BTreeSet<Party>>>,
+    /// Derived when the first watcher needs them.
+    changes: OnceCell<Vec<ChangeEvent>>,
 }
 
 impl DecodedBatch {
@@ -124,7 +131,22 @@ impl DecodedBatch {
         record.bundle.len()
             + record.chosen_bytes_about()
             + outputs * size_of::<LiveOutput>()
-            + update.events.len() * EVENT_BYTES
+            + (update.events.len() + 2 * self.changes.get().map_or(0, Vec::len)) * EVENT_BYTES
+    }
+
+    fn derive_changes(&self) -> Vec<ChangeEvent> {
+        let Self { update, record, .. } = self;
+        let mut events = changes_of(&record.records, &update.created, update.consumed.iter().copied(), &update.events);
+        for refund in events.iter_mut().filter(|it| it.event.legs.is_empty()) {
+            let ids = refund
+                .event
+                .allocations
+                .iter()
+                .map(|(origin, locked)| origin.output_id(&Contract::Allocation(*locked)));
+            let counterparties: Vec<_> = ids.filter_map(|id| update.revealed.get(&id)).flatten().copied().collect();
+            refund.add_parties(counterparties);
+        }
+        events
     }
 }
 
@@ -240,6 +262,9 @@ impl Api {
                 if permitted.is_confined && watch.with_records {
                     decoded.audiences.get_or_try_init(|| self.audiences(&decoded)).await?;
                 }
+                if watch.content == UpdateContent::Changes {
+                    decoded.changes.get_or_try_init(|| self.changes(&decoded)).await?;
+                }
                 let is_due = watch.content != UpdateContent::Outputs && sent_at.elapsed() >= PROGRESS_INTERVAL;
                 let update = select(permitted, &decoded).or_else(|| is_due.then(|| progress(&decoded)));
                 left_out = update.is_none().then(|| progress(&decoded));
@@ -256,6 +281,14 @@ impl Api {
             self.wait_for_more(&mut heads).await?;
             newest = *heads.borrow_and_update();
         }
+    }
+
+    async fn changes(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<ChangeEvent>, Problem> {
+        if decoded.record.bundle.len() <= INLINE_BYTES_MAX {
+            return Ok(decoded.derive_changes());
+        }
+        let decoded = Arc::clone(decoded);
+        Ok(offload(self.replica()?.compute(), move || decoded.derive_changes()).await)
     }
 
     async fn audiences(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<BTreeSet<Party>>, Problem> {
@@ -301,7 +334,13 @@ impl Api {
             found.await.map_err(faults::state)?.ok_or_else(|| Problem::position_unavailable(number + 1))?;
         let consumed: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
         update.created.retain(|output| !consumed.contains(&output.id));
-        Ok(Arc::new(DecodedBatch { update, record, is_private, audiences: OnceCell::new() }))
+        Ok(Arc::new(DecodedBatch {
+            update,
+            record,
+            is_private,
+            audiences: OnceCell::new(),
+            changes: OnceCell::new(),
+        }))
     }
 }
 
@@ -318,7 +357,7 @@ fn progress(decoded: &DecodedBatch) -> FilteredUpdate {
         records: Vec::new(),
         proposals: Vec::new(),
     };
-    FilteredUpdate { update, events: Vec::new() }
+    FilteredUpdate { update, events: Vec::new(), changes: Vec::new() }
 }
 
 /// The part of a batch that the watcher selected; `None` if nothing in it concerns the watcher.
@@ -327,8 +366,7 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
     let everything = watch.parties.is_empty();
     let watched = |party: &Party| everything || watch.parties.contains(party);
     let revealed = |id: &OutputId| update.revealed.get(id).is_some_and(|parties| parties.iter().any(watched));
-    let is_unattributed =
-        |id: &OutputId| watch.content == UpdateContent::EventsWithUnattributed && !update.revealed.contains_key(id);
+    let is_unattributed = |id: &OutputId| watch.with_unattributed && !update.revealed.contains_key(id);
     let may_name_watched = |id: OutputId| revealed(&id) || is_unattributed(&id);
     let names_watched = |event: &&SettlementEvent| {
         let mut allocations = event.allocations.iter();
@@ -337,6 +375,13 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
                 && allocations
                     .any(|(origin, locked)| may_name_watched(origin.output_id(&Contract::Allocation(*locked)))))
     };
+    if watch.content == UpdateContent::Changes {
+        let concerns = |it: &&ChangeEvent| {
+            it.parties.iter().any(watched) || (it.event.legs.is_empty() && names_watched(&&it.event))
+        };
+        let changes: Vec<_> = decoded.changes.get()?.iter().filter(concerns).map(|it| it.only_for(watched)).collect();
+        return (!changes.is_empty()).then(|| FilteredUpdate { changes, ..progress(decoded) });
+    }
     let events = update.events.iter().filter(names_watched);
     if watch.content != UpdateContent::Outputs {
         let events: Vec<SettlementEvent> = events.cloned().collect();
@@ -363,7 +408,7 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
     };
     let concerns = permitted.has_every_batch
         || !(selected.created.is_empty() && selected.consumed.is_empty() && selected.proposals.is_empty());
-    concerns.then_some(FilteredUpdate { update: selected, events })
+    concerns.then_some(FilteredUpdate { update: selected, events, changes: Vec::new() })
 }
 
 /// All records of a batch, or for a confined watcher those in whose audience a watched party is.

@@ -23,13 +23,14 @@ use ledger::{
     AssetType, Head, LogTime, OutcomeRecord, Party, Sequence, SettlementEvent, SettlementReference, Terms, TermsId,
     TransactionId,
 };
+use proto::convert::LogPosition;
 use proto::privacy::PassRefusal;
-use proto::{Problem, ProblemKind};
+use proto::{Problem, ProblemKind, wire};
 use seams::offload;
 use service::access::{permit_reading_everything, reads_everything};
 use state::{
-    AssetRecord, AttestationRefusal, HoldingsCursor, HoldingsPage, LedgerState, LogConsistency, OpenProposal,
-    OpenProposals, StateFault,
+    AssetRecord, AttestationRefusal, BalanceScan, HoldingsCursor, HoldingsPage, LedgerState, LogConsistency,
+    OpenProposal, OpenProposals, StateFault,
 };
 use tls::Peer;
 
@@ -192,6 +193,11 @@ impl VisibleLedger<'_> {
         self.state.holdings(owner, after, limit).map_err(faults::state)
     }
 
+    pub(super) fn scan_balances(&self, owner: &Party, scan: &mut BalanceScan) -> Result<Option<Head>, Problem> {
+        self.sight()?.expect(owner)?;
+        scan.advance(self.state, super::reads::PAGE_MAX).map_err(faults::state)
+    }
+
     pub(super) fn proposals(
         &self,
         party: &Party,
@@ -257,6 +263,15 @@ impl VisibleLedger<'_> {
         Ok(visible_status(sight, self.state.reference_status(party, reference).map_err(faults::state)?))
     }
 
+    pub(super) fn reference_statuses(
+        &self,
+        references: &[(Party, SettlementReference)],
+    ) -> Result<Vec<ReferenceStatus>, Problem> {
+        let sight = self.sight()?;
+        let statuses = self.state.reference_statuses(references).map_err(faults::state)?;
+        Ok(statuses.into_iter().map(|status| visible_status(sight, status)).collect())
+    }
+
     pub(super) fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, Problem> {
         let sight = self.sight()?;
         Ok(visible_status(sight, self.state.proposal_reference(terms).map_err(faults::state)?))
@@ -300,6 +315,23 @@ fn visible_status(sight: Sight<'_>, status: ReferenceStatus) -> ReferenceStatus 
 impl VisibleLedger<'_> {
     pub(super) fn head(&self) -> Head {
         self.state.head()
+    }
+
+    pub(super) fn position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
+        let read = |number| {
+            let batch = self.state.batch(number).and_then(|batch| batch.ok_or(StateFault::Row("batches (missing)")));
+            batch.map(|batch| (batch.head, batch.records.len())).map_err(faults::state)
+        };
+        loop {
+            let earliest = self.state.earliest_batch();
+            let found = LogPosition::find(request, (earliest, self.head()), read, |size| {
+                Ok(self.consistency(size, size)?.old_root)
+            });
+            // pruning may have advanced during the search
+            if found.is_ok() || self.state.earliest_batch() == earliest {
+                return found;
+            }
+        }
     }
 
     pub(super) fn forgotten_until(&self) -> LogTime {

@@ -30,6 +30,21 @@ pub(super) struct LedgerService {
 }
 
 impl LedgerService {
+    async fn events<T: 'static>(
+        &self,
+        request: Request<wire::WatchEventsRequest>,
+        content: UpdateContent,
+        to_wire: fn(FilteredUpdate) -> T,
+    ) -> Result<Response<BoxStream<'static, Result<T, Status>>>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        let wire::WatchEventsRequest { from_batch, parties, with_unattributed, .. } = request.into_inner();
+        let parties = convert::parties("parties", &parties).map_err(invalid_field)?.into_iter().collect();
+        let watch =
+            UpdateFilter { from_batch, parties, content, with_unattributed, with_records: false, with_progress: true };
+        let updates = ReceiverStream::new(self.api.watch(&reader, watch).await?);
+        Ok(Response::new(updates.map(move |update| Ok(to_wire(update?))).boxed()))
+    }
+
     pub(super) const fn new(api: Api) -> Self {
         Self { api }
     }
@@ -80,6 +95,7 @@ fn hash_bytes(hash: &Hash) -> Bytes {
 impl Ledger for LedgerService {
     type SubmitStreamStream = BoxStream<'static, Result<wire::SubmissionResult, Status>>;
     type SubmitBatchesStream = BoxStream<'static, Result<wire::SubmitResponse, Status>>;
+    type WatchChangesStream = BoxStream<'static, Result<wire::BatchChanges, Status>>;
     type WatchEventsStream = BoxStream<'static, Result<wire::BatchEvents, Status>>;
     type WatchUpdatesStream = BoxStream<'static, Result<wire::Update, Status>>;
 
@@ -198,12 +214,13 @@ impl Ledger for LedgerService {
             from_batch: request.from_batch,
             parties: parties.into_iter().collect(),
             content: UpdateContent::Outputs,
+            with_unattributed: false,
             with_records: request.with_records,
             with_progress: request.with_progress,
         };
         let updates = self.api.watch(&reader, watch).await?;
         let to_wire = |filtered: Result<FilteredUpdate, Problem>| match filtered {
-            Ok(FilteredUpdate { update, events }) => {
+            Ok(FilteredUpdate { update, events, .. }) => {
                 Ok(wire::Update { referenced: events.iter().map(convert::event_to_wire).collect(), ..(&update).into() })
             }
             Err(problem) => Err(problem.into()),
@@ -215,23 +232,43 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::WatchEventsRequest>,
     ) -> Result<Response<Self::WatchEventsStream>, Status> {
+        self.events(request, UpdateContent::Events, |it| {
+            (&BatchEvents { head: it.update.head, events: it.events }).into()
+        })
+        .await
+    }
+
+    async fn watch_changes(
+        &self,
+        request: Request<wire::WatchEventsRequest>,
+    ) -> Result<Response<Self::WatchChangesStream>, Status> {
+        self.events(request, UpdateContent::Changes, |it| {
+            (&convert::BatchChanges { head: it.update.head, events: it.changes }).into()
+        })
+        .await
+    }
+
+    async fn get_balances(
+        &self,
+        request: Request<wire::GetBalancesRequest>,
+    ) -> Result<Response<wire::Balances>, Status> {
         let reader = self.reader(&request, &request.get_ref().passes).await?;
-        let request = request.into_inner();
-        let watch = UpdateFilter {
-            from_batch: request.from_batch,
-            parties: convert::parties("parties", &request.parties).map_err(invalid_field)?.into_iter().collect(),
-            content: match request.with_unattributed {
-                true => UpdateContent::EventsWithUnattributed,
-                false => UpdateContent::Events,
-            },
-            with_records: false,
-            with_progress: true,
-        };
-        let to_wire = |filtered: Result<FilteredUpdate, Problem>| match filtered {
-            Ok(FilteredUpdate { update, events }) => Ok((&BatchEvents { head: update.head, events }).into()),
-            Err(problem) => Err(problem.into()),
-        };
-        Ok(Response::new(ReceiverStream::new(self.api.watch(&reader, watch).await?).map(to_wire).boxed()))
+        Ok(Response::new(self.api.balances(&reader, request.get_ref()).await?))
+    }
+
+    async fn find_position(
+        &self,
+        request: Request<wire::FindPositionRequest>,
+    ) -> Result<Response<wire::LogPosition>, Status> {
+        Ok(Response::new(self.api.find_position(request.into_inner()).await?))
+    }
+
+    async fn get_references(
+        &self,
+        request: Request<wire::GetReferencesRequest>,
+    ) -> Result<Response<wire::ReferenceStatuses>, Status> {
+        let reader = self.reader(&request, &request.get_ref().passes).await?;
+        Ok(Response::new(self.api.reference_statuses(&reader, &request.get_ref().references).await?))
     }
 
     async fn find_reference(

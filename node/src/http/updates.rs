@@ -68,6 +68,7 @@ pub(super) async fn updates(
         from_batch: resumed.unwrap_or(query.from),
         parties,
         content: UpdateContent::Outputs,
+        with_unattributed: false,
         with_records: query.records,
         with_progress: query.progress,
     };

@@ -1,5 +1,7 @@
 //! Checks that each result was true at some point during its call.
 
+use std::collections::BTreeSet;
+
 use conformance::Failure;
 use ledger::EventKind;
 
@@ -16,15 +18,20 @@ const INSUFFICIENT: u16 = 400;
 const NOT_PROPOSED: u16 = 420;
 const PROPOSAL_ENDED: u16 = 422;
 const TRADE_MISMATCH: u16 = 432;
+const VALID_TOO_LONG: u16 = 443;
 pub(crate) const OFFER_EXPIRED: u16 = 442;
 /// The errors of a lost race for outputs. 401 is one of them because the workload's proposals never lock scarce funds.
 const CONTENTION: [u16; 8] = [205, 206, 209, 211, 401, 402, 403, 417];
 
 pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
+    let mut countersigned = BTreeSet::new();
     for (call, result) in calls.iter().filter_map(|call| Some((call, call.result.as_ref()?))) {
         let property = if call.request.method == Balances { Property::Balances } else { Property::TrueAnswers };
         findings.count_checks(property, 1);
-        if let Err(why) = check_result(model, call, result) {
+        let SdkRequest { method, party, reference, .. } = &call.request;
+        let is_first_in_process =
+            *method == Countersign && result.is_definite() && countersigned.insert((call.process, party, reference));
+        if let Err(why) = check_result(model, call, result, is_first_in_process) {
             findings.violation(property, format!("{call}, but {why}"));
         }
     }
@@ -36,9 +43,11 @@ fn require(holds: bool, otherwise: &'static str) -> Verdict {
     holds.then_some(()).ok_or(otherwise)
 }
 
-fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult) -> Verdict {
+fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult, is_first_in_process: bool) -> Verdict {
     match result {
         SdkResult::Settlement(reported) => check_settlement(model, call, reported),
+        // A process that has not seen the reference may countersign again. `Once` checks that this cannot settle.
+        SdkResult::Message(_) if call.request.method == Countersign && is_first_in_process => Ok(()),
         SdkResult::Unused | SdkResult::Message(_) => check_unused(model, call),
         SdkResult::Balances(reported) => check_balances(model, call, reported),
         SdkResult::Error(failure) => check_failure(model, call, failure),
@@ -121,6 +130,8 @@ fn is_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: 
         (Reject | Withdraw, TERMS_SETTLED) => proposal.is_some_and(|it| it.kind == EventKind::Settled),
         // The model does not know an offer's inputs. The workload checks that a new offer eventually settles.
         (Countersign | Complete, OFFER_EXPIRED) => true,
+        // the offering process may have learnt the time from a node whose clock has jumped
+        (Countersign, VALID_TOO_LONG) => call.request.options.expires_in_ms.is_some_and(|limit| limit <= 60_000),
         _ => false,
     }
 }

@@ -79,6 +79,10 @@ impl LedgerApi for VenueEndpoint {
         find_reference(FindReferenceRequest) -> wire::FindReferenceResponse;
         get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_balances(GetBalancesRequest) -> wire::Balances;
+        find_position(FindPositionRequest) -> wire::LogPosition;
+        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
+        watch_changes(WatchEventsRequest) -> client::ChangeStream;
         get_signed_description(GetAssetRequest) -> wire::GetSignedDescriptionResponse;
         get_proof_status(GetProofStatusRequest) -> wire::ProofStatus;
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;

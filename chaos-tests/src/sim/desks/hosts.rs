@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use client::party_file::{KeySource, PartyFile};
-use client::{Client, Key, KeySigner, Signer};
+use client::{Client, ClientBuilder, Key, KeySigner, Signer};
 use desk_engine::{DeskDisk, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, PartyFiles, StrategyChoice};
 use seams::{Address, TaskGroup};
 use tokio::time::sleep;
@@ -149,10 +149,13 @@ impl DeskHost {
 
     /// A new client on this machine.
     pub(super) fn client(&self) -> Client {
+        self.configure(Client::builder().sign_observed_head(true)).connect().expect("it has endpoints")
+    }
+
+    pub(super) fn configure(&self, client: ClientBuilder) -> ClientBuilder {
         let DeskHostInner { world, venue, address, clock, .. } = &*self.0;
-        let client = Client::builder().clock(clock.clone()).sign_observed_head(true).entropy(Arc::new(world.branch()));
-        let endpoints = (0..ENDPOINTS).map(|place| VenueEndpoint::new(venue, address, place));
-        endpoints.fold(client, |client, endpoint| client.node(Arc::new(endpoint))).connect().expect("it has endpoints")
+        let client = client.clock(clock.clone()).entropy(Arc::new(world.branch()));
+        (0..ENDPOINTS).fold(client, |client, place| client.node(Arc::new(VenueEndpoint::new(venue, address, place))))
     }
 
     /// Starts the desk, unless it runs.

@@ -23,7 +23,7 @@ use crate::sim::run::{RunArtifacts, SeedReport};
 use crate::sim::world::Simulation;
 
 /// Virtual time of one step: a run has to outlast the shortest history several times.
-const STEP: Duration = Duration::from_millis(1_250);
+pub(super) const STEP: Duration = Duration::from_millis(1_250);
 /// How long desks and callers may take to recover after the last fault.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Share of ledgers that begin with the last protocol that forgets references, in thousandths.

@@ -161,7 +161,8 @@ impl Scenarios {
                 }
                 let mut step = SdkRequest::new(method, party, &offer.reference, &offer.transfers);
                 step.options.message = Some(message.clone());
-                step.options.expires_in_ms = Some(100 * OFFER_VALIDITY_MS);
+                step.options.expires_in_ms =
+                    Some(if method == Countersign && self.dice.chance(500) { 2 } else { 100 } * OFFER_VALIDITY_MS);
                 result = self.write(step).await;
             }
             if result.failure().is_none_or(|failure| failure.code != OFFER_EXPIRED) && self.dice.chance(700) {

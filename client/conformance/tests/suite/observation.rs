@@ -37,7 +37,7 @@ impl Notation {
             Value::Array(items) => {
                 let mut items = items.into_iter().map(|item| self.rewrite(item)).collect::<Result<Vec<_>>>()?;
                 // transfers, references and balances have become strings, and their order is not specified
-                items.sort_by(|one, other| one.as_str().cmp(&other.as_str()));
+                items.sort_by(|one, other| short(one).cmp(&short(other)));
                 items.into()
             }
             Value::Object(fields) => {
@@ -63,21 +63,28 @@ fn abbreviate(fields: Map<String, Value>) -> Result<Value> {
             format!("{} minor {}", field("minor_units"), field("asset")).into()
         }
         ["asset", "decimal", "minor_units"] => {
-            let digits = |name| field(name).replace('.', "").trim_start_matches('0').to_owned();
+            let digits = |name| field(name).replace('.', "").trim_start_matches(['-', '0']).to_owned();
             ensure!(digits("decimal") == digits("minor_units"), "an amount contradicts itself: {fields:?}");
             format!("{} {}", field("decimal"), field("asset")).into()
         }
-        ["available", "locked"] if field("locked").trim_start_matches(['0', '.']).starts_with(' ') => {
-            field("available").into()
+        ["available", "cursor", "locked", "total"] => {
+            let is_free = field("locked").trim_start_matches(['0', '.']).starts_with(' ');
+            let short = if is_free {
+                field("available")
+            } else {
+                format!("{} + {} locked", field("available"), field("locked"))
+            };
+            json!({ "short": short, "cursor": fields["cursor"], "total": fields["total"] })
         }
-        ["available", "locked"] => format!("{} + {} locked", field("available"), field("locked")).into(),
         ["amount", "payer", "receiver"] => {
             format!("{}>{} {}", field("payer"), field("receiver"), field("amount")).into()
         }
         ["party", "reference"] => format!("{}:{}", field("party"), field("reference")).into(),
-        ["cursor", "settlement"] => {
+        ["changes", "cursor", "party", "settlement"] => {
             let mut event = fields["settlement"].clone();
-            event["cursor"] = fields["cursor"].clone();
+            for name in ["changes", "cursor", "party"] {
+                event[name] = fields[name].clone();
+            }
             event
         }
         _ => fields.into(),
@@ -113,5 +120,9 @@ fn tally(values: &[Value]) -> BTreeMap<String, usize> {
 }
 
 fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    short(value).map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn short(value: &Value) -> Option<&str> {
+    value.get("short").unwrap_or(value).as_str()
 }

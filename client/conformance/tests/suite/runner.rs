@@ -20,7 +20,8 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `events` waits by default. It returns as soon as it has reached its limit.
 const EVENTS_WAIT_MS: u64 = 40_000;
 /// The fields that `same=` compares.
-const SETTLEMENT_FIELDS: [&str; 6] = ["state", "transaction", "batch", "terms", "transfers", "references"];
+const SETTLEMENT_FIELDS: [&str; 8] =
+    ["kind", "time_ms", "state", "transaction", "batch", "terms", "transfers", "references"];
 
 type Call = JoinHandle<Result<Response, NoResponse>>;
 
@@ -196,7 +197,7 @@ fn seed(name: &str) -> Result<String> {
 fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
     let value = match name {
         "with" => return Ok(("counterparty".to_owned(), key(text)?.party().to_string().into())),
-        "not_after" => return Ok(("not_after_ms".to_owned(), text.parse::<u64>()?.into())),
+        "not_after" | "time" => return Ok((format!("{name}_ms"), text.parse::<u64>()?.into())),
         "timeout" | "cancel_after" | "expires_in" | "wait" | "delay" => {
             return Ok((format!("{name}_ms"), u64::try_from(humantime::parse_duration(text)?.as_millis())?.into()));
         }
@@ -207,7 +208,15 @@ fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
             let keys: Result<Value> = names.split(',').map(|name| Ok(key(name)?.party().to_string())).collect();
             json!({ "threshold": threshold.parse::<u8>()?, "keys": keys? })
         }
-        "to" | "party" | "old" => key(text)?.party().to_string().into(),
+        "also" => text.split(',').collect(),
+        "payments" => {
+            let payment = |text: &str| {
+                let (to, amount) = text.trim().split_once(' ').context("expected a party and an amount")?;
+                Ok(json!({ "to": request_field("to", to)?.1, "amount": request_field("amount", amount)?.1 }))
+            };
+            text.split_terminator(',').map(payment).collect::<Result<_>>()?
+        }
+        "payer" | "to" | "party" | "old" => key(text)?.party().to_string().into(),
         "asset" => asset(text)?.to_string().into(),
         "amount" | "deliver" | "receive" => {
             let (number, symbol) = text.rsplit_once(' ').context("expected a number and an asset")?;
@@ -215,8 +224,8 @@ fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
             json!({ "asset": asset(symbol)?.to_string(), unit: number })
         }
         "decimals" | "limit" | "external" => serde_json::from_str(text)?,
-        "reference" | "their_reference" | "message" | "after" | "proof" | "symbol" | "name" | "ledger"
-        | "signer_fault" | "action" => text.into(),
+        "reference" | "their_reference" | "message" | "after" | "until" | "at" | "proof" | "symbol" | "name"
+        | "ledger" | "signer_fault" | "action" => text.into(),
         _ => bail!("unknown argument {name}"),
     };
     Ok((name.to_owned(), value))

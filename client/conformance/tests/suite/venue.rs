@@ -95,6 +95,20 @@ impl Venue {
     pub(crate) async fn ledger_step(&mut self, words: &[&str]) -> Result<Value> {
         match *words {
             ["time", offset] => return Ok(self.time(offset)?.unix_millis().into()),
+            ["size"] => return Ok(self.ledger.size().into()),
+            ["since", size] => return Ok((self.ledger.size() - size.parse::<u64>()?).into()),
+            ["id", party] => return Ok(key(party)?.party().to_string().into()),
+            ["transfer", from, to, text] => {
+                let ((asset, quantity), wallet) = (amount(text)?, Account::open(&self.client, key(from)?).await?);
+                ensure!(wallet.transfer(key(to)?.party(), asset, quantity).await?.is_committed());
+            }
+            ["redeem", text, ref reference @ ..] => {
+                let ((asset, quantity), mut wallet) = (amount(text)?, Account::open(&self.client, key("bank")?).await?);
+                if let [reference] = reference {
+                    wallet = wallet.with_reference(reference.parse()?);
+                }
+                ensure!(wallet.redeem(asset.symbol, quantity).await?.is_committed());
+            }
             ["advance", time] => self.ledger.clock().advance(parse_duration(time)?),
             ["give", to, amount] => self.give(to, amount, 1).await?,
             ["give", to, amount, outputs] => self.give(to, amount, outputs.parse()?).await?,
@@ -128,7 +142,7 @@ impl Venue {
         Ok(LogTime::from_unix_millis(if offset.starts_with('-') { now - millis } else { now + millis }))
     }
 
-    /// Issues equal outputs without a reference, which produces no event.
+    /// Issues equal outputs without a reference.
     async fn give(&self, to: &str, text: &str, outputs: usize) -> Result<()> {
         let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
         let mut transaction = self.client.begin().await?;

@@ -67,6 +67,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let not_after = ledger.now() + std::time::Duration::from_secs(3_600);
     alice.not_after(not_after).pay("P-3", bob.party(), usd.amount("1")?).await?;
 
+    alice.pay_many("M-1", &[(bob.party(), usd.amount("97")?), (bob.party(), usd.amount("3")?)]).await?;
+
+    alice.hold("H-1", bob.party(), usd.amount("40")?, std::time::Duration::from_secs(3_600)).await?;
+    bob.capture("H-1", alice.party(), None).await?;
+
+    alice.redeem("R-1", usd.amount("10")?).await?;
+
+    let (from, to) = (ledger.earliest_cursor().await?, ledger.cursor().await?);
+    let opening = alice.balances_at(&from).await?;
+    let mut statement = alice.events(Some(from)).until(to);
+    while let Some(event) = statement.next().await? {
+        println!("{:?} {:?} {:?}", event.settlement().time(), event.settlement().kind(), event.changes());
+    }
+
     use seriatim_client::testkit::{LocalLedger, Mishap};
 
     let local = LocalLedger::new("tests");
@@ -80,10 +94,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 #[expect(dead_code, reason = "needs a cluster")]
-async fn on_a_cluster(
-    cursor: seriatim_client::settle::Cursor,
-    customers: Vec<seriatim_client::Party>,
-) -> Result<(), Box<dyn std::error::Error>> {
+async fn on_a_cluster() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
     let ledger = Ledger::builder("dev").endpoints(nodes).connect().await?;
     let alice = ledger.account(Key::load("alice.key".as_ref())?).await?;
@@ -93,16 +104,6 @@ async fn on_a_cluster(
     let tls = TlsFiles { authority: "ca.crt".into(), own: None };
     let ledger = Ledger::builder("venue").endpoints(["a.example:7400"]).tls(tls).connect().await?;
 
-    use futures::StreamExt;
-    use seriatim_client::Watch;
-
-    let watch = Watch { from_batch: ledger.resume(&cursor).await?, parties: customers, with_records: false };
-    let mut updates = ledger.client().updates(&watch).await?;
-    while let Some(update) = updates.next().await {
-        let update = update?;
-        let cursor = ledger.cursor_at(&update.head);
-        // in one database transaction: remove update.consumed, add update.created, store the cursor
-    }
     Ok(())
 }
 

@@ -3,17 +3,27 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use ledger::books::EventSource;
 use ledger::description::SignedDescription;
 use ledger::{AssetDescription, AssetType, Head, Party, SettlementEvent, SettlementReference};
-use proto::convert::{self, AssetStatus, BatchEvents, Consistency};
+use proto::convert::{self, AssetStatus, BatchChanges, BatchEvents, Consistency, ConversionFault};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
 use super::passes::Readers;
 use super::{Client, invalid_answer};
-use crate::connection::api::{EventStream, LedgerApi};
+use crate::connection::api::LedgerApi;
+
+type Messages<T> = BoxStream<'static, Result<T, Problem>>;
+type Opening<T> = BoxFuture<'static, Result<Messages<T>, Problem>>;
+/// A call that streams events, and the head in each of its messages.
+type EventCall<W> = (fn(&dyn LedgerApi, wire::WatchEventsRequest) -> Opening<W>, fn(&W) -> &Bytes);
+
+const EVENTS: EventCall<wire::BatchEvents> = (|node, request| node.watch_events(request), |batch| &batch.head);
+const CHANGES: EventCall<wire::BatchChanges> = (|node, request| node.watch_changes(request), |batch| &batch.head);
 
 impl Client {
     /// Streams the events that concern these parties, or all that the client may see. `from_batch` counts from 1; 0 starts with the next
@@ -27,7 +37,7 @@ impl Client {
         from_batch: u64,
         parties: &[Party],
     ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
-        self.watch_events(from_batch, parties, false).await
+        self.watch_events(EVENTS, from_batch, parties, false).await
     }
 
     /// As [`Self::events`], with every withdrawal and expiry whose proposal is pruned. A node no longer knows the counterparties
@@ -41,43 +51,72 @@ impl Client {
         from_batch: u64,
         parties: &[Party],
     ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
-        self.watch_events(from_batch, parties, true).await
+        self.watch_events(EVENTS, from_batch, parties, true).await
     }
 
-    async fn watch_events(
+    /// As [`Self::events_with_unattributed`], with the payments and issues that have no reference. Nodes of release 0.4.0 omit those.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn events_with_inferred(
         &self,
         from_batch: u64,
         parties: &[Party],
+    ) -> Result<Messages<BatchEvents>, Problem> {
+        let settlements = |BatchChanges { head, mut events }| {
+            events.retain(|it| {
+                matches!(it.source, EventSource::Stated | EventSource::Inferred) || !it.event.references.is_empty()
+            });
+            BatchEvents { head, events: events.into_iter().map(|it| it.event).collect() }
+        };
+        match self.watch_events(CHANGES, from_batch, parties, true).await {
+            Err(problem) if problem.kind == ProblemKind::Unsupported => {
+                self.events_with_unattributed(from_batch, parties).await
+            }
+            changes => Ok(changes?.map_ok(settlements).boxed()),
+        }
+    }
+
+    /// Streams an event for every change of these parties' holdings.
+    #[compiled_once]
+    pub(crate) async fn changes(&self, from_batch: u64, parties: &[Party]) -> Result<Messages<BatchChanges>, Problem> {
+        self.watch_events(CHANGES, from_batch, parties, false).await.map_err(super::books::needs_upgrade)
+    }
+
+    async fn watch_events<W: Send + 'static, T: for<'a> TryFrom<&'a W, Error = ConversionFault>>(
+        &self,
+        call: EventCall<W>,
+        from_batch: u64,
+        parties: &[Party],
         with_unattributed: bool,
-    ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
+    ) -> Result<Messages<T>, Problem> {
         let parties: Arc<[Party]> = parties.into();
         let open = move |client: Self, from_batch| {
             let parties = Arc::clone(&parties);
-            async move { client.open_events(from_batch, &parties, with_unattributed).await }.boxed()
+            async move { client.open_events(call, from_batch, &parties, with_unattributed).await }.boxed()
         };
         let stream = self.renewing(open(self.clone(), from_batch).await?, open);
-        let convert = |message: Result<wire::BatchEvents, Problem>| {
-            message.and_then(|batch| BatchEvents::try_from(&batch).map_err(|fault| invalid_answer(&fault)))
+        let (cache, (_, head_of)) = (Arc::clone(&self.shared.cluster), call);
+        let convert = move |message: W| {
+            cache.note_head(&convert::canonical("head", head_of(&message))?);
+            T::try_from(&message)
         };
-        let cache = Arc::clone(&self.shared.cluster);
-        let note_head =
-            move |batch: &Result<BatchEvents, Problem>| batch.iter().for_each(|it| cache.note_head(&it.head));
-        Ok(stream.map(convert).inspect(note_head).boxed())
+        Ok(stream.map(move |message| convert(message?).map_err(|fault| invalid_answer(&fault))).boxed())
     }
 
-    async fn open_events(
+    async fn open_events<W: Send + 'static>(
         &self,
+        (watch, head_of): EventCall<W>,
         from_batch: u64,
         parties: &[Party],
         with_unattributed: bool,
-    ) -> Result<EventStream, Problem> {
+    ) -> Result<Messages<W>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let passes = self.passes(Readers::Named(parties)).await?;
             let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
-            node.watch_events(wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes }).await
+            watch(&*node, wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes }).await
         };
         let (position, events) = self.open(attempt).await?;
-        Ok(self.observing(position, events, |batch| &batch.head))
+        Ok(self.observing(position, events, head_of))
     }
 
     /// The event to which a party has given this reference, and the head after its batch. `None` if the party has not used the

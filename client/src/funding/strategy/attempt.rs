@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Body, Contract, OutputId, Party, Quantity, Rejection, TransactionId};
+use ledger::{AssetType, Body, Contract, LogTime, OutputId, Party, Quantity, Rejection, TransactionId};
 use proto::{Problem, ProblemKind};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -55,6 +55,10 @@ pub(super) struct Draft {
     pub(super) expired: Vec<LiveOutput>,
     /// Set once the transaction has happened. Keeps it in the outbox until every request has its result.
     pub(super) delivery: Option<PendingDelivery>,
+    /// When the transaction committed.
+    pub(super) log_time: Option<LogTime>,
+    /// Whether the claim is a loan that other requests can pass.
+    pub(super) is_offer: bool,
     /// Of a loan: dropped with the draft, which tells the borrower that the funds show the result.
     pub(super) taken_in: Option<oneshot::Sender<()>>,
 }
@@ -173,6 +177,9 @@ impl TransactionSender {
                 continue;
             }
             draft.delivery = delivery;
+            if let Outcome::Committed { record, .. } = &outcome {
+                draft.log_time = Some(record.log_time);
+            }
             let result = self.interpret(&draft, &body, outcome);
             if let AttemptResult::ItemFailed(position, rejection) = &result
                 && let Some(item) = draft.items.get_mut(*position)
@@ -367,7 +374,7 @@ impl Draft {
         let delivery = self.delivery.map(Arc::new);
         let mut locked = locked.into_iter();
         for item in self.items {
-            item.respond_settled(transaction, batch, &mut locked, delivery.clone());
+            item.respond_settled(transaction, batch, self.log_time, &mut locked, delivery.clone());
             settled += 1;
         }
         settled

@@ -14,6 +14,8 @@ mod loans;
 mod upkeep;
 mod concealment;
 mod sharing;
+mod offers;
+mod repeats;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +25,7 @@ use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Limits, OutputId};
+use ledger::{AssetType, Limits, LogTime, OutputId};
 use proto::Problem;
 use seams::compiled_once;
 use tokio::sync::mpsc;
@@ -36,6 +38,7 @@ use super::request::{Item, QueueKind, Unsettled};
 use super::selection::{Selection, Selector, SizedPool};
 use super::swapper::Pacing;
 use super::window::CongestionWindow;
+use offers::OfferedFunds;
 use sharing::AssetUse;
 use upkeep::refresh_result;
 
@@ -74,6 +77,16 @@ pub(super) struct EngineOptions {
     pub(super) funds_timeout: Duration,
     /// How often the ledger is read to see what others changed.
     pub(super) refresh_every: Duration,
+    pub(super) refresh: Refresh,
+}
+
+/// When the periodic reads of the party's outputs happen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    /// Also while idle, which keeps [`super::Strategy::stocks`] current.
+    Always,
+    /// While idle, only to return expired allocations. The next request catches up.
+    OnDemand,
 }
 
 /// Identifies a queue.
@@ -140,7 +153,7 @@ pub(super) struct Engine {
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedAttempt>>,
     /// The duration of recent transactions with requests, and how many may be open.
     window: CongestionWindow,
-    /// Requests that pause before they are retried.
+    /// Requests that wait for a pause or a lookup before they are retried.
     backing_off: FuturesUnordered<BoxFuture<'static, Vec<Item>>>,
     /// The assets that requests have paid or received. Only these get upkeep, because anybody can send the party others.
     used: BTreeMap<AssetType, AssetUse>,
@@ -163,6 +176,10 @@ pub(super) struct Engine {
     /// Why the last refresh failed, if it did.
     refresh_error: Option<Problem>,
     next_refresh_at: Instant,
+    has_skipped_refresh: bool,
+    /// When the first known allocation of the party expires.
+    next_expiry: Option<LogTime>,
+    offered: BTreeMap<AssetType, OfferedFunds>,
 }
 
 impl Engine {
@@ -203,6 +220,9 @@ impl Engine {
             uncertain: BTreeMap::new(),
             refresh_error: None,
             next_refresh_at: now + options.refresh_every,
+            has_skipped_refresh: false,
+            next_expiry: None,
+            offered: BTreeMap::new(),
         };
         engine.funds.lock().begin_refresh();
         engine.apply_holdings(&live);
@@ -273,6 +293,9 @@ impl Engine {
         }
         for (asset, _) in &item.needs {
             self.used.entry(*asset).or_default();
+        }
+        if self.has_skipped_refresh {
+            self.begin_refresh();
         }
         if item.arrived == self.refresh_started_at {
             // a coarse or paused clock does not show that the refresh came first

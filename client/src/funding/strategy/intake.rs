@@ -66,7 +66,7 @@ impl Strategy for RequestIntake {
     fn swapper(&self) -> Result<Swapper, Unsettled> {
         let pacing = self.pacing.map_err(Unsettled::Unsupported)?;
         let (sender, permits) = (Arc::clone(&self.sender), Arc::clone(&self.permits));
-        Ok(Swapper { sender, requests: self.requests.clone(), permits, pacing, has_exact_claims: false })
+        Ok(Swapper { sender, requests: self.requests.clone(), permits, pacing, limits_claims: false })
     }
 
     fn stocks(&self) -> BTreeMap<AssetType, Stock> {
@@ -79,7 +79,8 @@ impl Strategy for RequestIntake {
 }
 
 impl Swapper {
-    /// As [`Strategy::settle_as`], but the request cannot commit at or after `not_after`, and holds `guard` until it ends.
+    /// As [`Strategy::settle_as`], but the request cannot commit at or after `not_after`, and holds `guard` until it ends. After
+    /// a failure, the caller must look up the reference.
     pub(crate) fn settle_until(
         &self,
         request: Request,
@@ -90,7 +91,7 @@ impl Swapper {
         let (item, settlement) = Item::new(request, reference, &self.sender, &self.permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
-            (item.not_after, item.guard) = (not_after, guard);
+            (item.not_after, item.guard, item.caller_finds_repeats) = (not_after, guard, true);
             let _sent = self.requests.send(item);
         }
         settlement

@@ -79,6 +79,14 @@ pub struct Settled {
 #[derive(Debug, Clone, Default)]
 pub struct Kept {
     _hold: Option<Arc<OutboxHold>>,
+    /// The time of the commit, for [`crate::settle`]. [`Settled`] is a released type, and cannot get a field for it.
+    pub(crate) log_time: Option<LogTime>,
+}
+
+impl Kept {
+    pub(super) const fn at(log_time: Option<LogTime>) -> Self {
+        Self { _hold: None, log_time }
+    }
 }
 
 #[derive(Debug)]
@@ -136,8 +144,8 @@ pub(super) struct RequestResult {
 
 impl RequestResult {
     fn take(self) -> Result<Settled, Unsettled> {
-        let kept = Kept { _hold: self.delivery.map(|delivery| Arc::new(OutboxHold(delivery))) };
-        self.outcome.map(|settled| Settled { kept, ..settled })
+        let hold = self.delivery.map(|delivery| Arc::new(OutboxHold(delivery)));
+        self.outcome.map(|settled| Settled { kept: Kept { _hold: hold, ..settled.kept }, ..settled })
     }
 }
 
@@ -317,6 +325,10 @@ pub(super) struct Item {
     /// Limits the validity of every transaction with this request.
     pub(super) not_after: Option<LogTime>,
     pub(super) guard: Option<RequestGuard>,
+    /// Whether its references have been looked up because another request was a repeat.
+    pub(super) is_screened: bool,
+    /// Whether the caller looks up the reference itself after a failure.
+    pub(super) caller_finds_repeats: bool,
     pub(super) legs: Vec<u16>,
     pub(super) needs: Vec<(AssetType, Quantity)>,
     pub(super) arrived: tokio::time::Instant,
@@ -373,6 +385,8 @@ impl Item {
                         second_reference: None,
                         not_after: None,
                         guard: None,
+                        is_screened: false,
+                        caller_finds_repeats: false,
                         legs,
                         needs,
                         arrived,
@@ -400,6 +414,8 @@ impl Item {
             second_reference: None,
             not_after: None,
             guard: None,
+            is_screened: false,
+            caller_finds_repeats: false,
             legs: Vec::new(),
             needs: loan.swaps.first().cloned().unwrap_or_default(),
             arrived,
@@ -459,7 +475,11 @@ impl Item {
             Requester::Borrower(loan, _) => return drop(loan.reply.send(Err(fault))),
         };
         let references = self.reference.into_iter().chain(self.second_reference).map(|reference| (party, reference));
-        let keys = fault.keys_to_check(references, [self.request.terms()]);
+        let keys = if self.caller_finds_repeats {
+            OperationKeys::default()
+        } else {
+            fault.keys_to_check(references, [self.request.terms()])
+        };
         report_failure(&client, fault, keys, move |fault| {
             // free the permit first: the application may send its next request as soon as it has the result
             drop(permit);
@@ -472,6 +492,7 @@ impl Item {
         self,
         transaction: TransactionId,
         batch: u64,
+        log_time: Option<LogTime>,
         locked: &mut impl Iterator<Item = LiveOutput>,
         delivery: Option<Arc<PendingDelivery>>,
     ) {
@@ -483,7 +504,7 @@ impl Item {
         };
         let Requester::Application { reply, permit, .. } = self.requester else { return };
         drop(permit);
-        let settled = Settled { transaction, batch, proposal, retries: self.retries, kept: Kept::default() };
+        let settled = Settled { transaction, batch, proposal, retries: self.retries, kept: Kept::at(log_time) };
         reply.respond(Ok(settled), delivery);
     }
 }

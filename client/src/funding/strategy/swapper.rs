@@ -9,14 +9,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ledger::{Limits, LogTime, Party, SettlementReference, Terms};
+use ledger::{Leg, Limits, LogTime, Party, SettlementReference, Terms};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::attempt::TransactionSender;
-use super::loan::{Loan, LoanRequest, Needs};
+use super::loan::{Loan, LoanClaim, LoanRequest, Needs};
 use super::outbox::PendingDelivery;
 use super::request::{Item, Kept, Reply, Settled, Settlement, Unsettled};
 use crate::funding::legs::needs_of;
@@ -93,7 +93,7 @@ pub struct Swapper {
     pub(super) requests: mpsc::UnboundedSender<Item>,
     pub(super) permits: Arc<Semaphore>,
     pub(super) pacing: Pacing,
-    pub(super) has_exact_claims: bool,
+    pub(super) limits_claims: bool,
 }
 
 /// An offer whose funds are claimed. They are free again if it is released or dropped, or expires.
@@ -108,10 +108,9 @@ pub struct OpenOffer {
 }
 
 impl Swapper {
-    /// With `shards`, splits off the exact amount of each swap first. That costs a transaction, but a slow counterparty then
-    /// blocks no other funds.
-    pub(crate) fn with_exact_claims(self) -> Self {
-        Self { has_exact_claims: true, ..self }
+    /// Keeps a slow counterparty from blocking the party's other requests: see [`LoanClaim`].
+    pub(crate) fn with_limited_claims(self) -> Self {
+        Self { limits_claims: true, ..self }
     }
 
     /// The party that it pays for.
@@ -128,7 +127,7 @@ impl Swapper {
         let request = self.admit()?;
         check_terms(&terms, &self.pacing.limits).map_err(BuildFault::from)?;
         other_party(&terms, &self.party())?;
-        let loan = self.borrow_for_swap(&terms, options).await?;
+        let loan = self.borrow_for_swap(&terms, options, options.validity).await?;
         let context = self.sender.client.context().await?;
         // half of the ledger's maximum, as for any transaction
         let validity = millis(options.validity).min(context.limits.validity_ms_max / 2);
@@ -166,7 +165,7 @@ impl Swapper {
         if valid_until > latest {
             return Err(SwapFault::ValidTooLong { valid_until, latest });
         }
-        let borrowed = self.borrow_for_swap(agreed, options);
+        let borrowed = self.borrow_for_swap(agreed, options, self.time_until(valid_until)?);
         let loan = timeout(self.time_until(valid_until)?, borrowed).await;
         let loan = loan.map_err(|_elapsed| SwapFault::Expired { valid_until })??;
         // this party does not submit, so it would not notice that its signatures are retired
@@ -223,8 +222,19 @@ impl Swapper {
     }
 
     /// Borrows the funds for one swap between two processes.
-    async fn borrow_for_swap(&self, terms: &Terms, options: &SwapOptions) -> Result<Loan, Unsettled> {
-        let fault = match self.borrow(terms, vec![self.needs_of(terms)?], 2, Instant::now()).await {
+    async fn borrow_for_swap(
+        &self,
+        terms: &Terms,
+        options: &SwapOptions,
+        validity: Duration,
+    ) -> Result<Loan, Unsettled> {
+        // a payment that needs the rest of a shard waits for the swap, which must therefore end before the payment's timeout
+        let claim = match (self.limits_claims, millis(validity) <= millis(VALIDITY) + CLOCK_SKEW_MS_MAX) {
+            (false, _) => LoanClaim::Any,
+            (true, true) => LoanClaim::Shard,
+            (true, false) => LoanClaim::Exact,
+        };
+        let fault = match self.request_loan(terms, vec![self.needs_of(terms)?], 2, Instant::now(), claim).await {
             Ok(loan) => return Ok(loan),
             Err(fault) => fault,
         };
@@ -240,14 +250,27 @@ impl Swapper {
         parties: usize,
         arrived: Instant,
     ) -> Result<Loan, Unsettled> {
+        self.request_loan(first, swaps, parties, arrived, LoanClaim::Any).await
+    }
+
+    /// Borrows the funds for a payment that the caller submits itself.
+    pub(crate) async fn borrow_for(&self, payment: Leg) -> Result<Loan, Unsettled> {
+        let terms = Terms { legs: vec![payment], nonce: 0 };
+        self.borrow(&terms, vec![self.needs_of(&terms)?], 1, Instant::now()).await
+    }
+
+    async fn request_loan(
+        &self,
+        first: &Terms,
+        swaps: Vec<Needs>,
+        parties: usize,
+        arrived: Instant,
+        claim: LoanClaim,
+    ) -> Result<Loan, Unsettled> {
         let (reply, loan) = oneshot::channel();
         // if the task is gone, the reply is dropped
-        let _sent = self.requests.send(Item::of_loan(
-            first.clone(),
-            LoanRequest { swaps, is_exact: self.has_exact_claims, reply },
-            parties,
-            arrived,
-        ));
+        let _sent =
+            self.requests.send(Item::of_loan(first.clone(), LoanRequest { swaps, claim, reply }, parties, arrived));
         loan.await.unwrap_or(Err(Unsettled::Stopped))
     }
 }
@@ -381,9 +404,13 @@ impl OpenSwap {
 /// The result of a swap whose transaction had this outcome.
 pub(super) fn result_of(outcome: Outcome) -> Result<Settled, Unsettled> {
     match outcome {
-        Outcome::Committed { record, batch } => {
-            Ok(Settled { transaction: record.transaction, batch, proposal: None, retries: 0, kept: Kept::default() })
-        }
+        Outcome::Committed { record, batch } => Ok(Settled {
+            transaction: record.transaction,
+            batch,
+            proposal: None,
+            retries: 0,
+            kept: Kept::at(Some(record.log_time)),
+        }),
         Outcome::Rejected { rejection, .. } => Err(Unsettled::Rejected(rejection)),
         Outcome::Refused { problem } => Err(Unsettled::Refused(problem)),
         Outcome::Unknown { token, problem } => Err(Unsettled::Unknown { token: Box::new(token), problem }),

@@ -398,7 +398,7 @@ mod tests {
             Shortage::Locked { wanted, free, claimed, allocated },
             Shortage::Fragmented { wanted, inputs_max: 1 },
         ] {
-            let entry = explain(shortage.code()).expect("it is listed");
+            let entry = proto::problem::explain(shortage.code()).expect("it is listed");
             assert!(shortage.to_string().starts_with(&format!("{} {}: ", entry.code, entry.name)), "{shortage}");
             assert_eq!(shortage.advice(), entry.advice);
         }

@@ -119,7 +119,12 @@ impl ProofFile {
         let transactions = transactions.collect::<Result<_, _>>()?;
         let mut file = VerifiedFile::of(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
         let is_about = |it: &VerifiedTransaction| it.events.iter().any(|event| Some(id_of(event)) == self.subject);
-        if self.subject.is_some() && !file.transactions.iter().all(is_about) {
+        // a payment without a reference is named by its transaction
+        if let [only] = file.transactions.as_slice()
+            && self.subject.is_some_and(|it| it.as_bytes() == only.receipt.record.transaction.as_bytes())
+        {
+            file.settlements.extend(only.unnamed_payment());
+        } else if self.subject.is_some() && !file.transactions.iter().all(is_about) {
             return inconsistent("one of its transactions does not belong to the stated settlement");
         }
         file.subject = self.subject;

@@ -8,7 +8,7 @@ use ledger::policy::SignedPolicyStatement;
 use serde_json::Value;
 
 use super::content::{self, Members};
-use super::{InvalidFile, KeySource, ProvedSettlement, VerifiedFile, VerifiedTransaction, desk_receipt, readable};
+use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, desk_receipt, readable};
 use crate::transaction::address_book::AddressBook;
 use crate::verification::proof::{TrustedPolicies, checked_receipt, checked_transaction};
 
@@ -63,10 +63,7 @@ impl ReceiptFile {
         let claimed = Value::from(readable);
         readable::compare("", &claimed, &readable::receipt(&self.receipt, &verified.events, &claimed))?;
 
-        let record = &self.receipt.record;
-        let unnamed =
-            verified.transaction.as_ref().filter(|_| verified.events.is_empty() && record.outcome.is_committed());
-        let unnamed = unnamed.and_then(|it| ProvedSettlement::without_reference(record, &it.transaction().body));
+        let unnamed = verified.unnamed_payment();
         let mut file = VerifiedFile::of(vec![verified], &self.descriptions, keys.present_nodes().as_ref())?;
         file.settlements.extend(unnamed);
         match (settlement, earlier) {

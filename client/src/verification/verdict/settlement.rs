@@ -128,7 +128,7 @@ impl ProvedSettlement {
     }
 
     /// The payment of a transaction without events, if it does nothing else, and one party pays for all that others gain.
-    pub(super) fn without_reference(record: &OutcomeRecord, body: &Body) -> Option<Self> {
+    fn without_reference(record: &OutcomeRecord, body: &Body) -> Option<Self> {
         let (event, legs) = match &body.intent {
             Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
                 (EventKind::Paid, vec![Leg { payer: *from, receiver: *to, asset: *asset, quantity: *quantity }])
@@ -157,6 +157,17 @@ impl ProvedSettlement {
             }
         };
         Some(Self { legs, ..Self::blank(Hash::from_bytes(*record.transaction.as_bytes()), event, record) })
+    }
+}
+
+impl VerifiedTransaction {
+    /// The payment that the transaction makes without a reference, if it does nothing else.
+    pub(super) fn unnamed_payment(&self) -> Option<ProvedSettlement> {
+        let received = self
+            .transaction
+            .as_ref()
+            .filter(|_| self.events.is_empty() && self.receipt.record.outcome.is_committed())?;
+        ProvedSettlement::without_reference(&self.receipt.record, &received.transaction().body)
     }
 }
 

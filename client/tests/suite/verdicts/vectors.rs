@@ -103,6 +103,7 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let [to_bob, to_mallory] =
         [(MALLORY, 0), (BOB, 1)].map(|(of, output)| reference(of, "P-1", ReferenceTarget::Payment(output)));
     let again = Body { nonce: 1, ..proposal() };
+    let unnamed = Body { notes: Vec::new(), ..payment() };
     vec![
         ("settled", "settled", json_of(&settled())),
         ("settled-version-1", "settled", version_1(settled())),
@@ -125,6 +126,11 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("mixed-version-1", "mixed", version_1(file(swap_id(), &[proposal(), payment()]))),
         ("paid", "settled", json_of(&paid())),
         ("paid-both-ways", "settled", between(990, vec![to_bob.clone(), to_mallory])),
+        (
+            "paid-without-a-reference",
+            "settled",
+            json_of(&file(Hash::from_bytes(*unnamed.id().as_bytes()), &[unnamed])),
+        ),
         ("only-claimed", "committed", between(1, vec![to_bob])),
         ("paid-hexadecimal", "settled", lines.join("\n").into_bytes()),
         ("paid-utf-16", "settled", wide),

@@ -1,7 +1,10 @@
 //! Events, and descriptions of assets.
 
 use ledger::note::DECIMALS_MAX;
-use ledger::{AssetDescription, AssetType, EventKind, Head, Leg, Origin, Quantity, Sequence, SettlementEvent, Terms};
+use ledger::{
+    AssetDescription, AssetType, EventKind, Head, Leg, Origin, Party, Quantity, Sequence, SettlementEvent,
+    SettlementReference, Terms,
+};
 
 use super::fields::{canonical, encoded, id_bytes, identifier, narrow, parsed, required};
 use super::{ConversionFault, Doubt};
@@ -36,7 +39,7 @@ impl From<&BatchEvents> for wire::BatchEvents {
     }
 }
 
-fn event(wire: &wire::SettlementEvent) -> Result<SettlementEvent, ConversionFault> {
+pub(super) fn event(wire: &wire::SettlementEvent) -> Result<SettlementEvent, ConversionFault> {
     let kind = EventKind::ALL.into_iter().find(|kind| kind.name() == wire.kind);
     let terms = if wire.terms.is_empty() { None } else { Some(identifier("terms", &wire.terms)?) };
     let revealed = Terms { legs: wire.legs.iter().map(leg).collect::<Result<_, _>>()?, nonce: wire.nonce };
@@ -48,8 +51,7 @@ fn event(wire: &wire::SettlementEvent) -> Result<SettlementEvent, ConversionFaul
         let origin = Origin { transaction, index: narrow("index", u64::from(wire.index))? };
         Ok((origin, canonical("allocation", &wire.allocation)?))
     };
-    let reference =
-        |wire: &wire::PartyReference| Ok((identifier("party", &wire.party)?, parsed("reference", &wire.reference)?));
+
     Ok(SettlementEvent {
         transaction: identifier("transaction", &wire.transaction)?,
         sequence: Sequence::new(wire.sequence),
@@ -72,10 +74,7 @@ pub fn event_to_wire(event: &SettlementEvent) -> wire::SettlementEvent {
         allocation: encoded(locked),
         expires_at_ms: locked.expires_at.unix_millis(),
     });
-    let references = event
-        .references
-        .iter()
-        .map(|(party, reference)| wire::PartyReference { party: id_bytes(party), reference: reference.to_string() });
+    let references = event.references.iter().map(reference_to_wire);
     wire::SettlementEvent {
         transaction: id_bytes(&event.transaction),
         sequence: event.sequence.get(),
@@ -87,6 +86,20 @@ pub fn event_to_wire(event: &SettlementEvent) -> wire::SettlementEvent {
         allocations: allocations.collect(),
         references: references.collect(),
     }
+}
+
+/// Reads a party's reference.
+///
+/// # Errors
+/// If a field is invalid.
+pub fn reference(wire: &wire::PartyReference) -> Result<(Party, SettlementReference), ConversionFault> {
+    Ok((identifier("party", &wire.party)?, parsed("reference", &wire.reference)?))
+}
+
+/// Converts a party's reference to its wire form.
+#[must_use]
+pub fn reference_to_wire((party, reference): &(Party, SettlementReference)) -> wire::PartyReference {
+    wire::PartyReference { party: id_bytes(party), reference: reference.to_string() }
 }
 
 fn leg(wire: &wire::Leg) -> Result<Leg, ConversionFault> {

@@ -1,5 +1,6 @@
 //! Answers are the same whether the rows are in memory or on disk.
 
+use ledger::books::{AssetBalance, AssetBalances, add_to, changes_of};
 use ledger::transaction::{Reference, SupplyChange};
 use ledger::view::LiveOutput;
 use ledger::{
@@ -7,7 +8,7 @@ use ledger::{
     Transaction,
 };
 use proptest::prelude::*;
-use state::LedgerState;
+use state::{BalanceScan, LedgerState};
 
 use crate::support::{TestReplica, all_holdings, asset, identity, issue, key, pay, position, transaction, until};
 
@@ -57,8 +58,42 @@ fn transactions_of(step: &LedgerStep, state: &LedgerState, nonce: u64) -> Vec<Tr
     }
 }
 
+fn sum_of_changes(state: &LedgerState, party: ledger::Party) -> AssetBalances {
+    let mut sums = AssetBalances::new();
+    for number in 1..=state.head().batch {
+        let (batch, update) = (state.batch(number).unwrap().unwrap(), state.update(number).unwrap().unwrap());
+        let events = changes_of(&batch.records, &update.created, update.consumed.iter().copied(), &update.events);
+        for change in events.iter().flat_map(|event| &event.changes).filter(|change| change.party == party) {
+            add_to(&mut sums, change.asset, change.at(LogTime::ZERO));
+        }
+    }
+    sums
+}
+
 proptest! {
     #![proptest_config(crate::support::cases(24))]
+
+    #[test]
+    fn a_balance_read_across_batches_equals_the_outputs_and_the_sum_of_changes(steps in proptest::collection::vec(step(), 1..60)) {
+        let (mut replica, party) = (TestReplica::new(), key(1).party());
+        replica.submit(&Vec::from_iter((1..6).map(|nonce| issue(nonce, 1, 100))));
+        let mut scan = BalanceScan::new(&party, None, LogTime::ZERO);
+        for (number, step) in (1..).zip(&steps) {
+            let transactions = transactions_of(step, replica.state(), 10 * number);
+            if !transactions.is_empty() {
+                replica.submit(&transactions);
+            }
+            if scan.advance(replica.state(), 1).unwrap().is_some() {
+                let mut held = AssetBalances::new();
+                for output in all_holdings(replica.state(), 1, 100) {
+                    add_to(&mut held, asset(), AssetBalance::of(&output.contract, LogTime::ZERO));
+                }
+                prop_assert_eq!(scan.sums(), &held);
+                prop_assert_eq!(sum_of_changes(replica.state(), party), held);
+                scan = BalanceScan::new(&party, Some(&asset()), LogTime::ZERO);
+            }
+        }
+    }
 
     /// One replica never flushes; the other flushes, crashes and recovers at random. Both must give the same answers.
     #[test]

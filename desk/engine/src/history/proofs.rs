@@ -163,7 +163,7 @@ impl ProofKeeper {
         let last = events.last().ok_or_else(absent)?;
         let payment =
             last.references.first().map(|(party, reference, _)| *NoteId::of_reference(party, reference).as_bytes());
-        let subject = last.terms.map(|terms| *terms.as_bytes()).or(payment).ok_or_else(absent)?;
+        let subject = last.terms.map(|terms| *terms.as_bytes()).or(payment).unwrap_or(*last.transaction.as_bytes());
         let (proofs, descriptions) = futures::join!(self.of_settlement(events), self.descriptions(last));
         let SettlementProofs { transactions, statements, .. } = proofs?;
         Ok(ProofFile::collected(Hash::from_bytes(subject), transactions, descriptions).with_policies(statements))

@@ -14,7 +14,6 @@
 //!
 //! Deliberately absent: time zones, and any part in carrying out an instruction.
 
-mod balance;
 mod movement;
 mod store;
 mod recorder;
@@ -36,7 +35,7 @@ use crate::history::names::Names;
 use crate::model::record::time_text;
 use crate::model::sight::Sight;
 
-pub use balance::{AssetBalance, AssetBalances, MinorUnits};
+pub use ledger::books::{AssetBalance, AssetBalances, MinorUnits};
 pub use movement::{Movement, MovementKind, Posting};
 use recorder::{Recorder, RecordingStart};
 pub use store::MovementGap;
@@ -116,7 +115,8 @@ impl Statement {
 
     fn adds_up(&self) -> bool {
         let mut balances = self.opening.clone();
-        self.movements().for_each(|(_, movement)| balance::add_to(&mut balances, movement.asset, movement.change));
+        self.movements()
+            .for_each(|(_, movement)| ledger::books::add_to(&mut balances, movement.asset, movement.change));
         balances == self.closing
     }
 

@@ -38,6 +38,10 @@ impl LedgerApi for DistantNode {
         get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
         get_cluster(GetClusterRequest) -> wire::ClusterInfo;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_balances(GetBalancesRequest) -> wire::Balances;
+        find_position(FindPositionRequest) -> wire::LogPosition;
+        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
+        watch_changes(WatchEventsRequest) -> client::ChangeStream;
         list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
         list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
         watch_updates(WatchUpdatesRequest) -> UpdateStream;

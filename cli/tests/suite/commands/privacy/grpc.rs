@@ -92,7 +92,12 @@ pub(super) fn request(venue: &Venue, method: &str, variant: &str, passes: Vec<By
             wire::WatchUpdatesRequest { from_batch: batch, parties, with_records: true, with_progress: true, passes }
                 .encode_to_vec()
         }
-        "WatchEvents" => {
+        "GetBalances" => wire::GetBalancesRequest { owner: party, passes, ..Default::default() }.encode_to_vec(),
+        "GetReferences" => {
+            let references = vec![wire::PartyReference { party, reference: "MARK-OPEN".to_owned() }];
+            wire::GetReferencesRequest { references, passes }.encode_to_vec()
+        }
+        "WatchEvents" | "WatchChanges" => {
             wire::WatchEventsRequest { from_batch: batch, parties, with_unattributed: true, passes }.encode_to_vec()
         }
         "FindReference" | "GetReference" => {

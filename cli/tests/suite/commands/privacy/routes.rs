@@ -216,7 +216,7 @@ async fn on_an_open_ledger_a_confined_token_sees_no_more() {
     // the picture has this payment going in and coming out, and not the sums of its transaction
     let picture = screen.split_once("id=\"life\"").unwrap().1.split_once("id=\"proof\"").unwrap().0;
     assert_eq!(
-        ["class=\"amount\"", "<span>1</span>.00"].map(|text| picture.matches(text).count()),
+        ["class=\"amount\"", "<span>1.00</span>"].map(|text| picture.matches(text).count()),
         [2, 2],
         "{picture}"
     );

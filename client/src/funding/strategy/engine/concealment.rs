@@ -10,6 +10,7 @@ use ledger::{AssetType, Quantity};
 
 use super::super::attempt::{AttemptResult, may_succeed_later};
 use super::super::funds::{difference, quantity_of, sum};
+use super::super::loan::LoanClaim;
 use super::super::request::{Item, QueueKind};
 use super::super::selection::{Selection, Selector, even_pieces, total_of};
 use super::queues::GATHERED_FROM_MAX;
@@ -30,7 +31,8 @@ impl Engine {
     pub(super) fn pays_exactly(&self, id: QueueId) -> bool {
         let loan = self.queues.get(&id).and_then(|queue| queue.waiting.front()?.loan());
         self.conceals_balance()
-            || (matches!(self.selector, Selector::Shards { .. }) && loan.is_some_and(|(loan, _)| loan.is_exact))
+            || (matches!(self.selector, Selector::Shards { .. })
+                && loan.is_some_and(|(loan, _)| loan.claim != LoanClaim::Any))
     }
 
     /// Whether requests may be waiting for small positions of this asset, which must then not be merged.

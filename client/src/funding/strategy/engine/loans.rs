@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::super::attempt::Draft;
-use super::super::loan::{Loan, Needs};
+use super::super::loan::{Loan, LoanClaim, LoanRequest, Needs};
 use super::super::request::Item;
 use super::super::selection::{Bounds, Demand, NotSelected, Selection, exact};
 use super::{Engine, Purpose, QueueId};
@@ -23,12 +23,16 @@ impl Engine {
     pub(super) fn lend(&mut self, id: QueueId) -> Result<(), NotSelected> {
         let first = self.queues.get(&id).and_then(|queue| queue.waiting.front());
         let Some((request, parties)) = first.and_then(Item::loan) else { return Ok(()) };
-        let (Selection { claim, grants, pieces, .. }, covered) = self.select_loan(id, &request.swaps, parties)?;
+        let (Selection { claim, grants, pieces, .. }, covered) = self.select_loan(id, request, parties)?;
+        let is_offer = request.claim != LoanClaim::Any;
         let Some(queue) = self.queues.get_mut(&id) else { return Ok(()) };
         queue.last_progress_at = Some(Instant::now());
         let Some(first) = queue.waiting.pop_front() else { return Ok(()) };
         self.funds.lock().claim(&claim);
-        let mut draft = Draft { claim: claim.clone(), grants: grants.clone(), ..Draft::default() };
+        if is_offer {
+            self.begin_offer(&claim);
+        }
+        let mut draft = Draft { is_offer, claim: claim.clone(), grants: grants.clone(), ..Draft::default() };
         let (end, ended) = oneshot::channel();
         first.lend(Loan { funds: Draft { claim, grants, pieces, ..Draft::default() }, covered, end });
         let open = async move {
@@ -45,7 +49,7 @@ impl Engine {
     fn select_loan(
         &self,
         id: QueueId,
-        swaps: &[Needs],
+        LoanRequest { swaps, claim, .. }: &LoanRequest,
         parties: usize,
     ) -> Result<(Selection, Vec<usize>), NotSelected> {
         let inputs_max = self.limits.inputs_max / parties.max(1);
@@ -61,7 +65,14 @@ impl Engine {
             }
             let bounds = Bounds { items_max: demands.len(), inputs_max: inputs_max.saturating_sub(loan.claim.len()) };
             let selected = if self.pays_exactly(id) {
-                exact(&funds, &demands, bounds)
+                match exact(&funds, &demands, bounds) {
+                    Err(split @ NotSelected::Split { asset, amount, .. })
+                        if *claim == LoanClaim::Shard && demands[0].needs.len() == 1 =>
+                    {
+                        self.shard_for_swap(id, &funds, &asset, amount).unwrap_or(Err(split))
+                    }
+                    selected => selected,
+                }
             } else {
                 self.selector.select_for_loan(&funds, &demands, bounds, self.sender.client.entropy())
             };

@@ -52,7 +52,7 @@ impl Engine {
         if now >= self.next_refresh_at {
             // also if a refresh is in progress, which may take longer than the interval
             self.next_refresh_at = now + self.options.refresh_every;
-            self.begin_refresh();
+            self.refresh_unless_idle();
         }
         while let Some((_, id)) = self.timers.first().copied().filter(|(due, _)| *due <= now) {
             self.timers.pop_first();
@@ -127,6 +127,9 @@ impl Engine {
             }
             let selection =
                 if id.1 == QueueKind::Loans { self.lend(id).map(|()| None) } else { self.select(id).map(Some) };
+            if selection == Err(NotSelected::Wait) && self.defer_first(id, now) {
+                continue;
+            }
             // no other queue takes the positions that the main queue of a sized pool waits for
             let may_starve = is_multi_asset || id.1 != QueueKind::Main || !matches!(self.selector, Selector::Sized(_));
             if selection == Err(NotSelected::Wait) && may_starve {

@@ -26,6 +26,9 @@ impl Engine {
         if let Purpose::Upkeep(asset) = purpose {
             self.finish_upkeep(asset, &result);
         }
+        if draft.is_offer {
+            self.end_offer(&draft.claim);
+        }
         for allocation in &draft.expired {
             self.returning.remove(&allocation.id);
             touched.insert(allocation.contract.asset());
@@ -43,6 +46,7 @@ impl Engine {
         match result {
             AttemptResult::Committed { transaction, batch, locked, own } => {
                 self.count_committed(purpose);
+                self.note_expiries(&locked);
                 {
                     let mut funds = self.funds.lock();
                     funds.spend(&draft.claim);
@@ -71,11 +75,16 @@ impl Engine {
             AttemptResult::LostRace(lost, rejection) => self.handle_lost_race(draft, lost, &rejection),
             AttemptResult::ItemFailed(position, rejection) => {
                 self.release(&draft);
+                let is_repeat = matches!(rejection, Rejection::NoteRepeated { .. } | Rejection::TermsSettled { .. });
                 if position < draft.items.len() {
                     let failed = draft.items.remove(position);
                     self.fail(failed, Unsettled::Rejected(rejection));
                 }
-                self.retry_now(draft.items);
+                if let (Purpose::Requests(id), true) = (purpose, is_repeat) {
+                    self.retry_after_screening(id, draft.items);
+                } else {
+                    self.retry_now(draft.items);
+                }
             }
             AttemptResult::Failed(fault) => {
                 self.release(&draft);

@@ -37,6 +37,8 @@ pub(super) struct AssetUse {
     /// When the latest uninterrupted series of transactions began and ended.
     spending: Option<(Instant, Instant)>,
     lost_race_at: Option<Instant>,
+    /// Whether a race has ever been lost.
+    pub(super) was_shared: bool,
 }
 
 impl AssetUse {
@@ -49,7 +51,8 @@ impl Engine {
     /// Records that another process has spent a position of this asset. `unspent` are the other inputs of the lost transaction.
     pub(super) fn note_sharing(&mut self, asset: AssetType, unspent: &[LiveOutput]) {
         if !matches!(self.selector, Selector::Bookkeeping) {
-            self.used.entry(asset).or_default().lost_race_at = Some(Instant::now());
+            let used = self.used.entry(asset).or_default();
+            (used.lost_race_at, used.was_shared) = (Some(Instant::now()), true);
             self.funds.lock().share(&asset, unspent);
         }
     }

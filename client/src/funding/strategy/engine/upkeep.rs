@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Quantity};
+use ledger::{AssetType, Contract, Quantity};
 use proto::Problem;
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ use super::super::attempt::{AttemptResult, Draft, may_succeed_later};
 use super::super::funds::{Funds, Stock, is_paid_by, quantity_of, sum};
 use super::super::request::{Item, QueueKind};
 use super::super::selection::{Selection, Selector};
-use super::{Engine, HoldingsTask, Merging, Purpose, QueueId};
+use super::{Engine, HoldingsTask, Merging, Purpose, QueueId, Refresh};
 use crate::connection::holdings::summable;
 
 /// Parked positions are not merged, up to the pools of this many other processes.
@@ -134,6 +134,29 @@ impl Engine {
         }
     }
 
+    pub(super) fn refresh_unless_idle(&mut self) {
+        let has_expired_funds = self.next_expiry.is_some_and(|at| at <= self.sender.client.now());
+        if self.options.refresh == Refresh::Always
+            || self.has_work()
+            || self.refresh_error.is_some()
+            || has_expired_funds
+        {
+            self.begin_refresh();
+        } else {
+            self.has_skipped_refresh = true;
+        }
+    }
+
+    pub(super) fn note_expiries(&mut self, outputs: &[LiveOutput]) {
+        for output in outputs {
+            if let Contract::Allocation(locked) = output.contract
+                && locked.payer == self.sender.party()
+            {
+                self.next_expiry = Some(self.next_expiry.map_or(locked.expires_at, |at| at.min(locked.expires_at)));
+            }
+        }
+    }
+
     pub(super) fn begin_refresh(&mut self) {
         if self.refresh.is_some() {
             return;
@@ -142,12 +165,15 @@ impl Engine {
         self.funds.lock().begin_refresh();
         let sender = Arc::clone(&self.sender);
         self.refreshes += 1;
+        // the read shows the allocations so far
+        (self.has_skipped_refresh, self.next_expiry) = (false, None);
         self.refresh_started_at = Instant::now();
         self.refresh = Some(seams::tasks::spawn(async move { sender.read_ledger().await }));
     }
 
     pub(super) fn finish_refresh(&mut self, live: Result<Vec<LiveOutput>, Problem>) {
         self.refresh = None;
+        self.resume_deferred();
         match live {
             Ok(live) => {
                 self.holdings_as_of = self.refresh_started_at;
@@ -177,6 +203,7 @@ impl Engine {
     pub(super) fn apply_holdings(&mut self, live: &[LiveOutput]) {
         self.funds.lock().end_refresh(live);
         self.end_parking();
+        self.note_expiries(live);
         self.upkeep_suspended.clear();
         let mut expired = self.sender.expired_of(live);
         let party = self.sender.party();

@@ -148,7 +148,7 @@ impl Follower {
         let mut kept = HistoryPoint::BEGINNING;
         loop {
             let first = from.max(kept.batch);
-            match self.client.events_with_unattributed(first, &watched).await {
+            match self.client.events_with_inferred(first, &watched).await {
                 Err(pruned) if pruned.earliest_batch > Some(first) => kept = kept_beginning(&self.client).await?,
                 events => return Ok((events?, kept)),
             }

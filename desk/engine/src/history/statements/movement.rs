@@ -1,20 +1,17 @@
 //! Turns what transactions did to a party's outputs into movements.
 //!
-//! The outputs decide how much has moved. The journal's events only explain it, and what they do not explain is a movement of its
-//! own. So the movements of a transaction add up to its effect, whatever the journal has.
+//! The movements of a transaction add up to its effect, whatever the journal has: see [`ledger::books`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::Update;
+use ledger::books::{AssetBalance, MinorUnits, MovementCause, PartyEffect, PartyMovement};
 use ledger::view::LiveOutput;
-use ledger::{
-    Allocation, AssetType, Contract, EventKind, LogTime, Party, Sequence, SettlementReference, TransactionId,
-};
+use ledger::{AssetType, LogTime, Party, Sequence, SettlementReference, TransactionId};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::balance::{AssetBalance, AssetBalances, MinorUnits, add_to};
 use crate::history::journal::{GapCause, JournalGap};
 use crate::model::marker::is_marker;
 use crate::model::record::SettlementRecord;
@@ -78,8 +75,7 @@ impl Movement {
         Self { kind, asset, change, counterparty: None, reference: None, counterparty_reference: None, event: None }
     }
 
-    fn explained_by(self, event: Option<&SettlementRecord>, party: &Party, leg: usize) -> Self {
-        let Some(event) = event else { return self };
+    fn explained_by(self, event: &SettlementRecord, party: &Party, leg: usize) -> Self {
         let other = event.legs.get(leg).map(|leg| if leg.payer == *party { leg.receiver } else { leg.payer });
         let counterparty = other.filter(|other| other != party);
         Self {
@@ -117,21 +113,12 @@ impl Posting {
     }
 }
 
-/// What one transaction did to one party.
-#[derive(Debug, Default)]
-struct PartyEffect {
-    change: AssetBalances,
-    locked: Vec<Allocation>,
-    released: Vec<Allocation>,
-    events: Vec<SettlementRecord>,
-}
-
 #[derive(Debug)]
 struct TransactionEffect {
     time: LogTime,
     batch: u64,
     id: Option<TransactionId>,
-    parties: BTreeMap<Party, PartyEffect>,
+    parties: BTreeMap<Party, (PartyEffect, Vec<SettlementRecord>)>,
 }
 
 /// What some consecutive batches did to some parties.
@@ -159,23 +146,28 @@ impl Effects {
         for output in created.into_values() {
             let transaction = self.transaction(output.place.sequence, time, batch);
             transaction.id = Some(output.origin.transaction);
-            transaction.parties.entry(output.contract.holder()).or_default().add(&output.contract, true);
+            transaction.parties.entry(output.contract.holder()).or_default().0.add(&output.contract, true);
             self.outputs += 1;
         }
         for consumed in consumed {
             let (contract, transaction) = (&consumed.output.contract, self.transaction(consumed.spender, time, batch));
-            transaction.parties.entry(contract.holder()).or_default().add(contract, false);
+            transaction.parties.entry(contract.holder()).or_default().0.add(contract, false);
             self.outputs += 1;
         }
     }
 
     /// Adds an event, also for a party whose legs offset each other, so that it has no output in the transaction.
     pub(super) fn add_event(&mut self, event: &SettlementRecord, parties: &BTreeSet<Party>) {
-        for party in event.parties().intersection(parties).filter(|_| !event.is_from_state() && !is_marker(&event.legs))
+        // a payment without a reference is a `transfer`, whether or not the node has reported it
+        let is_stated = event.terms.is_some() || !event.references.is_empty();
+        for party in event
+            .parties()
+            .intersection(parties)
+            .filter(|_| is_stated && !event.is_from_state() && !is_marker(&event.legs))
         {
             let transaction = self.transaction(event.sequence(), event.time, event.batch);
             transaction.id = Some(event.transaction);
-            transaction.parties.entry(*party).or_default().events.push(event.clone());
+            transaction.parties.entry(*party).or_default().1.push(event.clone());
         }
     }
 
@@ -195,13 +187,13 @@ impl Effects {
     pub(super) fn into_postings(self, gaps: &[JournalGap]) -> Vec<(Party, Posting)> {
         let mut postings = Vec::new();
         for (sequence, TransactionEffect { time, batch, id, parties }) in self.transactions {
-            for (party, effect) in parties {
+            for (party, (effect, events)) in parties {
                 let hides_events = |gap: &JournalGap| {
                     !matches!(gap.cause, GapCause::AddedPast | GapCause::UnknownProposal)
                         && (gap.from.sequence..gap.until.sequence).contains(&sequence)
                         && gap.parties.contains(&party)
                 };
-                let movements = effect.into_movements(&party, !gaps.iter().any(hides_events));
+                let movements = movements_of(effect, &party, &events, !gaps.iter().any(hides_events));
                 if !movements.is_empty() {
                     postings.push((party, Posting { time, sequence, batch, transaction: id, movements }));
                 }
@@ -220,64 +212,28 @@ impl Effects {
     }
 }
 
-impl PartyEffect {
-    fn add(&mut self, contract: &Contract, is_created: bool) {
-        let held = match contract {
-            Contract::Position(position) => AssetBalance::of_free(position.quantity.into()),
-            Contract::Allocation(allocation) => {
-                if is_created { &mut self.locked } else { &mut self.released }.push(*allocation);
-                AssetBalance::of_locked(allocation.quantity.into())
-            }
-            Contract::Grant(_) => return,
+fn movements_of(
+    effect: PartyEffect,
+    party: &Party,
+    events: &[SettlementRecord],
+    has_all_events: bool,
+) -> Vec<Movement> {
+    let contents: Vec<_> = events.iter().map(|event| (event.event, event.terms, event.legs.as_slice())).collect();
+    let describe = |PartyMovement { cause, asset, change, leg, .. }| {
+        let kind = match cause {
+            MovementCause::Payment => MovementKind::Payment,
+            MovementCause::Issue => MovementKind::Issue,
+            MovementCause::Swap => MovementKind::Swap,
+            MovementCause::Lock => MovementKind::Lock,
+            MovementCause::Unlock => MovementKind::Unlock,
+            MovementCause::Unexplained if has_all_events => MovementKind::Transfer,
+            MovementCause::Unexplained => MovementKind::Unknown,
         };
-        add_to(&mut self.change, contract.asset(), if is_created { held } else { -held });
-    }
-
-    fn into_movements(mut self, party: &Party, has_all_events: bool) -> Vec<Movement> {
-        let events = std::mem::take(&mut self.events);
-        let by_terms: BTreeMap<_, _> = events.iter().filter_map(|event| Some((event.terms?, event))).collect();
-        let of_funds = |kind, funds: &Allocation| {
-            let (units, event) = (MinorUnits::from(funds.quantity), by_terms.get(&funds.terms).copied());
-            let lock = AssetBalance { free: -units, locked: units };
-            let change = if kind == MovementKind::Lock { lock } else { -lock };
-            Movement::without_event(kind, funds.asset, change).explained_by(event, party, funds.leg.into())
-        };
-        let mut movements: Vec<Movement> =
-            self.locked.iter().map(|funds| of_funds(MovementKind::Lock, funds)).collect();
-        events.iter().for_each(|event| self.add_legs(event, party, &mut movements));
-        // without its event, nobody can tell funds that returned from funds that settled
-        let returned = self.released.iter().filter(|funds| has_all_events || by_terms.contains_key(&funds.terms));
-        movements.extend(returned.map(|funds| of_funds(MovementKind::Unlock, funds)));
-        movements.iter().for_each(|movement| add_to(&mut self.change, movement.asset, -movement.change));
-        let kind = if has_all_events { MovementKind::Transfer } else { MovementKind::Unknown };
-        movements.extend(self.change.into_iter().map(|(asset, rest)| Movement::without_event(kind, asset, rest)));
-        movements
-    }
-
-    /// What the party has delivered and received in an event. Locked funds that it has delivered are no longer `released`.
-    fn add_legs(&mut self, event: &SettlementRecord, party: &Party, movements: &mut Vec<Movement>) {
-        let kind = match event.event {
-            EventKind::Paid => MovementKind::Payment,
-            EventKind::Issued => MovementKind::Issue,
-            EventKind::Settled => MovementKind::Swap,
-            EventKind::Proposed | EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired => return,
-        };
-        for (number, leg) in event.legs.iter().enumerate() {
-            let units = MinorUnits::from(leg.quantity);
-            let moved =
-                |change| Movement::without_event(kind, leg.asset, change).explained_by(Some(event), party, number);
-            if leg.payer == *party && kind != MovementKind::Issue {
-                let funds_leg =
-                    |funds: &Allocation| Some(funds.terms) == event.terms && usize::from(funds.leg) == number;
-                let funds = self.released.iter().position(funds_leg).map(|place| self.released.remove(place));
-                movements.push(moved(match funds {
-                    Some(_) => AssetBalance::of_locked(-units),
-                    None => AssetBalance::of_free(-units),
-                }));
-            }
-            if leg.receiver == *party {
-                movements.push(moved(AssetBalance::of_free(units)));
-            }
+        let movement = Movement::without_event(kind, asset, change);
+        match leg {
+            Some((event, leg)) => movement.explained_by(&events[event], party, leg),
+            None => movement,
         }
-    }
+    };
+    effect.into_movements(party, &contents, has_all_events).into_iter().map(describe).collect()
 }

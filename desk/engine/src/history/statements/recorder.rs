@@ -11,12 +11,12 @@ use std::time::Duration;
 use client::{Client, Consistency, Update, Watch};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use ledger::books::{AssetBalance, AssetBalances, add_to};
 use ledger::{Head, Party};
 use proto::{Problem, ProblemKind};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::balance::{AssetBalance, AssetBalances, add_to};
 use super::movement::Effects;
 use super::store::{Checkpoint, Cut, MovementStore, RecordingPace, RecordingProgress};
 use crate::history::follower::{Follower, kept_beginning};

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::books::{AssetBalance, AssetBalances, add_to};
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, Head, LogTime, Party, Sequence};
 use proto::{Problem, ProblemKind};
 use rusqlite::{Connection, OptionalExtension, Params, Result, params};
 
-use super::balance::{AssetBalance, AssetBalances, add_to};
 use super::movement::Posting;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, disk_failed};

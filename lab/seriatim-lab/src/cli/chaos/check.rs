@@ -97,6 +97,10 @@ pub(crate) async fn run(arguments: CheckArguments) -> anyhow::Result<ExitCode> {
 /// Runs the check. Returns its report and its directory.
 async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, PathBuf)> {
     anyhow::ensure!(
+        !arguments.workloads.contains(&ClientWorkload::Books),
+        "only `chaos run` has the workload `books`: remove it"
+    );
+    anyhow::ensure!(
         !arguments.workloads.contains(&ClientWorkload::Policies),
         "signing policies are permanent, and would put every later restore of this ledger on hold: remove `policies` \
          from --workloads, or use `seriatim chaos run`"
@@ -110,7 +114,10 @@ async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, Pat
         wait: arguments.wait,
         rate: arguments.rate,
         clients: usize::from(arguments.clients),
-        workloads: or_all(arguments.workloads).into_iter().filter(|it| *it != ClientWorkload::Policies).collect(),
+        workloads: or_all(arguments.workloads)
+            .into_iter()
+            .filter(|it| !matches!(it, ClientWorkload::Policies | ClientWorkload::Books))
+            .collect(),
         directory: results::directory(arguments.out, "check")?,
         command: std::env::args_os()
             .skip(1)

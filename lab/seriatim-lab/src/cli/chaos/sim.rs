@@ -73,6 +73,9 @@ pub(crate) struct SimArguments {
     /// Simulate a settlement day: desks queue instructions across midnight, while firms amend them and funds are scarce
     #[arg(long, conflicts_with_all = ["desks", "swaps", "governors", "steal"])]
     day: bool,
+    /// Mirror accounts from their events through pruning and restores, while the SDK, the wallet and a desk write
+    #[arg(long, conflicts_with_all = ["desks", "day", "archive", "impairments", "swaps", "sdk", "policies", "governors", "steal"])]
+    books: bool,
     /// Simulate a pruning ledger with an archive, and audit it from the first batch. Required for the faults
     /// ReplaceProverKey, EraseProver and InterruptArchive
     #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "sdk", "policies", "private", "governors", "steal"])]
@@ -308,6 +311,8 @@ fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
         _ if options.sdk => "sdk ",
         _ if options.day && options.private => "private day ",
         _ if options.day => "day ",
+        _ if options.books && options.private => "private books ",
+        _ if options.books => "books ",
         (true, _) if options.private => "private desks ",
         (true, _) => "desks ",
         (false, _) if options.private => "private ",
@@ -327,6 +332,7 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
         steps: arguments.steps,
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
         day: arguments.day,
+        books: arguments.books,
         archive: arguments.archive,
         impairments: arguments.impairments,
         swaps: arguments.swaps,

@@ -1,17 +1,20 @@
-//! Balances and their changes. Unlike a quantity, they have no largest size; unlike a [`Total`], they can be subtracted and stored.
+//! Balances and their changes. Unlike a quantity, they have no largest size.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::ops::{Add, AddAssign, Neg, Sub};
+use std::str::FromStr;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use client::Total;
-use ledger::{AssetType, Quantity};
+
+use crate::{AssetType, Contract, LogTime, Quantity};
 
 /// The digits of the low part, and the weight of the high part in minor units.
 const LOW_DIGITS: usize = 19;
 const BASE: i128 = 10_000_000_000_000_000_000;
+/// The longest number that is parsed: a hundred billion of the largest quantity.
+const DIGITS_MAX: usize = 50;
 
 /// A signed number of minor units, of any size. The encoding is part of the format of the movements.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,13 +46,18 @@ impl From<Quantity> for MinorUnits {
     }
 }
 
-impl From<Total> for MinorUnits {
-    fn from(total: Total) -> Self {
-        let text = total.to_string();
-        let digits = text.trim_start_matches('-');
-        let (high, low) = digits.split_at(digits.len().saturating_sub(LOW_DIGITS));
-        let size = Self::new(high.parse().unwrap_or_default(), low.parse().expect("a total is written in digits"));
-        if digits.len() < text.len() { -size } else { size }
+impl FromStr for MinorUnits {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let digits = text.strip_prefix('-').unwrap_or(text);
+        if !(1..=DIGITS_MAX).contains(&digits.len()) || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+            return Err("not a number of minor units");
+        }
+        let size = digits
+            .bytes()
+            .fold(Self::ZERO, |sum, digit| Self::new(sum.high * 10, sum.low * 10 + i128::from(digit - b'0')));
+        Ok(if digits.len() < text.len() { -size } else { size })
     }
 }
 
@@ -140,6 +148,17 @@ impl AssetBalance {
         Self { free: MinorUnits::ZERO, locked }
     }
 
+    /// The value of an output. An allocation that has expired by `now` counts as free.
+    #[must_use]
+    pub fn of(contract: &Contract, now: LogTime) -> Self {
+        let units = contract.value().map(|(_, quantity)| quantity.into()).unwrap_or_default();
+        if matches!(contract, Contract::Allocation(locked) if locked.expires_at > now) {
+            Self::of_locked(units)
+        } else {
+            Self::of_free(units)
+        }
+    }
+
     /// Free and locked together.
     pub fn total(self) -> MinorUnits {
         self.free + self.locked
@@ -164,7 +183,8 @@ impl Neg for AssetBalance {
 /// The balances of a party. An asset of which it has nothing is absent.
 pub type AssetBalances = BTreeMap<AssetType, AssetBalance>;
 
-pub(super) fn add_to(balances: &mut AssetBalances, asset: AssetType, change: AssetBalance) {
+/// Adds a change to the balance of an asset.
+pub fn add_to(balances: &mut AssetBalances, asset: AssetType, change: AssetBalance) {
     let balance = balances.entry(asset).or_default();
     *balance += change;
     if *balance == AssetBalance::default() {
@@ -174,19 +194,16 @@ pub(super) fn add_to(balances: &mut AssetBalances, asset: AssetType, change: Ass
 
 #[cfg(test)]
 mod tests {
-    use ledger::identifier::canonical_bytes;
-
     use super::*;
+    use crate::identifier::canonical_bytes;
 
     #[test]
-    fn sums_of_any_size_are_those_of_a_total_and_survive_storage() {
+    fn sums_of_any_size_survive_text_and_storage() {
         let values = [0, 1, -1, BASE, -BASE, BASE - 1, i64::MAX.into(), i128::MAX, i128::MIN];
         for (one, other) in values.into_iter().flat_map(|one| values.map(|other| (one, other))) {
-            let mut total = Total::default();
-            [one, other].into_iter().for_each(|units| total.add(Quantity::new(units)));
             let [first, second] = [one, other].map(|units| MinorUnits::from(Quantity::new(units)));
             let sum = first + second;
-            assert_eq!((sum.to_string(), sum, sum - second), (total.to_string(), total.into(), first));
+            assert_eq!((sum.to_string().parse(), sum - second, first.to_string()), (Ok(sum), first, one.to_string()));
             assert_eq!(sum.to_i128(), one.checked_add(other));
             assert_eq!(MinorUnits::try_from_slice(&canonical_bytes(&sum)).ok(), Some(sum));
         }

@@ -1,0 +1,58 @@
+//! Runs `workload/books.rs` on a venue, whose faults include pruning and restores.
+
+use std::time::Duration;
+
+use client::settle::ErrorKind;
+use ledger::protocol::Protocol;
+use tokio::time::sleep;
+
+use super::hosts::DeskHost;
+use super::nemesis::DeskNemesis;
+use super::run::{STEP, draw_cluster};
+use super::venue::Venue;
+use crate::check::{CheckResults, Property};
+use crate::sim::cluster::{CLUSTER_NAME, ClusterOptions};
+use crate::sim::options::SimulationOptions;
+use crate::sim::privacy;
+use crate::sim::run::{RunArtifacts, SeedReport};
+use crate::sim::world::Simulation;
+use crate::workload::books::Bookkeeping;
+
+pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
+    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed)).clone();
+    let venue = Venue::open(&world, ClusterOptions { protocol: Protocol::NEWEST, ..draw_cluster(&world) }).await;
+    if options.private {
+        privacy::make_private(venue.present(|era| era.cluster.clone()), Duration::ZERO).await;
+    }
+    let host = DeskHost::new(&world, &venue, "firm", &[]);
+    let (machine, duration) = (host.clone(), STEP * options.steps);
+    let books = Bookkeeping::start(CLUSTER_NAME, world.branch(), move |client| machine.configure(client));
+    if options.faults {
+        let nemesis =
+            DeskNemesis::new(&world, &venue, std::slice::from_ref(&host), &host, &options, &artifacts.schedule);
+        Box::pin(nemesis.run(world.now() + duration)).await;
+    } else {
+        sleep(duration).await;
+    }
+    let mut findings = CheckResults::default();
+    for cause in books.finish(&mut findings).await {
+        world.tally(if cause == ErrorKind::Restored {
+            "a cursor is from before a restore"
+        } else {
+            "events are pruned"
+        });
+        if cause == ErrorKind::Restored && venue.now().era == 0 {
+            findings.violation(Property::TrueAnswers, "a cursor was refused without a restore");
+        }
+    }
+    let acknowledged = usize::try_from(findings.checked(Property::Delivery)).unwrap_or_default();
+    world.add_findings(findings);
+    host.crash();
+    let stopped = venue.present(|era| {
+        let stopped = era.cluster.stopped();
+        era.cluster.end();
+        stopped
+    });
+    sleep(Duration::from_millis(1)).await;
+    SeedReport { acknowledged, batches: venue.now().batch, stopped, ..SeedReport::of(&options, artifacts) }
+}

@@ -1,0 +1,162 @@
+//! Checks that a balance, plus the changes in the events after its cursor, equals any later balance.
+//!
+//! The settlement API, the wallet and a desk all write for the same parties. A mirror follows their events, and is compared with
+//! the SDK's balances and with the parties' unspent outputs. After a restore, everything connects again, but keeps the mirror.
+
+mod mirror;
+mod writers;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::settle::{Account, Asset, Error, ErrorKind, Ledger};
+use client::{ClientBuilder, Key};
+use futures::future::{join_all, try_join_all};
+use seams::TaskGroup;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use crate::check::{CheckResults, Property};
+use crate::dice::{Dice, lock};
+use mirror::Mirror;
+use writers::{WriteKind, Writers};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(600);
+/// How long it may take after the last fault until every kind of write has succeeded and the books reconcile.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+const WRITERS: usize = 3;
+
+type Configure = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
+
+/// The running workload. Dropping it stops it.
+pub(crate) struct Bookkeeping {
+    firm: Arc<Firm>,
+    task: JoinHandle<()>,
+}
+
+/// The state that outlasts connections.
+struct Firm {
+    ledger: &'static str,
+    configure: Configure,
+    dice: Dice,
+    /// The first party issues the asset.
+    keys: [Key; 3],
+    is_stopping: AtomicBool,
+    mirror: Mutex<Mirror>,
+    /// The latest error, for the report of a workload that does not finish.
+    last_error: Mutex<String>,
+}
+
+/// One connection to one incarnation of the ledger.
+struct Session {
+    firm: Arc<Firm>,
+    ledger: Ledger,
+    accounts: Vec<Account>,
+    asset: Asset,
+}
+
+/// Ends the tasks of a connection with it.
+struct Process(TaskGroup);
+
+impl Bookkeeping {
+    /// `configure` adds the nodes to a client.
+    pub(crate) fn start(
+        ledger: &'static str,
+        dice: Dice,
+        configure: impl Fn(ClientBuilder) -> ClientBuilder + Send + Sync + 'static,
+    ) -> Self {
+        let keys = [(); 3].map(|()| Key::from_seed(dice.key_seed()));
+        let (is_stopping, mirror, last_error) = Default::default();
+        let firm =
+            Arc::new(Firm { ledger, configure: Box::new(configure), dice, keys, is_stopping, mirror, last_error });
+        Self { task: tokio::spawn(Arc::clone(&firm).run()), firm }
+    }
+
+    /// Call this once the faults have ended. Returns why the mirror started again, each time that it did.
+    pub(crate) async fn finish(mut self, findings: &mut CheckResults) -> Vec<ErrorKind> {
+        self.firm.is_stopping.store(true, Ordering::Relaxed);
+        findings.count_checks(Property::Recovery, 1);
+        if !matches!(timeout(RECOVERY_TIMEOUT, &mut self.task).await, Ok(Ok(()))) {
+            let cause = lock(&self.firm.last_error);
+            findings.violation(
+                Property::Recovery,
+                format!("the books are not complete {RECOVERY_TIMEOUT:?} after the last fault: {cause}"),
+            );
+        }
+        let mirror = std::mem::take(&mut *lock(&self.firm.mirror));
+        findings.extend(mirror.findings);
+        mirror.restarts
+    }
+}
+
+impl Drop for Bookkeeping {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.0.abort_all();
+    }
+}
+
+impl Firm {
+    async fn run(self: Arc<Self>) {
+        loop {
+            let process = Process(TaskGroup::new());
+            let Err(error) = process.0.scope(Box::pin(self.connect_and_work())).await else { return };
+            self.pause_after(Err(error)).await;
+        }
+    }
+
+    async fn connect_and_work(self: &Arc<Self>) -> anyhow::Result<()> {
+        let ledger = Ledger::builder(self.ledger).timeout(CALL_TIMEOUT).client(&self.configure).connect().await?;
+        let accounts = try_join_all(self.keys.clone().map(|key| ledger.account(key))).await?;
+        let asset = accounts[0].define_asset("BOOKS", "Books", 0).await?;
+        let session = Session { firm: Arc::clone(self), ledger, accounts, asset };
+        let (writers, has_written) = (Writers::open(&session).await?, AtomicBool::new(false));
+        let writing = async {
+            join_all((0..WRITERS).map(|_| async {
+                while let Some(kind) =
+                    self.dice.pick(&WriteKind::ALL).filter(|_| !self.is_stopping.load(Ordering::Relaxed))
+                {
+                    self.pause_after(writers.write(*kind).await).await;
+                }
+            }))
+            .await;
+            for kind in WriteKind::ALL {
+                while let failed @ Err(_) = writers.write(kind).await {
+                    self.pause_after(failed).await;
+                }
+            }
+            has_written.store(true, Ordering::Relaxed);
+            Ok(())
+        };
+        let reading = async {
+            loop {
+                let is_last = has_written.load(Ordering::Relaxed);
+                match session.reconcile().await {
+                    Ok(()) if is_last => return Ok::<_, Error>(()),
+                    Err(error) if error.kind() == ErrorKind::Restored => return Err(error),
+                    result => self.pause_after(result.map_err(Into::into)).await,
+                }
+                // sometimes the reader falls behind the shortest retention period
+                if self.dice.chance(15) && !self.is_stopping.load(Ordering::Relaxed) {
+                    sleep(Duration::from_secs(15)).await;
+                }
+            }
+        };
+        futures::try_join!(writing, reading)?;
+        Ok(())
+    }
+
+    async fn pause_after(&self, result: anyhow::Result<()>) {
+        if let Err(error) = result {
+            *lock(&self.last_error) = format!("{error:#}");
+        }
+        sleep(self.dice.pause(&THINK_TIME)).await;
+    }
+}

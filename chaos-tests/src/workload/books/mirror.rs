@@ -1,0 +1,149 @@
+//! The application's copy of the balances, and its checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::holdings::snapshot;
+use client::settle::{Account, Amount, Cursor, Error, ErrorKind, Event, State};
+use futures::future::try_join_all;
+use ledger::Party;
+
+use super::Session;
+use crate::check::{CheckResults, Property};
+use crate::dice::lock;
+
+#[derive(Default)]
+pub(super) struct Mirror {
+    /// As text, as a database stores it. `None` before the opening balances are read.
+    cursor: Option<String>,
+    totals: BTreeMap<Party, i128>,
+    /// The references of the settled events since the opening balances.
+    settled: BTreeSet<(Party, String)>,
+    /// What each reference was meant to add to each party's total.
+    pub(super) requested: BTreeMap<(Party, String), i128>,
+    /// The writes that began after the opening balances, and succeeded.
+    acknowledged: Vec<(Party, String)>,
+    pub(super) restarts: Vec<ErrorKind>,
+    pub(super) findings: CheckResults,
+}
+
+impl Mirror {
+    /// Identifies the current opening balances.
+    pub(super) fn generation(&self) -> Option<usize> {
+        self.cursor.as_ref().map(|_| self.restarts.len())
+    }
+
+    pub(super) fn acknowledge(&mut self, began_in: Option<usize>, party: Party, reference: String) {
+        if began_in.is_some() && began_in == self.generation() {
+            self.acknowledged.push((party, reference));
+        }
+    }
+
+    pub(super) fn check(&mut self, property: Property, holds: bool, what: impl FnOnce() -> String) {
+        self.findings.count_checks(property, 1);
+        if !holds {
+            self.findings.violation(property, what());
+        }
+    }
+
+    fn apply(&mut self, event: &Event) {
+        let (party, settlement, change) =
+            (event.party(), event.settlement(), event.changes().iter().map(units).sum::<i128>());
+        *self.totals.entry(party).or_default() += change;
+        self.cursor = Some(event.cursor().to_string());
+        if let (State::Settled, [(_, reference), ..]) = (settlement.state(), settlement.references()) {
+            let key = (party, reference.to_string());
+            let is_requested = self.requested.get(&key) == Some(&change) && settlement.time().is_some();
+            self.check(Property::AsWritten, is_requested, || format!("no write has requested {event:?}"));
+            let is_new = self.settled.insert(key);
+            self.check(Property::Once, is_new, || format!("the books have {reference} twice"));
+        }
+    }
+
+    fn compare(&mut self, party: Party, total: i128, source: &str) {
+        let mirrored = self.totals[&party];
+        self.check(Property::Balances, mirrored == total, || {
+            format!("the events of {party:?} add up to {mirrored}, but {source} is {total}")
+        });
+    }
+}
+
+impl Session {
+    /// Brings the mirror up to date and checks it.
+    pub(super) async fn reconcile(&self) -> Result<(), Error> {
+        let result = Box::pin(self.catch_up()).await;
+        if let Err(kind @ (ErrorKind::Pruned | ErrorKind::Restored)) = result.as_ref().map_err(Error::kind) {
+            // only a connection that still works shows that the stored cursor is refused
+            self.ledger.cursor().await?;
+            let mut mirror = lock(&self.firm.mirror);
+            (mirror.cursor, mirror.settled, mirror.acknowledged) = Default::default();
+            mirror.restarts.push(kind);
+        }
+        result
+    }
+
+    async fn catch_up(&self) -> Result<(), Error> {
+        let (mirror, dice) = (&self.firm.mirror, &self.firm.dice);
+        let (mut after, acknowledged) = (self.stored_cursor().await?, lock(mirror).acknowledged.len());
+        let account = dice.pick(&self.accounts).expect("there are accounts");
+        let (total, end, source) = if dice.chance(500) {
+            let balance = account.balance(&self.asset).await?;
+            (units(balance.total()), balance.cursor().clone(), "its balance")
+        } else {
+            let (outputs, head) = snapshot(self.ledger.client(), &account.party()).await?;
+            let values = outputs.iter().filter_map(|output| output.contract.value());
+            (
+                values.map(|(_, quantity)| quantity.minor_units()).sum(),
+                self.ledger.cursor_at(&head),
+                "the sum of its outputs",
+            )
+        };
+        'resume: loop {
+            let mut events = self.ledger.events(&self.accounts, Some(after))?.until(end.clone());
+            while let Some(event) = events.next().await? {
+                lock(mirror).apply(&event);
+                if dice.chance(100) {
+                    after = self.stored_cursor().await?;
+                    let (party, total) = total_at(account, &after).await?;
+                    lock(mirror).compare(party, total, "its past balance");
+                    continue 'resume;
+                }
+            }
+            break;
+        }
+        let mut mirror = lock(mirror);
+        mirror.cursor = Some(end.to_string());
+        mirror.compare(account.party(), total, source);
+        for write in mirror.acknowledged.drain(..acknowledged).collect::<Vec<_>>() {
+            let has_event = mirror.settled.contains(&write);
+            mirror.check(Property::Delivery, has_event, || format!("the acknowledged write {write:?} has no event"));
+        }
+        Ok(())
+    }
+
+    /// Without one, reads the opening balances at the oldest, an earlier or the newest position.
+    async fn stored_cursor(&self) -> Result<Cursor, Error> {
+        if let Some(text) = &lock(&self.firm.mirror).cursor {
+            return text.parse();
+        }
+        let cursor = match self.firm.dice.between(0..=2) {
+            0 => self.ledger.earliest_cursor().await?,
+            1 => self.ledger.cursor_at_time(self.ledger.now() - super::CALL_TIMEOUT).await?,
+            _ => self.ledger.cursor().await?,
+        };
+        let totals = try_join_all(self.accounts.iter().map(|account| total_at(account, &cursor))).await?;
+        let mut mirror = lock(&self.firm.mirror);
+        (mirror.cursor, mirror.totals) = (Some(cursor.to_string()), BTreeMap::from_iter(totals));
+        Ok(cursor)
+    }
+}
+
+async fn total_at(account: &Account, cursor: &Cursor) -> Result<(Party, i128), Error> {
+    Ok((
+        account.party(),
+        account.balances_at(cursor).await?.iter().map(|balance| units(balance.total())).sum(),
+    ))
+}
+
+fn units(amount: &Amount) -> i128 {
+    amount.minor_units().parse().expect("the workload's amounts are small")
+}

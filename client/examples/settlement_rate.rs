@@ -1,0 +1,110 @@
+//! Measures settlements between two parties through `settle`, each with a reference. `scripts/measure-sdk` runs it.
+//!
+//! ```text
+//! cargo run --release -p client --example settlement_rate -- payment|swap|proposal SECONDS CONCURRENCY LEDGER ENDPOINT...
+//! ```
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use client::Key;
+use client::settle::{Account, Amount, Ledger, SwapStep, Trade};
+use futures::future::try_join_all;
+use seams::OsEntropy;
+
+const WARM_UP: Duration = Duration::from_secs(1);
+
+struct Workload {
+    kind: String,
+    buyer: Account,
+    seller: Account,
+    price: Amount,
+    purchase: Trade,
+    sale: Trade,
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [kind, seconds, concurrency, name, endpoints @ ..] = arguments.as_slice() else {
+        bail!("usage: settlement_rate payment|swap|proposal SECONDS CONCURRENCY LEDGER ENDPOINT...");
+    };
+    let (duration, concurrency) = (Duration::from_secs(seconds.parse()?), concurrency.parse()?);
+    let funded = async |symbol| {
+        let ledger = Ledger::builder(name).endpoints(endpoints).connect().await?;
+        let account = ledger.account(Key::generate(&OsEntropy)).await?;
+        let asset = account.define_asset(symbol, symbol, 2).await?;
+        account.issue("funds", account.party(), asset.minor_units(100_000_000_000_000)?).await?;
+        anyhow::Ok((account, asset.minor_units(1)?))
+    };
+    let ((buyer, price), (seller, bond)) = futures::try_join!(funded("USD"), funded("BOND"))?;
+    let (purchase, sale) = (
+        Trade::new(seller.party(), price.clone(), bond.clone()),
+        Trade::new(buyer.party(), bond, price.clone()),
+    );
+    let workload = Arc::new(Workload { kind: kind.clone(), buyer, seller, price, purchase, sale });
+
+    let earlier = workload.run("W", WARM_UP, concurrency).await?.len();
+    let started = Instant::now();
+    let mut latencies = workload.run("S", duration, concurrency).await?;
+    let rate = f64::from(u32::try_from(latencies.len())?) / started.elapsed().as_secs_f64();
+    ensure!(!latencies.is_empty(), "nothing settled: SECONDS and CONCURRENCY must be positive");
+    latencies.sort_unstable();
+    let median = latencies[latencies.len() / 2].as_secs_f64() * 1_000.0;
+
+    let usd = workload.price.asset();
+    let expected = usd.minor_units(i128::try_from(earlier + latencies.len())?)?;
+    ensure!(
+        *workload.seller.balance(usd).await?.total() == expected,
+        "the balance does not match the settlements"
+    );
+    println!(r#"{{"per_second": {rate:.0}, "median_ms": {median:.1}}}"#);
+    Ok(())
+}
+
+impl Workload {
+    /// Keeps `concurrency` settlements in flight, and returns their latencies.
+    async fn run(
+        self: &Arc<Self>,
+        prefix: &'static str,
+        duration: Duration,
+        concurrency: u32,
+    ) -> anyhow::Result<Vec<Duration>> {
+        let end = Instant::now() + duration;
+        let tasks = (0..concurrency).map(|task| {
+            let workload = Arc::clone(self);
+            tokio::spawn(async move {
+                let mut latencies = Vec::new();
+                while let Some(started) = Some(Instant::now()).filter(|now| *now < end) {
+                    workload.settle(&format!("{prefix}-{task}-{}", latencies.len())).await?;
+                    latencies.push(started.elapsed());
+                }
+                anyhow::Ok(latencies)
+            })
+        });
+        Ok(try_join_all(tasks).await?.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat())
+    }
+
+    async fn settle(&self, reference: &str) -> anyhow::Result<()> {
+        let Self { kind, buyer, seller, price, purchase, sale } = self;
+        let message = |step| match step {
+            SwapStep::Send(message) => Ok(message),
+            SwapStep::Settled(_) => bail!("the new reference {reference} has already settled"),
+        };
+        match kind.as_str() {
+            "payment" => buyer.pay(reference, seller.party(), price.clone()).await?,
+            "swap" => {
+                let offer = message(buyer.offer(reference, purchase).await?)?;
+                let acceptance = message(seller.countersign(reference, sale, &offer).await?)?;
+                buyer.complete(reference, purchase, &acceptance).await?
+            }
+            "proposal" => {
+                buyer.propose(reference, purchase).await?;
+                seller.accept(reference, sale).await?
+            }
+            other => bail!("unknown workload {other:?}: use payment, swap or proposal"),
+        };
+        Ok(())
+    }
+}

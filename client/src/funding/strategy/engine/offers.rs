@@ -1,0 +1,104 @@
+//! Keeps open swap offers from blocking other requests. An offer's claim lasts as long as its counterparty likes, up to its expiry.
+
+use std::time::Duration;
+
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Quantity};
+use tokio::time::Instant;
+
+use super::super::funds::{Funds, difference, quantity_of, sum};
+use super::super::request::{Item, Unsettled};
+use super::super::selection::{NotSelected, Selection};
+use super::{Engine, QueueId, count};
+use crate::transaction::total::Total;
+
+/// A swap cannot be retried with other positions, so it does not rely on an older read of them.
+const HOLDINGS_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// Beside other swaps, a swap claims a whole shard only if the rest pays for this many more. Its surplus could block them otherwise.
+const FURTHER_SWAPS_MIN: i128 = 16;
+
+/// The open offers of one asset.
+#[derive(Debug, Default)]
+pub(super) struct OfferedFunds {
+    claimed: Total,
+    /// The requests that cannot be paid until an offer ends.
+    deferred: Vec<Item>,
+}
+
+impl Engine {
+    /// A position that a swap can claim without a split: the smallest that suffices, if it leaves at least half of the other funds free.
+    pub(super) fn shard_for_swap(
+        &self,
+        id: QueueId,
+        funds: &Funds,
+        asset: &AssetType,
+        amount: Quantity,
+    ) -> Option<Result<Selection, NotSelected>> {
+        // a split makes a position that no other process knows, and that no deferred request lacks
+        let is_shared = self.used.get(asset).is_some_and(|used| used.was_shared);
+        if is_shared || self.conceals_balance() || self.offered.get(asset).is_some_and(|it| !it.deferred.is_empty()) {
+            return None;
+        }
+        if self.holdings_as_of.elapsed() > HOLDINGS_AGE_MAX {
+            return self.refresh.is_some().then_some(Err(NotSelected::Wait));
+        }
+        let shard = funds.smallest_holding(asset, amount)?;
+        let rest = difference(funds.stock(asset).free, quantity_of(&shard));
+        let waiting = self.queues.get(&id).map_or(0, |queue| queue.waiting.len());
+        let is_alone = waiting <= 1 && self.offered.get(asset).is_none_or(|it| it.claimed == Total::default());
+        let further = FURTHER_SWAPS_MIN + i128::from(count(waiting));
+        let leaves_enough = difference(quantity_of(&shard), amount) <= rest
+            && (is_alone || amount.minor_units() <= rest.minor_units() / further);
+        leaves_enough.then(|| Ok(Selection { items: 1, claim: vec![shard], ..Selection::default() }))
+    }
+
+    pub(super) fn begin_offer(&mut self, claim: &[LiveOutput]) {
+        for position in claim {
+            self.offered.entry(position.contract.asset()).or_default().claimed.add(quantity_of(position));
+            self.mark_dirty(position.contract.asset());
+        }
+    }
+
+    pub(super) fn end_offer(&mut self, claim: &[LiveOutput]) {
+        for position in claim {
+            let offered = self.offered.entry(position.contract.asset()).or_default();
+            offered.claimed.subtract(quantity_of(position));
+            let deferred = std::mem::take(&mut offered.deferred);
+            self.requeue(deferred);
+        }
+    }
+
+    /// Retries all deferred requests, because the party may have received funds.
+    pub(super) fn resume_deferred(&mut self) {
+        let deferred = self.offered.values_mut().flat_map(|offered| offered.deferred.drain(..)).collect();
+        self.offered.retain(|_, offered| offered.claimed != Total::default());
+        self.requeue(deferred);
+    }
+
+    /// Removes the first request of a queue if it needs funds that offers have claimed. Returns whether it did.
+    pub(super) fn defer_first(&mut self, id: QueueId, now: Instant) -> bool {
+        let funds = self.funds.lock();
+        let lacking = self.first_needs(id).iter().copied().find(|(asset, wanted)| {
+            let held = funds.parked(asset).map(quantity_of).fold(funds.stock(asset).total(), sum);
+            self.offered
+                .get(asset)
+                .is_some_and(|it| *wanted <= held && difference(held, it.claimed.saturated()) < *wanted)
+        });
+        let Some((asset, wanted)) = lacking else { return false };
+        let shortage = funds.shortage(&asset, wanted, self.limits.inputs_max);
+        drop(funds);
+        self.release_reservations(id);
+        let Some(item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting.pop_front()) else { return false };
+        if now >= item.arrived + self.options.funds_timeout {
+            self.fail(item, Unsettled::Shortage(shortage));
+            return true;
+        }
+        // funds that the party has received since the last read may pay for it
+        if self.refresh_started_at < item.arrived {
+            self.begin_refresh();
+        }
+        self.offered.entry(asset).or_default().deferred.push(item);
+        true
+    }
+}

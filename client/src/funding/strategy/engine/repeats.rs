@@ -1,0 +1,46 @@
+//! Makes repeats cheap. The ledger reports one repeated reference per transaction, but after a crash an application repeats
+//! thousands. So after the first, the references of the other waiting requests are looked up instead of submitted.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use ledger::Rejection;
+
+use super::super::attempt::TransactionSender;
+use super::super::request::{Item, Unsettled};
+use super::{Engine, QueueId, count};
+
+impl Engine {
+    /// Retries the other requests of a transaction that contained a repeat, and those behind them, unless they are repeats too.
+    pub(super) fn retry_after_screening(&mut self, id: QueueId, mut items: Vec<Item>) {
+        self.sender.metrics.lock().retries += count(items.len());
+        // another process may have used these references since their last lookup
+        items.iter_mut().for_each(|item| item.is_screened = false);
+        self.release_reservations(id);
+        items.extend(self.queues.get_mut(&id).into_iter().flat_map(|queue| queue.waiting.drain(..)));
+        self.backing_off.push(screen(Arc::clone(&self.sender), items).boxed());
+    }
+}
+
+/// Fails the repeats, and returns the other requests.
+async fn screen(sender: Arc<TransactionSender>, items: Vec<Item>) -> Vec<Item> {
+    let party = sender.party();
+    let unscreened = items.iter().filter(|item| !item.is_screened);
+    let references: Vec<_> = unscreened.flat_map(Item::references).map(|it| (party, it.clone())).collect();
+    // if the lookup fails, the ledger still rejects each repeat
+    let mut statuses =
+        sender.client.reading_as([party]).reference_statuses(&references).await.unwrap_or_default().into_iter();
+    let mut others = Vec::new();
+    for mut item in items {
+        let looked_up = if std::mem::replace(&mut item.is_screened, true) { 0 } else { item.references().count() };
+        let own = (0..).zip(statuses.by_ref().take(looked_up));
+        match own.filter_map(|(note, status)| Some((note, status.found?.0.transaction))).min() {
+            Some((note, winner)) => {
+                sender.metrics.lock().failed += 1;
+                item.respond(Unsettled::Rejected(Rejection::NoteRepeated { note, winner }));
+            }
+            None => others.push(item),
+        }
+    }
+    others
+}

@@ -1,0 +1,173 @@
+//! Balances, now and at earlier positions. Nodes sum the outputs, and a past balance is the current one minus the changes since.
+
+use flaws::{Flaw, is_planted};
+use futures::future::try_join_all;
+use ledger::AssetType;
+use ledger::books::{AssetBalance, AssetBalances, add_to};
+use proto::convert::Balances;
+use proto::wire::find_position_request::After;
+use seams::compiled_once;
+
+use super::feed::Feed;
+use super::{Account, Amount, Asset, Cursor, Error};
+
+/// A party's holdings of one asset. Two values are equal if their amounts are, whatever their cursors.
+#[derive(Debug, Clone)]
+pub struct Balance {
+    available: Amount,
+    locked: Amount,
+    total: Amount,
+    cursor: Cursor,
+}
+
+impl Account {
+    /// The party's balance of one asset.
+    ///
+    /// ```
+    /// # client::example!(alice, usd => {
+    /// assert_eq!(alice.balance(&usd).await?.available(), &usd.amount("1000")?);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the cluster is unavailable.
+    #[compiled_once]
+    pub async fn balance(&self, asset: &Asset) -> Result<Balance, Error> {
+        let early = if is_planted(Flaw::BalanceCursorReadFirst) { Some(self.ledger().cursor().await?) } else { None };
+        let Balances { head, mut assets } = self.ledger().read(self.timeout, || self.sums(Some(asset.id()))).await?;
+        Ok(Balance::new(
+            asset,
+            assets.remove(&asset.id()).unwrap_or_default(),
+            early.unwrap_or_else(|| self.ledger().cursor_at(&head)),
+        ))
+    }
+
+    /// All of the party's balances at one point in the log. They include any assets that others have sent unasked.
+    ///
+    /// ```
+    /// # client::example!(alice => {
+    /// for balance in alice.balances().await? {
+    ///     println!("{} ({} locked)", balance.available(), balance.locked());
+    /// }
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If the cluster is unavailable.
+    #[compiled_once]
+    pub async fn balances(&self) -> Result<Vec<Balance>, Error> {
+        let read = || async {
+            let Balances { head, assets } = self.sums(None).await?;
+            self.describe(&assets, &self.ledger().cursor_at(&head)).await
+        };
+        self.ledger().read(self.timeout, read).await
+    }
+
+    /// The party's balances at a retained position. A node reads all batches since then, so the timeout applies to each step. Funds
+    /// count as locked unless they had expired at the time of the position's batch.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice, bob, usd => {
+    /// let opening = ledger.cursor().await?;
+    /// alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// assert_eq!(alice.balances_at(&opening).await?[0].total(), &usd.amount("1000")?);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`super::Events::next`].
+    #[compiled_once]
+    pub async fn balances_at(&self, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
+        let (ledger, client) = (self.ledger(), self.client());
+        let read = || async {
+            ledger.check_cursor(cursor).await?;
+            let then = client.find_position(Some(After::Batch(cursor.batch()))).await?.log_time;
+            Ok((then, client.balances(self.party(), None, then).await?))
+        };
+        let (then, Balances { head, mut assets }) = ledger.read(self.timeout, read).await?;
+        let mut feed = Feed::new(ledger, vec![self.party()], self.timeout, Some(cursor.clone()));
+        feed.until = Some(ledger.cursor_at(&head));
+        while let Some(batches) = feed.next().await? {
+            let changes = batches.iter().flat_map(|batch| &batch.events).flat_map(|event| &event.changes);
+            changes.for_each(|change| add_to(&mut assets, change.asset, -change.at(then)));
+        }
+        ledger.read(self.timeout, || self.describe(&assets, cursor)).await
+    }
+
+    async fn sums(&self, asset: Option<AssetType>) -> Result<Balances, Error> {
+        let (client, party) = (self.client().clone(), self.party());
+        let read = move |all: Vec<_>| async move {
+            Ok(try_join_all(all.into_iter().map(|asset| client.balances(party, asset, client.now()))).await?)
+        };
+        self.state.balances.get(asset, read).await
+    }
+
+    async fn describe(&self, sums: &AssetBalances, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
+        let assets = self.ledger().find_assets(sums.keys().copied().collect()).await?;
+        Ok(assets.values().zip(sums.values()).map(|(asset, sum)| Balance::new(asset, *sum, cursor.clone())).collect())
+    }
+}
+
+impl Balance {
+    /// The amount that the party can spend, including the funds of expired proposals and the funds that open swaps reserve.
+    ///
+    /// ```
+    /// # client::example!(alice, usd => {
+    /// assert_eq!(alice.balance(&usd).await?.available().to_string(), "1000.00 USD");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn available(&self) -> &Amount {
+        &self.available
+    }
+
+    /// The amount that the party's open proposals and holds lock.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd, bond => {
+    /// alice.propose("T-1", &Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?)).await?;
+    /// assert_eq!(alice.balance(&usd).await?.locked().to_string(), "100.00 USD");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn locked(&self) -> &Amount {
+        &self.locked
+    }
+
+    /// The available and the locked amount together. This is what [`super::Event::changes`] add up to.
+    ///
+    /// ```
+    /// # client::example!(alice, usd => {
+    /// assert_eq!(alice.balance(&usd).await?.total().to_string(), "1000.00 USD");
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn total(&self) -> &Amount {
+        &self.total
+    }
+
+    /// The position of the balance. The events after it are exactly those that the balance does not include.
+    ///
+    /// ```
+    /// # client::example!(alice, usd => {
+    /// let opening = alice.balance(&usd).await?;
+    /// let later = alice.events(Some(opening.cursor().clone()));
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+
+    fn new(asset: &Asset, sum: AssetBalance, cursor: Cursor) -> Self {
+        Self { available: asset.sum(sum.free), locked: asset.sum(sum.locked), total: asset.sum(sum.total()), cursor }
+    }
+}
+
+impl PartialEq for Balance {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.available, &self.locked) == (&other.available, &other.locked)
+    }
+}
+
+impl Eq for Balance {}

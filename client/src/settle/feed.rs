@@ -1,0 +1,120 @@
+//! Reads the changes of some parties between two cursors, without gaps or duplicates across failovers.
+
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ledger::{Head, Party};
+use proto::convert::BatchChanges;
+use proto::{Problem, ProblemKind};
+use tokio::time::{sleep, timeout};
+
+use super::{Cursor, Error, ErrorKind, Ledger};
+
+/// The most batches that are buffered, and that share the lookups for their events.
+const BATCHES_MAX: usize = 64;
+
+type Batches = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>;
+
+pub(super) struct Feed {
+    pub(super) ledger: Ledger,
+    parties: Vec<Party>,
+    pub(super) timeout: Duration,
+    pub(super) until: Option<Cursor>,
+    /// The end of the batches returned so far.
+    pub(super) cursor: Option<Cursor>,
+    /// Present only if it continues at the cursor.
+    batches: Option<Batches>,
+}
+
+impl Feed {
+    pub(super) fn new(ledger: &Ledger, parties: Vec<Party>, timeout: Duration, after: Option<Cursor>) -> Self {
+        Self { ledger: ledger.clone(), parties, timeout, until: None, cursor: after, batches: None }
+    }
+
+    /// The next batches, or `None` at the end.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<BatchChanges>>, Error> {
+        let Some(until) = self.until.clone() else { return self.receive().await.map(Some) };
+        let (ledger, limit) = (&self.ledger, self.timeout);
+        let is_complete = self.cursor.as_ref().map_or(until.batch() == 0, |cursor| cursor.rank() >= until.rank());
+        if self.batches.is_none() {
+            // ranks are comparable only within one history
+            ledger.retry(limit, || ledger.check_cursor(&until)).await?;
+            if let (Some(cursor), true) = (&self.cursor, is_complete) {
+                ledger.retry(limit, || ledger.check_cursor(cursor)).await?;
+            }
+        }
+        if is_complete {
+            return Ok(None);
+        }
+        let silent = |_elapsed| {
+            let message =
+                format!("no node has sent the remaining events within {limit:.1?}: check the cluster, and call again");
+            Error::of(ErrorKind::Unavailable, ProblemKind::Timeout, message)
+        };
+        timeout(limit, self.receive()).await.map_err(silent)?.map(Some)
+    }
+
+    /// Returns to an earlier position.
+    pub(super) fn rewind(&mut self, cursor: Option<Cursor>) {
+        (self.cursor, self.batches) = (cursor, None);
+    }
+
+    /// The position after a batch, or the feed's end if that comes first.
+    pub(super) fn end_of(&self, head: &Head) -> Cursor {
+        let end = self.ledger.cursor_at(head);
+        self.until.clone().filter(|until| until.rank() < end.rank()).unwrap_or(end)
+    }
+
+    async fn receive(&mut self) -> Result<Vec<BatchChanges>, Error> {
+        loop {
+            let (ledger, parties, after) = (&self.ledger, &self.parties, self.cursor.as_ref());
+            let mut stream = match self.batches.take() {
+                Some(stream) => stream,
+                None => ledger.retry(self.timeout, || subscribe(ledger, parties, after)).await?,
+            };
+            let mut batches = Vec::new();
+            let received = stream.next().await.unwrap_or_default();
+            let failure =
+                received.into_iter().try_for_each(|batch| batch.map(|batch| batches.push(self.trim(batch)))).err();
+            if let Some(last) = batches.last() {
+                (self.cursor, self.batches) = (Some(self.end_of(&last.head)), failure.is_none().then_some(stream));
+                return Ok(batches);
+            }
+            if let Some(error) = failure.map(Error::from).filter(|error| !error.is_transient()) {
+                return Err(error);
+            }
+            sleep(ledger.client().jittered_pause(2)).await;
+        }
+    }
+
+    /// Removes what is before the cursor or after the end.
+    fn trim(&self, mut batch: BatchChanges) -> BatchChanges {
+        let (end, after, until) = (
+            self.ledger.cursor_at(&batch.head),
+            self.cursor.as_ref().map(Cursor::rank),
+            self.end_of(&batch.head).rank(),
+        );
+        batch.events.retain_mut(|it| {
+            it.parties.retain(|party| {
+                let rank = end.after(&it.event, Some(party)).rank();
+                after < Some(rank) && rank <= until
+            });
+            it.changes.retain(|change| it.parties.contains(&change.party));
+            !it.parties.is_empty()
+        });
+        batch
+    }
+}
+
+async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -> Result<Batches, Error> {
+    let from_batch = match after {
+        Some(cursor) => {
+            let skips = is_planted(Flaw::CursorSkipsRestOfBatch) && cursor.0.within.is_some();
+            ledger.check_cursor(cursor).await? + u64::from(skips)
+        }
+        None => 1,
+    };
+    Ok(ledger.client().changes(from_batch, parties).await?.ready_chunks(BATCHES_MAX).boxed())
+}

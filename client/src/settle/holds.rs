@@ -1,0 +1,118 @@
+//! Holds: proposals in which only one party pays. [`ledger::books::hold`] defines their terms.
+
+use std::time::Duration;
+
+use ledger::books::hold::{held_payment, marker_leg};
+use ledger::{Contract, EventKind, Leg, Party};
+use proto::convert::Proposal;
+use seams::compiled_once;
+
+use super::proposals::{Propose, unless_expired};
+use super::write::{Call, Write, parse_reference};
+use super::{Account, Amount, Error, ErrorKind, Settlement, Transfer};
+use crate::{ReferenceForms, allocations_to_settle};
+
+impl Account {
+    /// Locks funds that only `to` can [capture](Self::capture). They return after `expires_in`, or through [`Self::withdraw`] or
+    /// [`Self::reject`]. **The payer can withdraw until the capture**, so a hold does not guarantee payment. A repeat returns the hold's
+    /// current state.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// alice.hold("H-1", bob.party(), usd.amount("40")?, Duration::from_secs(3_600)).await?;
+    /// assert_eq!(alice.balance(&usd).await?.locked(), &usd.amount("40")?);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::pay`].
+    #[compiled_once]
+    pub async fn hold(
+        &self,
+        reference: &str,
+        to: Party,
+        amount: Amount,
+        expires_in: Duration,
+    ) -> Result<Settlement, Error> {
+        if to == self.party() {
+            return Err(Error::invalid("a party cannot hold funds for itself: check the receiver"));
+        }
+        if expires_in.as_millis() == 0 {
+            return Err(Error::invalid("the hold would expire at once: increase `expires_in`"));
+        }
+        let legs = vec![amount.leg(self.party(), to)?, marker_leg(to)];
+        self.write(reference, Propose { legs, amounts: vec![amount], expires_in }).await
+    }
+
+    /// Receives the whole amount of a hold. The payer chooses that amount, so check the result's transfer. The hold must have the same
+    /// reference, unless you pass `their_reference`.
+    ///
+    /// ```
+    /// # client::example!(alice, bob, usd => {
+    /// alice.hold("H-1", bob.party(), usd.amount("40")?, Duration::from_secs(3_600)).await?;
+    /// let captured = bob.capture("H-1", alice.party(), None).await?;
+    /// assert_eq!(captured.transfers()[0].amount(), &usd.amount("40")?);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::accept`]. Code 432 means that the proposal is not a hold for this party.
+    #[compiled_once]
+    pub async fn capture(
+        &self,
+        reference: &str,
+        from: Party,
+        their_reference: Option<&str>,
+    ) -> Result<Settlement, Error> {
+        if from == self.party() {
+            return Err(Error::invalid("a party cannot capture its own hold: to release it, call `withdraw`"));
+        }
+        let theirs = parse_reference(their_reference.unwrap_or(reference))?;
+        self.write(reference, Capture { payer: from, receiver: self.party(), theirs }).await
+    }
+}
+
+struct Capture {
+    payer: Party,
+    receiver: Party,
+    theirs: ReferenceForms,
+}
+
+impl Capture {
+    fn payment(&self, legs: &[Leg]) -> Option<Leg> {
+        held_payment(legs).copied().filter(|leg| (leg.payer, leg.receiver) == (self.payer, self.receiver))
+    }
+}
+
+impl Write for Capture {
+    type Output = Settlement;
+
+    async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
+        let (account, reference) = (&call.account, call.reference()?);
+        let Proposal { terms, mut allocations } = account.funded_proposal(self.payer, &self.theirs, None).await?;
+        let Some(payment) = self.payment(&terms.legs) else {
+            let message = "the proposal is not a hold for this party: accept it as a trade, or reject it";
+            return Err(Error::coded(ErrorKind::Rejected, (432, "TradeMismatch"), message));
+        };
+        allocations.retain(|output| matches!(output.contract, Contract::Allocation(locked) if locked.leg == 0));
+        let funds = allocations_to_settle(&allocations, &self.receiver, account.client().now());
+        let transfer = Transfer::new(&payment, &account.ledger().find_asset(payment.asset).await?);
+        let sent = call.send(|transaction| {
+            transaction
+                .settle(&terms, &funds)
+                .reference(self.receiver, reference)
+                .issue_for(&marker_leg(self.receiver));
+        });
+        Ok(Settlement {
+            terms: Some(terms.id()),
+            ..call.settlement(sent.await.map_err(unless_expired)?, vec![transfer])
+        })
+    }
+
+    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        call.acceptance(self.payer, &self.theirs, |event| {
+            event.kind == EventKind::Settled && self.payment(&event.legs).is_some()
+        })
+        .await
+    }
+}

@@ -1,0 +1,73 @@
+//! Lets concurrent calls share their reads. A call only joins a read that has not been sent, so its result stays linearizable.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use tokio::sync::Semaphore;
+
+use super::{Error, lock};
+
+/// The reads of one kind that are in flight. Further calls wait, and share the next read.
+const IN_FLIGHT_MAX: usize = 4;
+
+type UnsentRead<K, V> = (BTreeSet<K>, Results<K, V>);
+type Results<K, V> = Shared<BoxFuture<'static, Result<Arc<BTreeMap<K, V>>, Error>>>;
+
+#[derive(Debug)]
+pub(super) struct SharedLookups<K, V>(Arc<Queue<K, V>>);
+
+#[derive(Debug)]
+struct Queue<K, V> {
+    in_flight: Semaphore,
+    next: Mutex<Option<UnsentRead<K, V>>>,
+}
+
+impl<K, V> Default for SharedLookups<K, V> {
+    fn default() -> Self {
+        Self(Arc::new(Queue { in_flight: Semaphore::new(IN_FLIGHT_MAX), next: Mutex::default() }))
+    }
+}
+
+impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> SharedLookups<K, V> {
+    /// `read` returns the values of the keys that it is given, in their order.
+    pub(super) async fn get<F>(&self, key: K, read: impl FnOnce(Vec<K>) -> F + Send + 'static) -> Result<V, Error>
+    where
+        F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
+    {
+        Ok(self.get_all([key.clone()], read).await?[&key].clone())
+    }
+
+    /// The result also contains the keys of other calls.
+    pub(super) fn get_all<F>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        read: impl FnOnce(Vec<K>) -> F + Send + 'static,
+    ) -> Results<K, V>
+    where
+        F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
+    {
+        let mut next = lock(&self.0.next);
+        // the runtime of an earlier call may have stopped before its read was sent
+        next.take_if(|(_, results)| results.peek().is_some());
+        let (wanted, results) = next.get_or_insert_with(|| {
+            let queue = Arc::clone(&self.0);
+            // in its own task, so that no call depends on another one being polled
+            let task = seams::tasks::spawn(async move {
+                let _permit = queue.in_flight.acquire().await;
+                let keys: Vec<K> = lock(&queue.next).take().into_iter().flat_map(|(keys, _)| keys).collect();
+                let values = read(keys.clone()).await?;
+                Ok(Arc::new(keys.into_iter().zip(values).collect()))
+            });
+            (
+                BTreeSet::new(),
+                task.map(|result| result.unwrap_or_else(|_stopped| Err(Error::closed().transient(true))))
+                    .boxed()
+                    .shared(),
+            )
+        });
+        wanted.extend(keys);
+        results.clone()
+    }
+}

@@ -1,0 +1,245 @@
+//! What calls of `settle` cost, in transactions, requests and sequential round trips.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::settle::{Account, Asset, ErrorKind, Ledger, SwapStep, Trade};
+use client::testkit::{LocalLedger, LocalNode};
+use client::{BatchStream, ChangeStream, EventStream, Key, LedgerApi, Problem, UpdateStream};
+use futures::future::{BoxFuture, try_join_all};
+use futures::{FutureExt, StreamExt, TryFutureExt};
+use proto::wire;
+use tokio::time::{Instant, sleep};
+
+/// On paused time, only round trips and short lingering advance the clock, so it counts the sequential round trips.
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone)]
+struct MeteredNode {
+    node: Arc<LocalNode>,
+    requests: Arc<Mutex<Vec<&'static str>>>,
+}
+
+macro_rules! metered {
+    ($($name:ident($request:ident) -> $response:ty;)+) => {$(
+        fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
+            self.requests.lock().unwrap().push(stringify!($name));
+            self.node.$name(request).then(delayed).boxed()
+        }
+    )+};
+}
+
+async fn delayed<T>(response: T) -> T {
+    sleep(ROUND_TRIP).await;
+    response
+}
+
+impl LedgerApi for MeteredNode {
+    metered! {
+        find_position(FindPositionRequest) -> wire::LogPosition;
+        get_asset_status(GetAssetRequest) -> wire::AssetStatus;
+        get_balances(GetBalancesRequest) -> wire::Balances;
+        get_cluster(GetClusterRequest) -> wire::ClusterInfo;
+        get_consistency(GetConsistencyRequest) -> wire::GetConsistencyResponse;
+        get_head(GetHeadRequest) -> wire::GetHeadResponse;
+        get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
+        get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
+        get_reference(FindReferenceRequest) -> wire::ReferenceStatus;
+        get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
+        get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
+        list_holdings(ListHoldingsRequest) -> wire::ListHoldingsResponse;
+        list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
+        submit(SubmitRequest) -> wire::SubmitResponse;
+        watch_changes(WatchEventsRequest) -> ChangeStream;
+        watch_events(WatchEventsRequest) -> EventStream;
+        watch_updates(WatchUpdatesRequest) -> UpdateStream;
+    }
+
+    /// Like a real node, this one needs no new inquiry after a pause.
+    fn addressed(&self, _ledger: proto::addressee::Addressee) -> Option<Arc<dyn LedgerApi>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
+        let delay = |it: BatchStream| BatchStream { incoming: it.incoming.map(delayed).buffered(1_000).boxed(), ..it };
+        self.node.submit_batches().map_ok(delay).boxed()
+    }
+}
+
+struct Venue {
+    local: LocalLedger,
+    node: Arc<MeteredNode>,
+    ledger: Ledger,
+    alice: Account,
+    bob: Account,
+    usd: Asset,
+    purchase: Trade,
+    sale: Trade,
+}
+
+#[derive(Debug)]
+struct Cost {
+    transactions: u64,
+    round_trips: u128,
+    requests: Vec<&'static str>,
+}
+
+async fn connect(local: &LocalLedger, node: &Arc<MeteredNode>) -> Ledger {
+    Ledger::builder("costs").client(|client| client.node(node.clone()).clock(local.clock())).connect().await.unwrap()
+}
+
+fn key(number: u32) -> Key {
+    Key::from_seed(number.to_le_bytes().repeat(8).try_into().unwrap())
+}
+
+fn message(step: SwapStep) -> Vec<u8> {
+    let SwapStep::Send(message) = step else { panic!("the swap has settled") };
+    message
+}
+
+impl Venue {
+    /// Two parties that have traded once.
+    async fn open() -> Self {
+        let local = LocalLedger::new("costs");
+        local.set_incarnation([1; 16]);
+        let node = Arc::new(MeteredNode { node: local.node(), requests: Arc::default() });
+        let ledger = connect(&local, &node).await;
+        let alice = ledger.account(key(1)).await.unwrap();
+        let bob = connect(&local, &node).await.account(key(2)).await.unwrap();
+        let usd = alice.define_asset("USD", "US dollar", 2).await.unwrap();
+        let bond = bob.define_asset("BOND", "Bond", 0).await.unwrap();
+        alice.issue("funds", alice.party(), usd.amount("100000").unwrap()).await.unwrap();
+        bob.issue("funds", bob.party(), bond.amount("100000").unwrap()).await.unwrap();
+        let (cash, bonds) = (usd.amount("10").unwrap(), bond.amount("1").unwrap());
+        let purchase = Trade::new(bob.party(), cash.clone(), bonds.clone());
+        let venue =
+            Self { sale: Trade::new(alice.party(), bonds, cash), local, node, ledger, alice, bob, usd, purchase };
+        venue.swap("first").await;
+        venue
+    }
+
+    async fn cost(&self, work: impl Future) -> Cost {
+        sleep(10 * ROUND_TRIP).await;
+        self.local.clock().advance(10 * ROUND_TRIP);
+        self.node.requests.lock().unwrap().clear();
+        let (size, started) = (self.local.size(), Instant::now());
+        work.await;
+        Cost {
+            transactions: self.local.size() - size,
+            round_trips: started.elapsed().as_millis() / ROUND_TRIP.as_millis(),
+            requests: self.node.requests.lock().unwrap().clone(),
+        }
+    }
+
+    async fn countersigned(&self, reference: &str) -> Vec<u8> {
+        let offer = message(self.alice.offer(reference, &self.purchase).await.unwrap());
+        message(self.bob.countersign(reference, &self.sale, &offer).await.unwrap())
+    }
+
+    async fn swap(&self, reference: &str) {
+        self.alice.complete(reference, &self.purchase, &self.countersigned(reference).await).await.unwrap();
+    }
+
+    /// Returns how many of the payments were repeats.
+    async fn pay_each(&self, payer: &Account, receivers: &[&Account]) -> usize {
+        let payments = receivers.iter().enumerate().map(|(number, to)| async move {
+            payer.pay(&format!("P-{number}"), to.party(), self.usd.minor_units(1).unwrap()).await
+        });
+        try_join_all(payments).await.unwrap().iter().filter(|it| it.is_repeat()).count()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_swap_takes_one_commit_and_two_round_trips() {
+    let venue = Venue::open().await;
+    for number in 0..5 {
+        let cost = venue.cost(venue.swap(&format!("S-{number}"))).await;
+        assert_eq!((cost.transactions, cost.round_trips), (1, 2), "swap {number}: {cost:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_swaps_beyond_the_shards_block_neither_each_other_nor_a_payment() {
+    let venue = Venue::open().await;
+    let references = Vec::from_iter((0..20).map(|number| format!("S-{number}")));
+    let acceptances = futures::future::join_all(references.iter().map(|it| venue.countersigned(it))).await;
+    assert_eq!(venue.cost(venue.pay_each(&venue.alice, &[&venue.bob])).await.round_trips, 1);
+    for (reference, acceptance) in references.iter().zip(&acceptances) {
+        venue.alice.complete(reference, &venue.purchase, acceptance).await.unwrap();
+    }
+    assert_eq!(venue.bob.balance(&venue.usd).await.unwrap().total().to_string(), "210.01 USD");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_countersignature_under_a_reference_of_another_process_cannot_settle() {
+    let venue = Venue::open().await;
+    let other = venue.ledger.account(key(2)).await.unwrap();
+    other.pay("S", venue.alice.party(), venue.usd.amount("1").unwrap()).await.unwrap();
+    venue.local.clock().advance(Duration::from_secs(1));
+    let acceptance = venue.countersigned("S").await;
+    assert_eq!(
+        venue.alice.complete("S", &venue.purchase, &acceptance).await.unwrap_err().kind(),
+        ErrorKind::Rejected
+    );
+    assert_eq!(venue.bob.wait("S").await.unwrap_err().kind(), ErrorKind::ReferenceConflict);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proposal_and_its_acceptance_take_three_round_trips() {
+    let venue = Venue::open().await;
+    let trade = async {
+        venue.alice.propose("T", &venue.purchase).await.unwrap();
+        venue.bob.accept("T", &venue.sale).await.unwrap();
+    };
+    let cost = venue.cost(trade).await;
+    assert_eq!((cost.transactions, cost.round_trips), (2, 3), "{cost:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeats_after_a_crash_log_no_more_than_the_payments_did() {
+    let venue = Venue::open().await;
+    let receivers = vec![&venue.bob; 2_000];
+    let original = venue.cost(venue.pay_each(&venue.alice, &receivers)).await;
+    let restarted = connect(&venue.local, &venue.node).await.account(key(1)).await.unwrap();
+    let recovery = venue.cost(async { assert_eq!(venue.pay_each(&restarted, &receivers).await, 2_000) }).await;
+    assert!(recovery.transactions <= original.transactions, "{recovery:?}, {original:?}");
+    assert!(recovery.round_trips <= original.round_trips, "{recovery:?}, {original:?}");
+    assert!(recovery.requests.len() <= 40, "{recovery:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_balance_nor_an_idle_account_reads_outputs() {
+    let venue = Venue::open().await;
+    assert_eq!(venue.cost(venue.bob.balance(&venue.usd)).await.requests, ["get_balances"]);
+    let idle = venue.cost(sleep(Duration::from_secs(600))).await;
+    assert!(!idle.requests.contains(&"list_holdings"), "{idle:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_calls_share_their_lookups() {
+    let venue = Venue::open().await;
+    let (ledger, id) = (connect(&venue.local, &venue.node).await, venue.usd.id().to_string());
+    let read = |_| async {
+        futures::try_join!(ledger.asset(&id), venue.alice.lookup("first"), venue.alice.balance(&venue.usd)).unwrap()
+    };
+    let cost = venue.cost(futures::future::join_all((0..100).map(read))).await;
+    assert!(cost.requests.len() <= 6, "{cost:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_subscription_serves_ten_thousand_accounts() {
+    let venue = Venue::open().await;
+    let customers = try_join_all((10..10_010).map(|number| venue.ledger.account(key(number)))).await.unwrap();
+    venue.pay_each(&venue.alice, &Vec::from_iter(&customers)).await;
+    let mut events = venue.ledger.events(&customers, None).unwrap().until(venue.ledger.cursor().await.unwrap());
+    let mut waiting: BTreeSet<_> = customers.iter().map(Account::party).collect();
+    let read = async {
+        while let Some(event) = events.next().await.unwrap() {
+            assert!(waiting.remove(&event.party()));
+            assert_eq!(event.changes(), [venue.usd.minor_units(1).unwrap()]);
+        }
+    };
+    let subscriptions = venue.cost(read).await.requests.iter().filter(|it| it.starts_with("watch")).count();
+    assert_eq!((waiting.len(), subscriptions), (0, 1));
+}

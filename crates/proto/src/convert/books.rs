@@ -1,0 +1,182 @@
+//! Balances, their changes, and positions in the log.
+
+use ledger::books::{AssetBalance, AssetBalances, Change, ChangeEvent, EventSource};
+use ledger::{Hash, Head, LogTime, Sequence};
+
+use super::events::{asset, asset_to_wire, event, event_to_wire};
+use super::fields::{canonical, encoded, id_bytes, identifier, parsed, required};
+use super::{ConversionFault, Doubt, parties};
+use crate::wire::find_position_request::After;
+use crate::{Problem, wire};
+
+/// The most references in one lookup. With 64 legs each, the response has a few megabytes.
+pub const REFERENCES_MAX: usize = 256;
+
+/// The events of one batch that concern a watcher, with their effects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BatchChanges {
+    /// The head after the batch.
+    pub head: Head,
+    /// Empty if this only reports progress.
+    pub events: Vec<ChangeEvent>,
+}
+
+/// An owner's balances.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Balances {
+    /// The head at which they were read.
+    pub head: Head,
+    /// Without the assets of which the owner has nothing.
+    pub assets: AssetBalances,
+}
+
+/// A position between two batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogPosition {
+    /// The batch before the position.
+    pub batch: u64,
+    /// The size of the log after that batch.
+    pub size: Sequence,
+    /// The root of the log after that batch.
+    pub log_root: Hash,
+    /// The time of that batch, or of the next one if it is pruned.
+    pub log_time: LogTime,
+    /// The newest head at the time of the lookup.
+    pub newest: Head,
+}
+
+impl LogPosition {
+    /// Searches the batches from `earliest` to `newest`. `read` returns a batch's head and its number of transactions.
+    ///
+    /// # Errors
+    /// If the position is not retained, or a read fails.
+    pub fn find(
+        request: wire::FindPositionRequest,
+        (earliest, newest): (u64, Head),
+        read: impl Fn(u64) -> Result<(Head, usize), Problem>,
+        root_at: impl FnOnce(Sequence) -> Result<Hash, Problem>,
+    ) -> Result<Self, Problem> {
+        let (mut batch, mut last) = (earliest - 1, newest.batch);
+        match request.after {
+            None => {}
+            Some(After::Batch(given)) if (batch..=last).contains(&given) => batch = given,
+            Some(After::Batch(_)) => return Err(Problem::position_unavailable(earliest)),
+            Some(After::TimeMs(time)) => {
+                while batch < last {
+                    let middle = (batch + last).div_ceil(2);
+                    if read(middle)?.0.log_time.unix_millis() <= time { batch = middle } else { last = middle - 1 }
+                }
+                if (1..earliest).contains(&batch) {
+                    return Err(Problem::position_unavailable(earliest));
+                }
+            }
+        }
+        let (head, transactions) = if batch == newest.batch { (newest, 0) } else { read(batch.max(earliest))? };
+        let Head { mut size, mut log_root, log_time, .. } = head;
+        if head.batch > batch {
+            size = Sequence::new(size.get().saturating_sub(transactions.try_into().unwrap_or(u64::MAX)));
+            log_root = if size.get() == 0 { ledger::merkle::empty_root() } else { root_at(size)? };
+        }
+        Ok(Self { batch, size, log_root, log_time, newest })
+    }
+}
+
+impl From<LogPosition> for wire::LogPosition {
+    fn from(LogPosition { batch, size, log_root, log_time, newest }: LogPosition) -> Self {
+        Self {
+            batch,
+            size: size.get(),
+            log_root: id_bytes(&log_root),
+            log_time_ms: log_time.unix_millis(),
+            newest: encoded(&newest),
+        }
+    }
+}
+
+impl TryFrom<&wire::LogPosition> for LogPosition {
+    type Error = ConversionFault;
+
+    fn try_from(wire: &wire::LogPosition) -> Result<Self, ConversionFault> {
+        Ok(Self {
+            batch: wire.batch,
+            size: Sequence::new(wire.size),
+            log_root: identifier("log_root", &wire.log_root)?,
+            log_time: LogTime::from_unix_millis(wire.log_time_ms),
+            newest: canonical("newest", &wire.newest)?,
+        })
+    }
+}
+
+impl From<&Balances> for wire::Balances {
+    fn from(Balances { head, assets }: &Balances) -> Self {
+        let balances = assets.iter().map(|(asset, balance)| wire::Balance {
+            asset: Some(asset_to_wire(asset)),
+            free: balance.free.to_string(),
+            locked: balance.locked.to_string(),
+        });
+        Self { head: encoded(head), balances: balances.collect() }
+    }
+}
+
+impl TryFrom<&wire::Balances> for Balances {
+    type Error = ConversionFault;
+
+    fn try_from(wire: &wire::Balances) -> Result<Self, ConversionFault> {
+        let balance = |wire: &wire::Balance| {
+            let (free, locked) = (parsed("free", &wire.free)?, parsed("locked", &wire.locked)?);
+            Ok((asset(wire.asset.as_ref())?, AssetBalance { free, locked }))
+        };
+        Ok(Self {
+            head: canonical("head", &wire.head)?,
+            assets: wire.balances.iter().map(balance).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl From<&BatchChanges> for wire::BatchChanges {
+    fn from(batch: &BatchChanges) -> Self {
+        let change = |change: &Change| wire::HoldingChange {
+            party: id_bytes(&change.party),
+            asset: Some(asset_to_wire(&change.asset)),
+            units: change.units.to_string(),
+            locked_until_ms: change.locked_until.map(LogTime::unix_millis),
+        };
+        let events = batch.events.iter().map(|it| wire::ChangeEvent {
+            event: Some(event_to_wire(&it.event)),
+            source: it.source.name().to_owned(),
+            parties: it.parties.iter().map(id_bytes).collect(),
+            changes: it.changes.iter().map(change).collect(),
+        });
+        Self { head: encoded(&batch.head), events: events.collect() }
+    }
+}
+
+impl TryFrom<&wire::BatchChanges> for BatchChanges {
+    type Error = ConversionFault;
+
+    fn try_from(wire: &wire::BatchChanges) -> Result<Self, ConversionFault> {
+        let head: Head = canonical("head", &wire.head)?;
+        let events: Vec<_> = wire.events.iter().map(change_event).collect::<Result<_, _>>()?;
+        if events.iter().any(|it| it.event.sequence >= head.size) {
+            return Err(ConversionFault::new("head", Doubt::Contradicts("events")));
+        }
+        Ok(Self { head, events })
+    }
+}
+
+fn change_event(wire: &wire::ChangeEvent) -> Result<ChangeEvent, ConversionFault> {
+    let change = |wire: &wire::HoldingChange| {
+        Ok(Change {
+            party: identifier("party", &wire.party)?,
+            asset: asset(wire.asset.as_ref())?,
+            units: parsed("units", &wire.units)?,
+            locked_until: wire.locked_until_ms.map(LogTime::from_unix_millis),
+        })
+    };
+    Ok(ChangeEvent {
+        event: event(required("event", wire.event.as_ref())?)?,
+        source: required("source", EventSource::ALL.into_iter().find(|source| source.name() == wire.source))?,
+        parties: parties("parties", &wire.parties)?,
+        changes: wire.changes.iter().map(change).collect::<Result<_, _>>()?,
+    })
+}

@@ -1,0 +1,76 @@
+//! Sums a holder's outputs as of one head.
+//!
+//! A holder can have millions of outputs, and commits wait while the state is read. So the outputs are read in pages, and each
+//! batch that was applied between two pages corrects the pages before it.
+
+use ledger::books::{AssetBalance, AssetBalances, add_to};
+use ledger::view::LiveOutput;
+use ledger::{AssetType, Head, LogTime, Party};
+
+use super::codec::{self, OwnerKey};
+use super::{LedgerState, StateFault};
+
+/// A sum in progress.
+#[derive(Debug)]
+pub struct BalanceScan {
+    prefix: Vec<u8>,
+    now: LogTime,
+    sums: AssetBalances,
+    /// The batch at which each page but the last was read, and its last key.
+    pages: Vec<(u64, OwnerKey)>,
+}
+
+impl BalanceScan {
+    /// Begins to sum one asset or all. Allocations that have expired by `now` count as free.
+    #[must_use]
+    pub fn new(holder: &Party, asset: Option<&AssetType>, now: LogTime) -> Self {
+        let prefix = asset.map_or_else(
+            || holder.as_bytes().to_vec(),
+            |asset| {
+                let [prefix @ .., _kind] = codec::positions_prefix(holder, asset);
+                prefix.to_vec()
+            },
+        );
+        Self { prefix, now, sums: AssetBalances::new(), pages: Vec::new() }
+    }
+
+    /// The sums so far.
+    #[must_use]
+    pub const fn sums(&self) -> &AssetBalances {
+        &self.sums
+    }
+
+    /// Reads up to `limit` further outputs. After the last page, returns the head that the sums reflect.
+    ///
+    /// # Errors
+    /// The store fails, or a batch was pruned during the scan.
+    pub fn advance(&mut self, state: &LedgerState, limit: usize) -> Result<Option<Head>, StateFault> {
+        let page = state.outputs_under(&self.prefix, self.pages.last().map(|(_, last)| *last), limit)?;
+        page.outputs.iter().for_each(|output| self.add(output, true));
+        if let Some(next) = page.next {
+            self.pages.push((page.head.batch, next.0));
+            return Ok(None);
+        }
+        let mut until = page.head.batch;
+        while let Some((read_at, last)) = self.pages.pop() {
+            for number in read_at + 1..=until {
+                let update =
+                    state.batch(number)?.ok_or(StateFault::Row("batches (missing)"))?.update(state.limits())?;
+                let consumed = update.consumed.iter().map(|(output, _)| (output, false));
+                for (output, is_created) in update.created.iter().map(|output| (output, true)).chain(consumed) {
+                    let key = OwnerKey::of(output);
+                    if key <= last && key.as_bytes().starts_with(&self.prefix) {
+                        self.add(output, is_created);
+                    }
+                }
+            }
+            until = read_at;
+        }
+        Ok(Some(page.head))
+    }
+
+    fn add(&mut self, output: &LiveOutput, is_created: bool) {
+        let value = AssetBalance::of(&output.contract, self.now);
+        add_to(&mut self.sums, output.contract.asset(), if is_created { value } else { -value });
+    }
+}

@@ -1,0 +1,226 @@
+//! Completes a batch's events, so that every change of any party's holdings belongs to exactly one event.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flaws::{Flaw, is_planted};
+
+use super::balance::{AssetBalance, MinorUnits};
+use super::movement::{PartyEffect, PartyMovement};
+use crate::effects::small_index;
+use crate::view::LiveOutput;
+use crate::{AssetType, Contract, EventKind, Leg, LogTime, OutcomeRecord, Party, Quantity, Sequence, SettlementEvent};
+
+/// How an event was derived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventSource {
+    /// The transaction states it, with a reference or with terms.
+    Stated,
+    /// A payment or issue without a reference, inferred from the parties' net changes.
+    Inferred,
+    /// Supply was destroyed. The leg names the holder as both payer and receiver.
+    Redemption,
+    /// One party's change that cannot be attributed to a counterparty. It has no legs.
+    Other,
+}
+
+/// A change of a party's free funds, or of the funds that are locked until a certain time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Change {
+    /// The holder.
+    pub party: Party,
+    /// The asset.
+    pub asset: AssetType,
+    /// Negative for a debit.
+    pub units: MinorUnits,
+    /// `None` for free funds.
+    pub locked_until: Option<LogTime>,
+}
+
+/// An event with its effects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeEvent {
+    /// Derived events are numbered after those that their transaction states.
+    pub event: SettlementEvent,
+    /// How it was derived.
+    pub source: EventSource,
+    /// The parties that it concerns, ascending.
+    pub parties: Vec<Party>,
+    /// Its effects on those parties.
+    pub changes: Vec<Change>,
+}
+
+impl EventSource {
+    /// Every source.
+    pub const ALL: [Self; 4] = [Self::Stated, Self::Inferred, Self::Redemption, Self::Other];
+
+    /// The name on the wire.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Stated => "stated",
+            Self::Inferred => "inferred",
+            Self::Redemption => "redemption",
+            Self::Other => "other",
+        }
+    }
+}
+
+impl Change {
+    /// The effect on a balance that is read at `now`.
+    #[must_use]
+    pub fn at(&self, now: LogTime) -> AssetBalance {
+        if self.locked_until > Some(now) {
+            AssetBalance::of_locked(self.units)
+        } else {
+            AssetBalance::of_free(self.units)
+        }
+    }
+
+    fn all_of(party: Party, movement: &PartyMovement) -> impl Iterator<Item = Self> {
+        let parts = [(movement.change.free, None), (movement.change.locked, movement.expires_at)];
+        let changed = parts.into_iter().filter(|(units, _)| *units != MinorUnits::ZERO);
+        changed.map(move |(units, locked_until)| Self { party, asset: movement.asset, units, locked_until })
+    }
+}
+
+impl ChangeEvent {
+    /// Adds parties that the event concerns, such as the counterparties of a withdrawal.
+    pub fn add_parties(&mut self, parties: impl IntoIterator<Item = Party>) {
+        self.parties.extend(parties);
+        self.parties.sort_unstable();
+        self.parties.dedup();
+    }
+
+    /// The event without the effects on other parties.
+    #[must_use]
+    pub fn only_for(&self, is_watched: impl Fn(&Party) -> bool) -> Self {
+        let parties = self.parties.iter().copied().filter(&is_watched).collect();
+        let changes = self.changes.iter().copied().filter(|change| is_watched(&change.party)).collect();
+        Self { event: self.event.clone(), source: self.source, parties, changes }
+    }
+
+    fn new(event: SettlementEvent, source: EventSource, changes: Vec<Change>) -> Self {
+        let parties = event.parties().chain(changes.iter().map(|change| change.party)).collect();
+        let mut new = Self { event, source, parties, changes };
+        new.add_parties([]);
+        new
+    }
+}
+
+/// All events of a batch, in order. `created` are the outputs that outlast the batch, and `stated` the events of its transactions.
+pub fn changes_of(
+    records: &[OutcomeRecord],
+    created: &[LiveOutput],
+    consumed: impl IntoIterator<Item = (LiveOutput, Sequence)>,
+    stated: &[SettlementEvent],
+) -> Vec<ChangeEvent> {
+    let mut transactions: BTreeMap<_, _> =
+        records.iter().map(|record| (record.sequence, TransactionEffect::default())).collect();
+    let mut add = |sequence, output: &LiveOutput, is_created| {
+        transactions.entry(sequence).and_modify(|effect| effect.add(&output.contract, is_created));
+    };
+    created.iter().for_each(|output| add(output.place.sequence, output, true));
+    for (output, spender) in consumed {
+        add(output.place.sequence, &output, true);
+        add(spender, &output, false);
+    }
+    for event in stated {
+        transactions.entry(event.sequence).and_modify(|effect| effect.events.push(event));
+    }
+    let mut all = Vec::<ChangeEvent>::with_capacity(stated.len());
+    for event in records.iter().zip(transactions.into_values()).flat_map(|(record, effect)| effect.into_events(record))
+    {
+        match all.last_mut().filter(|payment| labels_redemption(payment, &event)) {
+            Some(payment) => {
+                payment.source = EventSource::Redemption;
+                payment.changes.extend(event.changes);
+            }
+            None => all.push(event),
+        }
+    }
+    all
+}
+
+/// A reference can only label a payment, so an issuer pays itself under the reference, and redeems that in the next transaction.
+fn labels_redemption(payment: &ChangeEvent, next: &ChangeEvent) -> bool {
+    (payment.source, payment.event.kind, next.source) == (EventSource::Stated, EventKind::Paid, EventSource::Redemption)
+        && payment.event.sequence.plus(1) == next.event.sequence
+        && payment.event.legs == next.event.legs
+}
+
+#[derive(Default)]
+struct TransactionEffect<'a> {
+    /// Each with the events that name it.
+    parties: BTreeMap<Party, (PartyEffect, Vec<&'a SettlementEvent>)>,
+    events: Vec<&'a SettlementEvent>,
+    /// The assets of allocations that return to another party than their payer. That party has not been paid, because the
+    /// allocation can still settle.
+    conditional: BTreeSet<AssetType>,
+}
+
+impl TransactionEffect<'_> {
+    fn add(&mut self, contract: &Contract, is_created: bool) {
+        self.parties.entry(contract.holder()).or_default().0.add(contract, is_created);
+        if matches!(contract, Contract::Allocation(locked) if locked.payer != locked.return_to) {
+            self.conditional.insert(contract.asset());
+        }
+    }
+
+    fn into_events(mut self, record: &OutcomeRecord) -> Vec<ChangeEvent> {
+        let mut events = Vec::with_capacity(self.events.len());
+        for stated in self.events {
+            let event = ChangeEvent::new(stated.clone(), EventSource::Stated, Vec::new());
+            event.parties.iter().for_each(|party| self.parties.entry(*party).or_default().1.push(stated));
+            events.push(event);
+        }
+        let mut rest = BTreeMap::<AssetType, Vec<Change>>::new();
+        for (party, (effect, own)) in self.parties {
+            let contents: Vec<_> = own.iter().map(|event| (event.kind, event.terms, event.legs.as_slice())).collect();
+            for movement in effect.into_movements(&party, &contents, true) {
+                let event = movement.leg.and_then(|(index, _)| events.get_mut(usize::from(own.get(index)?.number)));
+                event
+                    .map_or_else(|| rest.entry(movement.asset).or_default(), |event| &mut event.changes)
+                    .extend(Change::all_of(party, &movement));
+            }
+        }
+        for (asset, changes) in rest.into_iter().filter(|_| !is_planted(Flaw::ChangeWithoutEvent)) {
+            let unattributed = || {
+                let by_party = changes.chunk_by(|one, next| one.party == next.party);
+                by_party.map(|own| (EventSource::Other, EventKind::Paid, None, own.to_vec())).collect()
+            };
+            for (source, kind, leg, changes) in
+                infer(&changes).filter(|_| !self.conditional.contains(&asset)).unwrap_or_else(unattributed)
+            {
+                let blank = SettlementEvent::blank(record.transaction, record.sequence, kind);
+                let event = SettlementEvent { number: small_index(events.len()), legs: Vec::from_iter(leg), ..blank };
+                events.push(ChangeEvent::new(event, source, changes));
+            }
+        }
+        events
+    }
+}
+
+type DerivedEvent = (EventSource, EventKind, Option<Leg>, Vec<Change>);
+
+/// Reads the net changes of one asset as issues, as redemptions, or as payments by one party. Conservation implies the supply's change.
+fn infer(changes: &[Change]) -> Option<Vec<DerivedEvent>> {
+    let (gains, losses): (Vec<Change>, Vec<Change>) = changes.iter().partition(|it| it.units > MinorUnits::ZERO);
+    let derive = |source, kind, payer, of: &Change, changes| {
+        let quantity = Quantity::new(of.units.to_i128()?.checked_abs()?);
+        Some((source, kind, Some(Leg { payer, receiver: of.party, asset: of.asset, quantity }), changes))
+    };
+    match losses.as_slice() {
+        [] => gains
+            .iter()
+            .map(|it| derive(EventSource::Inferred, EventKind::Issued, it.asset.issuer, it, vec![*it]))
+            .collect(),
+        _ if gains.is_empty() => {
+            losses.iter().map(|it| derive(EventSource::Redemption, EventKind::Paid, it.party, it, vec![*it])).collect()
+        }
+        [loss] if gains.iter().fold(loss.units, |sum, it| sum + it.units) == MinorUnits::ZERO => {
+            let both = |gain: &Change| vec![Change { units: -gain.units, ..*loss }, *gain];
+            gains.iter().map(|it| derive(EventSource::Inferred, EventKind::Paid, loss.party, it, both(it))).collect()
+        }
+        _ => None,
+    }
+}

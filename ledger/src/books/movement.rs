@@ -1,0 +1,138 @@
+//! Attributes what one transaction did to one party's outputs to the transaction's events.
+
+use std::collections::BTreeMap;
+
+use super::balance::{AssetBalance, AssetBalances, MinorUnits, add_to};
+use super::hold::without_marker;
+use crate::{Allocation, AssetType, Contract, EventKind, Leg, LogTime, Party, TermsId};
+
+/// An event's kind, terms and legs.
+pub type EventContent<'a> = (EventKind, Option<TermsId>, &'a [Leg]);
+
+/// Why a balance has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MovementCause {
+    /// A payment with a reference.
+    Payment,
+    /// An issue with a reference.
+    Issue,
+    /// A leg of settled terms.
+    Swap,
+    /// Funds were locked to terms.
+    Lock,
+    /// Locked funds were returned.
+    Unlock,
+    /// The rest of the transaction's effect.
+    Unexplained,
+}
+
+/// One change of a party's balance.
+#[derive(Debug, Clone, Copy)]
+pub struct PartyMovement {
+    /// Why it changed.
+    pub cause: MovementCause,
+    /// The asset that moved.
+    pub asset: AssetType,
+    /// What is added to the balance.
+    pub change: AssetBalance,
+    /// The expiry of the allocation, if locked funds change.
+    pub expires_at: Option<LogTime>,
+    /// The indexes of the event and the leg that explain it.
+    pub leg: Option<(usize, usize)>,
+}
+
+/// What one transaction did to one party's outputs.
+#[derive(Debug, Default)]
+pub struct PartyEffect {
+    change: AssetBalances,
+    locked: Vec<Allocation>,
+    released: Vec<Allocation>,
+}
+
+impl PartyEffect {
+    /// Adds an output that was created or consumed.
+    pub fn add(&mut self, contract: &Contract, is_created: bool) {
+        let held = match contract {
+            Contract::Position(position) => AssetBalance::of_free(position.quantity.into()),
+            Contract::Allocation(allocation) => {
+                if is_created { &mut self.locked } else { &mut self.released }.push(*allocation);
+                AssetBalance::of_locked(allocation.quantity.into())
+            }
+            Contract::Grant(_) => return,
+        };
+        add_to(&mut self.change, contract.asset(), if is_created { held } else { -held });
+    }
+
+    /// The movements, which add up to the effect. `events` are those that name the party, as far as they are known.
+    #[must_use]
+    pub fn into_movements(
+        mut self,
+        party: &Party,
+        events: &[EventContent<'_>],
+        has_all_events: bool,
+    ) -> Vec<PartyMovement> {
+        let by_terms: BTreeMap<_, _> =
+            events.iter().enumerate().filter_map(|(index, (_, terms, _))| Some(((*terms)?, index))).collect();
+        let of_funds = |cause, funds: &Allocation| {
+            let units = MinorUnits::from(funds.quantity);
+            let lock = AssetBalance { free: -units, locked: units };
+            let change = if cause == MovementCause::Lock { lock } else { -lock };
+            let leg = by_terms.get(&funds.terms).map(|event| (*event, funds.leg.into()));
+            PartyMovement { cause, asset: funds.asset, change, expires_at: Some(funds.expires_at), leg }
+        };
+        let mut movements: Vec<_> = self.locked.iter().map(|funds| of_funds(MovementCause::Lock, funds)).collect();
+        for (index, event) in events.iter().enumerate() {
+            self.add_legs(index, *event, party, &mut movements);
+        }
+        // without its event, returned funds cannot be distinguished from settled ones
+        let returned = self.released.iter().filter(|funds| has_all_events || by_terms.contains_key(&funds.terms));
+        movements.extend(returned.map(|funds| of_funds(MovementCause::Unlock, funds)));
+        movements.iter().for_each(|movement| add_to(&mut self.change, movement.asset, -movement.change));
+        let rest = |(asset, change)| PartyMovement {
+            cause: MovementCause::Unexplained,
+            asset,
+            change,
+            expires_at: None,
+            leg: None,
+        };
+        movements.extend(self.change.into_iter().map(rest));
+        movements
+    }
+
+    /// Adds what the party has delivered and received in an event. Locked funds that it has delivered are no longer `released`.
+    fn add_legs(
+        &mut self,
+        index: usize,
+        (kind, terms, legs): EventContent<'_>,
+        party: &Party,
+        movements: &mut Vec<PartyMovement>,
+    ) {
+        let cause = match kind {
+            EventKind::Paid => MovementCause::Payment,
+            EventKind::Issued => MovementCause::Issue,
+            EventKind::Settled => MovementCause::Swap,
+            EventKind::Proposed | EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired => return,
+        };
+        for (number, leg) in legs.iter().enumerate() {
+            let units = MinorUnits::from(leg.quantity);
+            let moved = |change, expires_at| PartyMovement {
+                cause,
+                asset: leg.asset,
+                change,
+                expires_at,
+                leg: Some((index, number)),
+            };
+            let is_issued = cause == MovementCause::Issue || number >= without_marker(legs).len();
+            if leg.payer == *party && !is_issued {
+                let funds_leg = |funds: &Allocation| Some(funds.terms) == terms && usize::from(funds.leg) == number;
+                movements.push(match self.released.iter().position(funds_leg).map(|at| self.released.remove(at)) {
+                    Some(funds) => moved(AssetBalance::of_locked(-units), Some(funds.expires_at)),
+                    None => moved(AssetBalance::of_free(-units), None),
+                });
+            }
+            if leg.receiver == *party {
+                movements.push(moved(AssetBalance::of_free(units), None));
+            }
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The linearizable reads with which applications reconcile: balances, log positions, and many references at once.
+
+use ledger::LogTime;
+use proto::convert::{self, Balances, Consistency, REFERENCES_MAX};
+use proto::{Problem, ProblemKind, wire};
+use state::BalanceScan;
+
+use super::{Api, Reader};
+
+/// The most assets in one response, which then has about a megabyte.
+const ASSETS_MAX: usize = 10_000;
+
+impl Api {
+    pub(crate) async fn balances(
+        &self,
+        reader: &Reader,
+        request: &wire::GetBalancesRequest,
+    ) -> Result<wire::Balances, Problem> {
+        let owner = convert::identifier("owner", &request.owner)?;
+        let asset = request.asset.as_ref().map(|asset| convert::asset(Some(asset))).transpose()?;
+        self.await_freshness(Consistency::Linearizable).await?;
+        let mut scan = BalanceScan::new(&owner, asset.as_ref(), LogTime::from_unix_millis(request.now_ms));
+        // each page is a job of its own, so that a long scan ends when its caller leaves
+        loop {
+            let head;
+            (head, scan) = self.read(reader, move |state| Ok((state.scan_balances(&owner, &mut scan)?, scan))).await?;
+            if scan.sums().len() > ASSETS_MAX {
+                let message = format!("the party holds more than {ASSETS_MAX} assets: name one, or list its holdings");
+                return Err(Problem::new(ProblemKind::MessageTooLarge, message));
+            }
+            if let Some(head) = head {
+                return Ok((&Balances { head, assets: scan.sums().clone() }).into());
+            }
+        }
+    }
+
+    pub(crate) async fn find_position(&self, request: wire::FindPositionRequest) -> Result<wire::LogPosition, Problem> {
+        self.await_freshness(Consistency::Linearizable).await?;
+        self.read(&Reader::anybody(), move |state| state.position(request).map(Into::into)).await
+    }
+
+    pub(crate) async fn reference_statuses(
+        &self,
+        reader: &Reader,
+        references: &[wire::PartyReference],
+    ) -> Result<wire::ReferenceStatuses, Problem> {
+        if references.len() > REFERENCES_MAX {
+            return Err(Problem::bad_request(
+                "references",
+                format!("has more than {REFERENCES_MAX} elements: split the request"),
+            ));
+        }
+        let references: Vec<_> = references.iter().map(convert::reference).collect::<Result<_, _>>()?;
+        self.await_freshness(Consistency::Linearizable).await?;
+        let statuses = self.read(reader, move |state| state.reference_statuses(&references)).await?;
+        Ok(wire::ReferenceStatuses { statuses: statuses.iter().map(Into::into).collect() })
+    }
+}
