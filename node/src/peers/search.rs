@@ -135,7 +135,10 @@ impl Peers {
             [claimed, answered_at, Some(known.clone()), listed].into_iter().flatten().chain(hints.into_values())
         {
             if !tried.contains(&address) && self.probe(node, &address).await {
-                self.record_move(node, known, address);
+                // the member may have started between the two probes
+                if tokio::time::timeout(PROBE_TIMEOUT / 4, self.probe(node, &tried[0])).await != Ok(true) {
+                    self.record_move(node, known, address);
+                }
                 return true;
             }
             tried.push(address);
