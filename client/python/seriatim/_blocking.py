@@ -11,7 +11,7 @@ from . import _native
 from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_payments, to_trade
 from ._calls import run
 from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
-from ._convert import Duration, FilePath, to_millis, to_party, to_unix_millis
+from ._convert import Duration, FilePath, to_cursor, to_millis, to_party, to_unix_millis
 from ._policy import PublicKey, RecoveryStatus, recovery_from
 from ._signing import KeySigner, Signer
 from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, balance_from
@@ -504,7 +504,7 @@ class Account(BaseAccount):
 
     def balances(self, *, at: Cursor | None = None, timeout: Duration | None = None) -> list[Balance]:
         """Return the balance of every asset that the party holds, now or at a retained position."""
-        return [balance_from(fields) for fields in run(self._limited(timeout).balances(at))]
+        return [balance_from(fields) for fields in run(self._limited(timeout).balances(to_cursor(at)))]
 
     def proposals(self, *, timeout: Duration | None = None) -> list[Settlement]:
         """Return the open, unexpired proposals from and to this party."""

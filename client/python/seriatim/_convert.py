@@ -28,6 +28,12 @@ def to_party(text: str) -> _native.Party:
     return _native.Party(text)
 
 
+def to_cursor(cursor: str | None) -> str | None:
+    if isinstance(cursor, datetime):
+        raise TypeError("a position must be a cursor: convert the time with ledger.cursor_at_time")
+    return cursor
+
+
 def to_millis(name: str, duration: Duration) -> int:
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)):

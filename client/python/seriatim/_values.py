@@ -323,6 +323,8 @@ class Settlement:
     def __repr__(self) -> str:
         references = [reference for _, reference in self.references]
         legs = ", ".join(f"{leg.payer[:8]} pays {leg.receiver[:8]} {leg.amount}" for leg in self.transfers)
+        if self.kind == Kind.REDEMPTION:
+            legs = ", ".join(f"{leg.payer[:8]} redeems {leg.amount}" for leg in self.transfers)
         return f"<Settlement {references} {self.state}: {legs}>"
 
     def _identity(self) -> tuple[object, ...]:

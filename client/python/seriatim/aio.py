@@ -16,7 +16,7 @@ from . import _native
 from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_payments, to_trade
 from ._calls import run_async
 from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
-from ._convert import Duration, FilePath, to_millis, to_party, to_unix_millis
+from ._convert import Duration, FilePath, to_cursor, to_millis, to_party, to_unix_millis
 from ._policy import PublicKey, RecoveryStatus, recovery_from
 from ._proofs import TrustedKeys, verification
 from ._signing import KeySigner, Signer
@@ -426,7 +426,7 @@ class Account(BaseAccount):
 
     async def balances(self, *, at: Cursor | None = None, timeout: Duration | None = None) -> list[Balance]:
         """Return the balance of every asset that the party holds, now or at a retained position."""
-        return [balance_from(fields) for fields in await run_async(self._limited(timeout).balances(at))]
+        return [balance_from(fields) for fields in await run_async(self._limited(timeout).balances(to_cursor(at)))]
 
     async def proposals(self, *, timeout: Duration | None = None) -> list[Settlement]:
         """Return the open, unexpired proposals from and to this party."""

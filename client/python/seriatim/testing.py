@@ -83,7 +83,7 @@ class LocalLedger:
         return Backup(self._name, self._native.backup())
 
     def restore(self, backup: Backup) -> None:
-        """Discard everything since the backup. Existing connections and later cursors then raise `Restored`."""
+        """Discard everything since the backup. Existing connections and all existing cursors then raise `Restored`."""
         if backup.ledger != self._name:
             raise Invalid(f"the backup belongs to the ledger {backup.ledger!r}, not to {self._name!r}")
         self._native.restore(backup._state)

@@ -90,7 +90,7 @@ impl Ledger {
         let accounts: Vec<_> = accounts.into_iter().take(ACCOUNTS_MAX + 1).cloned().collect();
         if !(1..=ACCOUNTS_MAX).contains(&accounts.len()) {
             return Err(Error::invalid(format_args!(
-                "a stream needs 1 to {ACCOUNTS_MAX} accounts: for more, open several streams"
+                "a stream needs 1 to {ACCOUNTS_MAX} accounts. To exceed that limit, open several streams"
             )));
         }
         if !accounts.iter().all(|account| Arc::ptr_eq(&account.ledger().0, &self.0)) {

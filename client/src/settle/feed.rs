@@ -43,6 +43,9 @@ impl Feed {
             ledger.retry(limit, || ledger.check_cursor(&until)).await?;
             if let (Some(cursor), true) = (&self.cursor, is_complete) {
                 ledger.retry(limit, || ledger.check_cursor(cursor)).await?;
+                if cursor.rank() > until.rank() {
+                    return Err(Error::invalid("the stream's end precedes its start: check the order of the cursors"));
+                }
             }
         }
         if is_complete {

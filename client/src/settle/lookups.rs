@@ -56,6 +56,8 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
             // in its own task, so that no call depends on another one being polled
             let task = seams::tasks::spawn(async move {
                 let _permit = queue.in_flight.acquire().await;
+                // lets the calls that became ready together join
+                tokio::task::yield_now().await;
                 let keys: Vec<K> = lock(&queue.next).take().into_iter().flat_map(|(keys, _)| keys).collect();
                 let values = read(keys.clone()).await?;
                 Ok(Arc::new(keys.into_iter().zip(values).collect()))

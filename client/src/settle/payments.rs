@@ -61,7 +61,7 @@ impl Account {
         let (count, count_max) = (payments.len(), Limits::V1.legs_max);
         if !(1..=count_max).contains(&count) {
             return Err(Error::invalid(format_args!(
-                "`pay_many` takes 1 to {count_max} payments, not {count}: for more, call `pay` concurrently, with a reference for each"
+                "`pay_many` takes 1 to {count_max} payments, not {count}. To exceed that limit, call `pay` concurrently, with a reference for each"
             )));
         }
         if payments.iter().any(|(to, _)| *to == self.party()) {

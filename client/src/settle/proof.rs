@@ -102,7 +102,7 @@ impl Account {
             Error::of(
                 ErrorKind::Invalid,
                 ProblemKind::NotFound,
-                "no settlement of this party has the reference: check it, and name the payer if the reference is the payer's",
+                "no settlement of this party has the reference: check the reference and its owner. A receiver must name the payer",
             )
         };
         if payer != self.party() && self.lookup_from(reference, payer).await?.is_none() {

@@ -384,7 +384,8 @@ impl Eq for Settlement {}
 impl Display for Settlement {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Transfer { receiver, amount, .. } in &self.transfers {
-            write!(formatter, "{amount} to {}, ", receiver.address())?;
+            let relation = if self.kind == Kind::Redemption { "redeemed by" } else { "to" };
+            write!(formatter, "{amount} {relation} {}, ", receiver.address())?;
         }
         write!(formatter, "{} in transaction {}", self.state.name(), self.transaction)
     }

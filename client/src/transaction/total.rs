@@ -26,6 +26,7 @@ impl Total {
 }
 
 #[doc(hidden)]
+#[doc(hidden)]
 impl From<Total> for MinorUnits {
     fn from(total: Total) -> Self {
         total.0

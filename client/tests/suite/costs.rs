@@ -38,6 +38,7 @@ async fn delayed<T>(response: T) -> T {
 impl LedgerApi for MeteredNode {
     metered! {
         find_position(FindPositionRequest) -> wire::LogPosition;
+        get_asset(GetAssetRequest) -> wire::GetAssetResponse;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
         get_balances(GetBalancesRequest) -> wire::Balances;
         get_cluster(GetClusterRequest) -> wire::ClusterInfo;
@@ -201,7 +202,9 @@ async fn repeats_after_a_crash_log_no_more_than_the_payments_did() {
     let venue = Venue::open().await;
     let receivers = vec![&venue.bob; 2_000];
     let original = venue.cost(venue.pay_each(&venue.alice, &receivers)).await;
-    let restarted = connect(&venue.local, &venue.node).await.account(key(1)).await.unwrap();
+    let ledger = connect(&venue.local, &venue.node).await;
+    ledger.asset(&venue.usd.id().to_string()).await.unwrap();
+    let restarted = ledger.account(key(1)).await.unwrap();
     let recovery = venue.cost(async { assert_eq!(venue.pay_each(&restarted, &receivers).await, 2_000) }).await;
     assert!(recovery.transactions <= original.transactions, "{recovery:?}, {original:?}");
     assert!(recovery.round_trips <= original.round_trips, "{recovery:?}, {original:?}");

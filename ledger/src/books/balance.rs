@@ -40,6 +40,7 @@ impl MinorUnits {
     }
 }
 
+#[doc(hidden)]
 impl From<Quantity> for MinorUnits {
     fn from(quantity: Quantity) -> Self {
         Self::new(0, quantity.minor_units())
