@@ -9,6 +9,8 @@ use crate::sim::world::Simulation;
 
 /// The time at which simulations usually begin: 2027-01-15T08:00:00Z.
 pub(super) const EPOCH_MILLIS: i64 = 1_800_000_000_000;
+/// Clocks stop drifting after this time. In a run of an hour, a majority would otherwise be off by more than a transaction's validity.
+const DRIFT_PERIOD_MS: i64 = 300_000;
 
 /// One machine's wall clock.
 #[derive(Debug)]
@@ -47,7 +49,7 @@ impl NodeClock {
 impl Clock for NodeClock {
     fn unix_millis(&self) -> u64 {
         let elapsed = i64::try_from(self.world.now().as_millis()).unwrap_or(i64::MAX);
-        let drifted = elapsed.saturating_add(elapsed.saturating_mul(self.drift_per_mille) / 1000);
+        let drifted = elapsed.saturating_add(elapsed.min(DRIFT_PERIOD_MS).saturating_mul(self.drift_per_mille) / 1000);
         let start =
             EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.calendar_back().as_millis()).unwrap_or_default());
         let shown = start.saturating_add(drifted).saturating_add(self.offset_millis.load(Ordering::Relaxed));
