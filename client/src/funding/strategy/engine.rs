@@ -337,7 +337,11 @@ impl Engine {
         let task = seams::tasks::spawn(Arc::clone(&self.sender).execute(draft));
         let started = Instant::now();
         let attempt = async move {
-            let (draft, result) = task.await.expect("a transaction's task neither panics nor is aborted alone");
+            let (draft, result) = match task.await {
+                // the runtime is shutting down, and cancels this task too
+                Err(stopped) if stopped.is_cancelled() => std::future::pending().await,
+                ended => ended.expect("a transaction's task does not panic"),
+            };
             (purpose, draft, result, started.elapsed())
         };
         self.in_flight.push(attempt.boxed());
