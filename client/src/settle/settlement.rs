@@ -196,7 +196,8 @@ impl Settlement {
     }
 
     /// Whether a write found that its work was already done. Use this only for diagnostics: after a crash, every result that
-    /// your application sees may be a repeat.
+    /// your application sees may be a repeat. If one process makes an offer and another completes it, the first
+    /// process's `complete` returns the same settlement without this mark.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {

@@ -316,7 +316,7 @@ impl Write for Complete {
     type Output = Settlement;
 
     /// The ledger answers the same transaction with its first outcome, which would not show as a repeat. An offer that is still open
-    /// has not been submitted.
+    /// has not been submitted by this process.
     fn reads_first(&self, call: &Call, _is_known: bool) -> bool {
         !lock(&call.account.state.swaps).offers.contains_key(call.forms.plain())
     }

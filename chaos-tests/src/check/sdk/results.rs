@@ -24,13 +24,22 @@ pub(crate) const OFFER_EXPIRED: u16 = 442;
 const CONTENTION: [u16; 8] = [205, 206, 209, 211, 401, 402, 403, 417];
 
 pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
-    let mut countersigned = BTreeSet::new();
+    let (mut countersigned, mut offered) = (BTreeSet::new(), BTreeSet::new());
     for (call, result) in calls.iter().filter_map(|call| Some((call, call.result.as_ref()?))) {
         let property = if call.request.method == Balances { Property::Balances } else { Property::TrueAnswers };
         findings.count_checks(property, 1);
         let SdkRequest { method, party, reference, .. } = &call.request;
-        let is_first_in_process =
-            *method == Countersign && result.is_definite() && countersigned.insert((call.process, party, reference));
+        let swap = (call.process, party, reference);
+        // These two steps of a swap do not read the ledger, so they know only the calls of their own process.
+        let is_first_in_process = match (method, result) {
+            (Countersign, _) => result.is_definite() && countersigned.insert(swap),
+            (Complete, SdkResult::Settlement(_)) => offered.remove(&swap),
+            (Offer, SdkResult::Message(_)) => {
+                offered.insert(swap);
+                false
+            }
+            _ => false,
+        };
         if let Err(why) = check_result(model, call, result, is_first_in_process) {
             findings.violation(property, format!("{call}, but {why}"));
         }
@@ -45,7 +54,9 @@ fn require(holds: bool, otherwise: &'static str) -> Verdict {
 
 fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult, is_first_in_process: bool) -> Verdict {
     match result {
-        SdkResult::Settlement(reported) => check_settlement(model, call, reported),
+        SdkResult::Settlement(reported) => {
+            check_settlement(model, call, reported, is_first_in_process && call.request.method == Complete)
+        }
         // A process that has not seen the reference may countersign again. `Once` checks that this cannot settle.
         SdkResult::Message(_) if call.request.method == Countersign && is_first_in_process => Ok(()),
         SdkResult::Unused | SdkResult::Message(_) => check_unused(model, call),
@@ -57,7 +68,12 @@ fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult,
     }
 }
 
-fn check_settlement(model: &SettlementModel<'_>, call: &SdkCall, reported: &SdkSettlement) -> Verdict {
+fn check_settlement(
+    model: &SettlementModel<'_>,
+    call: &SdkCall,
+    reported: &SdkSettlement,
+    completes_own_offer: bool,
+) -> Verdict {
     let request = &call.request;
     let is_current = |prefix| {
         model.current(owner(request), &request.reference, prefix).is_some_and(|event| {
@@ -74,7 +90,10 @@ fn check_settlement(model: &SettlementModel<'_>, call: &SdkCall, reported: &SdkS
         return require(!request.method.is_write() || reported.state != SdkState::Settled, "the call had to fail");
     }
     require(!is_conflict(model, call), "that settlement has different content")?;
-    require(reported.repeat || check_unused(model, call).is_ok(), "it was not marked as a repeat")
+    require(
+        reported.repeat || completes_own_offer || check_unused(model, call).is_ok(),
+        "it was not marked as a repeat",
+    )
 }
 
 fn check_unused(model: &SettlementModel<'_>, call: &SdkCall) -> Verdict {
