@@ -318,7 +318,8 @@ impl Write for Complete {
     /// The ledger answers the same transaction with its first outcome, which would not show as a repeat. An offer that is still open
     /// has not been submitted by this process.
     fn reads_first(&self, call: &Call, _is_known: bool) -> bool {
-        !lock(&call.account.state.swaps).offers.contains_key(call.forms.plain())
+        let is_accepted = |open: &OpenOffer| open.offer().valid_until() == self.1.body().valid_until;
+        !lock(&call.account.state.swaps).offers.get(call.forms.plain()).is_some_and(is_accepted)
     }
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {

@@ -34,7 +34,7 @@ pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &m
         let is_first_in_process = match (method, result) {
             (Countersign, _) => result.is_definite() && countersigned.insert(swap),
             (Complete, SdkResult::Settlement(_)) => offered.remove(&swap),
-            (Offer, SdkResult::Message(_)) => {
+            (Offer, _) if matches!(result, SdkResult::Message(_)) || !result.is_definite() => {
                 offered.insert(swap);
                 false
             }
