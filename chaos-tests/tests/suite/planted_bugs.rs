@@ -21,7 +21,7 @@ pub(crate) fn search_for(bug: PlantedBug) -> BugSearch {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long; nightly"]
 fn every_planted_bug_is_found_by_the_check_meant_for_it() {
     find_bugs(&PlantedBug::ALL.iter().copied().map(search_for).collect::<Vec<_>>());
     assert!(PlantedBug::ALL.len() >= 20);
@@ -40,7 +40,7 @@ fn a_replica_that_loses_an_output_is_stopped_by_the_comparison_of_heads() {
 
 /// A failing seed shrinks to fewer faults and still fails for the same reason.
 #[test]
-#[ignore = "long"]
+#[ignore = "long; nightly"]
 fn a_failing_seed_shrinks_to_fewer_faults() {
     let bug = PlantedBug::TornTail;
     let Some(Detection { seed, report, .. }) = search_for(bug).find() else { panic!("{bug:?} is not found") };

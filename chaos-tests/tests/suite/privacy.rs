@@ -10,7 +10,7 @@ pub(crate) fn private(seed: u64) -> SimulationOptions {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long; nightly"]
 fn members_swap_on_a_private_ledger_and_an_outsider_learns_nothing() {
     let reports = simulate_many(seeds().div_ceil(8), &private(1));
     for property in [Property::Privacy, Property::Once, Property::TrueAnswers] {

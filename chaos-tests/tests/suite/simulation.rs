@@ -118,7 +118,7 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
 /// Some errors need several faults of one kind and hardly show among others: those of a vote that is not durable, and the
 /// effect of a clock that is far off on log time.
 #[test]
-#[ignore = "long"]
+#[ignore = "long; nightly"]
 fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
     for (kind, in_ci) in ONE_KIND {
         simulate_many(

@@ -22,7 +22,7 @@ pub(crate) fn declares_a_tier(attribute: &str) -> bool {
     let known = known_needs();
     reason.split("; ").all(|term| match term.strip_prefix("needs ") {
         Some(needs) => needs.split(", ").all(|need| known.iter().any(|known| known == need)),
-        None => ["long", "exclusive"].contains(&term),
+        None => ["long", "nightly", "exclusive"].contains(&term),
     })
 }
 

@@ -77,19 +77,19 @@ async fn calibrated_figures_match_the_model_and_the_end_state_is_sound() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "long"]
+#[ignore = "long; nightly"]
 async fn calibrated_figures_of_many_positions_match_the_model() {
     assert_part_holds(CalibratedPart::PerPosition).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "long"]
+#[ignore = "long; nightly"]
 async fn calibrated_figures_of_bookkeeping_match_the_model() {
     assert_part_holds(CalibratedPart::Bookkeeping).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "long"]
+#[ignore = "long; nightly"]
 async fn calibrated_figures_of_shards_match_the_model() {
     assert_part_holds(CalibratedPart::Shards).await;
 }

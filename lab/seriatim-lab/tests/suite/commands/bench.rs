@@ -127,7 +127,7 @@ fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long; nightly"]
 fn a_short_endurance_run_goes_through_every_operation_and_all_of_it_is_proved() {
     let report = report(&seriatim(&[
         "bench",
