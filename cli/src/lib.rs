@@ -40,7 +40,7 @@ pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, an
         drop(tokio::task::spawn_blocking(service::telemetry::shut_down_traces).await);
         ended
     });
-    match ended {
+    let code = match ended {
         Ok(code) => {
             service::telemetry::flush();
             code
@@ -51,5 +51,10 @@ pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, an
             service::telemetry::print_exit_message(&format!("seriatim: {causes}{}", advice.unwrap_or_default()));
             ExitCode::FAILURE
         }
+    };
+    if !pkcs11::close_sessions() {
+        // The module's exit handlers would wait for the silent HSM.
+        signal_hook::low_level::exit((0..=u8::MAX).find(|number| ExitCode::from(*number) == code).map_or(1, i32::from));
     }
+    code
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use client::party_file::{KeySource, PartyFile};
 use client::{Client, KeySigner, Signer};
 use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, PartyFiles, RESULTS_FILE};
+use ledger::policy::PublicKey;
 use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
 
 use crate::desk::{Desk, DeskOptions};
@@ -114,7 +115,7 @@ fn names_by_party<'a>(entries: &'a BTreeSet<String>, prefix: &str) -> BTreeMap<&
 /// Whether any key of a party file still exists. A key in an HSM is not lost while the HSM is unreachable.
 fn has_key(service: &dyn KeyService, file: &PartyFile) -> bool {
     let is_absent = |source: &KeySource| matches!(source, KeySource::File(path) if is_missing(path));
-    file.keys.iter().any(|source| !is_absent(source) || service.open_key(source).is_ok())
+    file.keys.iter().any(|source| !is_absent(source) || service.open_key(source, None).is_ok())
 }
 
 fn party_file_entry(name: &str, file: &PartyFile) -> String {
@@ -170,8 +171,8 @@ impl KeyService for RecordedKeys {
         Ok(files)
     }
 
-    fn open_key(&self, source: &KeySource) -> Result<Arc<dyn KeySigner>, DeskFault> {
-        self.service.open_key(source)
+    fn open_key(&self, source: &KeySource, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, DeskFault> {
+        self.service.open_key(source, public)
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {

@@ -1,7 +1,7 @@
 //! Polls the signing policies of the followed parties. This reloads rotated keys, raises alerts, and stores a copy of each
 //! policy change for `seriatim admin reapply`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -58,11 +58,17 @@ pub(crate) struct PolicyWatch {
     /// Holds a party file without keys for each party that has a policy.
     folder: PathBuf,
     alerts: watch::Sender<BTreeMap<(Party, PolicyAlert), String>>,
+    /// Why keys in an HSM cannot sign.
+    token_faults: watch::Sender<BTreeSet<String>>,
 }
 
 impl PolicyWatch {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        Self { folder: data_dir.join("policies"), alerts: watch::Sender::default() }
+        Self {
+            folder: data_dir.join("policies"),
+            alerts: watch::Sender::default(),
+            token_faults: watch::Sender::default(),
+        }
     }
 
     pub(crate) async fn poll_for_ever(&self, engine: &Engine) -> ! {
@@ -70,6 +76,10 @@ impl PolicyWatch {
         loop {
             // the follower reports an unreachable ledger
             let statuses = engine.names().refresh_keys().await.unwrap_or_default();
+            let faults = engine.names().token_faults();
+            for fault in faults.difference(&self.token_faults.send_replace(faults.clone())) {
+                tracing::warn!(fault, "an HSM is unavailable");
+            }
             for status in &*statuses {
                 self.set(status.party, PolicyAlert::RecoveryPending, recovery_warning(engine, status));
                 self.set(status.party, PolicyAlert::Blocked, engine.names().why_blocked(&status.party));
@@ -137,6 +147,10 @@ impl PolicyWatch {
     }
 
     pub(crate) fn check_health(&self, report: &mut HealthReport) {
+        report.warning(
+            "hsm_unavailable",
+            self.token_faults.borrow().iter().cloned().reduce(|all, next| format!("{all}; {next}")),
+        );
         for (alert, condition, cause) in CONDITIONS {
             let message = || format!("{cause}. See the desk's log or GET /v1/parties for the party and the remedy");
             report.warning(condition, (self.count(alert) > 0).then(message));

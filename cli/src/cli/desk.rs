@@ -231,6 +231,7 @@ impl DeskArgs {
             client = client.ledger(file.trust().cluster());
         }
         let (token_file, data_dir) = (config.options.token_file.clone(), config.options.data_dir.clone());
+        pkcs11::set_fallback_directory(data_dir.clone());
         let options = DeskOptions { new_journal: self.new_journal, ..config.options };
         let desk = Desk::open_unless_state_is_lost(client.connect()?, options, config.accept_lost.as_deref())?;
         config.locations.note_in(&data_dir)?;

@@ -12,8 +12,6 @@ use ledger::policy::PublicKey;
 use serde_json::{Value, json};
 use service::KeyFile;
 
-/// Signed to test a key pair. Its first 16 bytes differ from those of every message that the ledger accepts.
-const TEST_MESSAGE: [u8; 48] = *b"seriatim keytest: this text authorises no action";
 const NO_P256_FOUNDER: &str = "a founding key must be an Ed25519 key: create the party with `seriatim wallet keygen`, and \
     move it to the P-256 key with `seriatim wallet rotate --new-key URI`";
 
@@ -41,6 +39,9 @@ pub(crate) struct KeyArguments {
     /// Print the public key in the form that policies use, and create nothing
     #[arg(long, conflicts_with_all = ["policy", "algorithm", "party_file"])]
     show: bool,
+    /// Log in once more with a PIN that the HSM has rejected. Check the PIN first, because failures lock the token
+    #[arg(long)]
+    retry_pin: bool,
     /// Also write a party file for a new party, whose founding key is this Ed25519 key
     #[arg(long, value_name = "FILE", conflicts_with = "policy")]
     party_file: Option<PathBuf>,
@@ -61,6 +62,10 @@ enum Algorithm {
 
 pub(crate) async fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
     let path = &arguments.file;
+    ensure!(
+        !arguments.retry_pin || path.to_str().is_some_and(pkcs11::Uri::has_scheme),
+        "--retry-pin needs the key's PKCS#11 URI, which its party file lists"
+    );
     let is_party = is_party_file(path) || path.extension().is_some_and(|name| name == "party") && !path.exists();
     let (text, json) = if is_party { listed_keys(arguments)? } else { single_key(arguments).await? };
     // Releases up to 0.3.0 ignored --json for a plain key file, so scripts may expect the bare key.
@@ -101,6 +106,9 @@ async fn single_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)>
 }
 
 fn token_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<PublicKey> {
+    if arguments.retry_pin {
+        pkcs11::permit_login(uri)?;
+    }
     let generate = |algorithm| pkcs11::TokenKey::open_or_generate(uri, algorithm);
     let key = match arguments.algorithm {
         Some(Algorithm::P256) if arguments.party_file.is_some() => bail!(NO_P256_FOUNDER),
@@ -140,14 +148,14 @@ async fn found_party(source: &KeySource, target: &Path) -> anyhow::Result<Party>
     let key = source.open()?;
     let party = founded_by(key.public_key()).context(NO_P256_FOUNDER)?;
     // A founding key never proves possession to the ledger, so funds sent to a key that cannot sign would be lost.
-    key.sign_message(TEST_MESSAGE).await?;
+    key.sign_message(pkcs11::TEST_MESSAGE).await?;
     if !PartyFile::load(target).is_ok_and(|existing| existing.party == party) {
         ensure!(!target.exists(), "{} exists and will not be overwritten: choose another file", target.display());
         let mut file = PartyFile::new(party);
-        file.keys.push(source.clone());
+        file.list_key(source, source.is_in_hsm().then(|| key.public_key()));
         file.save(target)?;
     }
-    eprintln!("{} is the party file of {}", target.display(), party.address());
+    eprintln!("{} is the party file of {}, and lists the key {source}", target.display(), party.address());
     Ok(party)
 }
 

@@ -22,6 +22,10 @@ impl Naming {
         Self { book: book.clone(), has_addresses: true, ..Self::default() }
     }
 
+    pub(super) fn describing(self, descriptions: impl Iterator<Item = AssetDescription>) -> Self {
+        Self { descriptions: descriptions.map(|it| (it.asset, it)).collect(), ..self }
+    }
+
     pub(super) async fn of(
         client: &Client,
         book: &AddressBook,

@@ -8,6 +8,7 @@ mod lookups;
 mod proof;
 mod history;
 mod proposals;
+mod key_names;
 mod address_book;
 mod questions;
 mod settle;
@@ -96,7 +97,9 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
     let beside_key =
         if keyring::uri_of(&key).is_some() { AddressBook::FILE.into() } else { key.with_file_name(AddressBook::FILE) };
     let book_file = address_book.unwrap_or(beside_key);
-    let (book, files) = (|| AddressBook::load(&book_file), || KeyFiles::find(&key, &sign_with));
+    let needs_all_keys =
+        matches!(command, WalletCommand::Rotate(_) | WalletCommand::Policy(_) | WalletCommand::Request(_));
+    let (book, files) = (|| AddressBook::load(&book_file), || KeyFiles::find(&key, &sign_with, needs_all_keys));
     let connect = || {
         let validity = prepare.as_ref().map(|_| submit_within.unwrap_or(REQUEST_VALIDITY));
         anyhow::Ok(validity.into_iter().fold(endpoints.client()?, client::ClientBuilder::validity).connect()?)
@@ -120,6 +123,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
             keys,
             client,
             book,
+            book_file: book_file.clone(),
             json,
             prepare: prepare.clone(),
             progress: progress.clone(),
@@ -177,12 +181,22 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
         WalletCommand::Policy(PolicyCommand::Reapply(arguments)) => {
             policy::reapply(&connect()?, files()?, arguments, yes, json).await
         }
-        WalletCommand::Request(RequestCommand::Show { file }) => request::show(&file, &book()?, json),
-        WalletCommand::Request(RequestCommand::Sign { file }) => {
-            request::sign(&file, &files()?, &book()?, yes, json).await
+        WalletCommand::Request(RequestCommand::Show(arguments)) => {
+            let (request, review) =
+                Box::pin(arguments.review(&book_file, files().ok().as_ref(), connect().ok())).await?;
+            Ok(request::print(request.describe(&review, &arguments.file), None, json))
+        }
+        WalletCommand::Request(RequestCommand::Sign(arguments)) => {
+            let files = files()?;
+            let (request, review) = Box::pin(arguments.review(&book_file, Some(&files), connect().ok())).await?;
+            Box::pin(request::sign(&arguments.file, request, review, &files, yes, json)).await
         }
         WalletCommand::Request(RequestCommand::Merge { file, copies }) => {
-            request::merge(&file, &copies, &book()?, json)
+            request::merge(&file, &copies, &book_file, json)
+        }
+        WalletCommand::Request(RequestCommand::Cancel { file }) => {
+            let request = file.as_deref().map(SigningRequest::read).transpose()?;
+            Box::pin(session(request.as_ref().map(|it| it.party)).await?.cancel_requests(request.as_ref())).await
         }
         WalletCommand::Request(RequestCommand::Submit { file, output }) => {
             let request = SigningRequest::read(&file)?;

@@ -18,6 +18,7 @@ mod go_live;
 mod governors;
 mod governed_restore;
 mod restore_hold;
+mod key_model;
 mod mistakes;
 mod corruption;
 mod restarts;

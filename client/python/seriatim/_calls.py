@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import itertools
 import os
 import sys
@@ -18,6 +19,7 @@ SIGNAL_INTERVAL_MS = 100
 # A full batch is submitted at once, so that the runtime can work while the event loop prepares the next batch.
 BATCH_MAX = 256
 
+atexit.register(_native.close_hsm_sessions)
 os.register_at_fork(before=_native.before_fork, after_in_parent=_native.after_fork_in_parent)
 
 

@@ -51,6 +51,11 @@ pub(crate) fn open_key(source: &str, create: bool) -> Fallible<Call> {
 }
 
 #[pyfunction]
+pub(crate) fn close_hsm_sessions(py: Python<'_>) {
+    py.detach(client::party_file::close_hsm_sessions);
+}
+
+#[pyfunction]
 pub(crate) fn load_party_file(path: PathBuf) -> Fallible<(String, PartyFileFields)> {
     let file = PartyFile::open(&std::path::absolute(path).map_err(Failure::invalid)?)?;
     let (keys, ledger) = (file.keys.iter().map(ToString::to_string).collect(), file.ledger.map(|id| id.to_string()));

@@ -45,6 +45,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(policy::decode_change, module)?)?;
     module.add_function(wrap_pyfunction!(policy::add_signatures, module)?)?;
     module.add_function(wrap_pyfunction!(keys::open_key, module)?)?;
+    module.add_function(wrap_pyfunction!(keys::close_hsm_sessions, module)?)?;
     module.add_function(wrap_pyfunction!(keys::load_party_file, module)?)?;
     module.add_function(wrap_pyfunction!(keys::save_party_file, module)?)?;
     module.add_function(wrap_pyfunction!(signer::decode_request, module)?)?;

@@ -4,16 +4,18 @@
 //! also keeps the party's committed policy changes, which reveal and repair a rollback of the ledger.
 
 mod fault;
+mod history;
 mod policy_key;
 mod source;
 mod text;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, fs};
 
-use ledger::policy::SignedPolicyChange;
+use ledger::policy::{PublicKey, SignedPolicyChange};
 use ledger::{ClusterId, Party};
 use seams::files;
 
@@ -25,6 +27,10 @@ use proto::convert::Consistency;
 
 pub use fault::PartyFileFault;
 
+#[doc(hidden)]
+pub use history::{UnfinishedChange, policy_version, retired_keys};
+#[doc(hidden)]
+pub use pkcs11::close_sessions as close_hsm_sessions;
 pub use policy_key::{is_policy_key, read_key, write_policy_key};
 pub use source::KeySource;
 pub use text::is_party_file;
@@ -45,13 +51,33 @@ pub struct PartyFile {
     pub marker_secret: Option<[u8; 32]>,
     /// The party's committed policy changes, oldest first.
     pub changes: Vec<SignedPolicyChange>,
+    /// The public halves of the listed keys that are opened only when needed: HSM keys and admin keys.
+    public_keys: Vec<(KeySource, PublicKey)>,
+    /// The keys that discarded changes had added or retired. The ledger no longer knows that they are unsafe.
+    #[doc(hidden)]
+    pub discarded: BTreeSet<PublicKey>,
+    /// The last change that was started with this file, until the party's policy changes.
+    #[doc(hidden)]
+    pub unfinished: Option<UnfinishedChange>,
+    /// The last policy version that the owner recorded, if `changes` continues with changes that were made elsewhere.
+    approved_version: Option<u64>,
 }
 
 impl PartyFile {
     /// A party without keys.
     #[must_use]
     pub const fn new(party: Party) -> Self {
-        Self { party, ledger: None, keys: Vec::new(), marker_secret: None, changes: Vec::new() }
+        Self {
+            party,
+            ledger: None,
+            keys: Vec::new(),
+            marker_secret: None,
+            changes: Vec::new(),
+            public_keys: Vec::new(),
+            discarded: BTreeSet::new(),
+            unfinished: None,
+            approved_version: None,
+        }
     }
 
     /// The path of the party file that belongs to a key file: `alice.party` for `alice.key`.
@@ -155,7 +181,26 @@ impl PartyFile {
         }
     }
 
-    /// Opens every key, in order. Blocks while it logs in to an HSM.
+    /// Lists a key, and returns whether it is new. Pass the public key if the key should be opened only when it is needed.
+    #[doc(hidden)]
+    pub fn list_key(&mut self, source: &KeySource, public: Option<PublicKey>) -> bool {
+        if self.public_key_of(source) != public {
+            self.public_keys.retain(|(listed, _)| !listed.is_same(source));
+            self.public_keys.extend(public.map(|public| (source.clone(), public)));
+        }
+        let is_new = !self.keys.iter().any(|listed| listed.is_same(source));
+        self.keys.extend(is_new.then(|| source.clone()));
+        is_new
+    }
+
+    /// The public key that the file records for one of its keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn public_key_of(&self, source: &KeySource) -> Option<PublicKey> {
+        self.public_keys.iter().find(|(listed, _)| listed.is_same(source)).map(|(_, public)| *public)
+    }
+
+    /// Opens every key, in order. Blocks while it reads a public key from an HSM.
     ///
     /// # Errors
     /// If any key cannot be opened.
@@ -169,8 +214,11 @@ impl PartyFile {
     /// If no key can be opened.
     pub fn available_keys(&self) -> Result<Vec<Arc<dyn KeySigner>>, PartyFileFault> {
         let (mut keys, mut faults) = (Vec::new(), Vec::new());
-        for source in &self.keys {
-            match source.open() {
+        // Signers try keys in this order, so an HSM is used only if the key files are not enough.
+        let mut sources = Vec::from_iter(&self.keys);
+        sources.sort_by_key(|source| source.is_in_hsm());
+        for source in sources {
+            match source.open_as(self.public_key_of(source)) {
                 Ok(key) => keys.push(key),
                 Err(fault) => faults.push(fault),
             }
@@ -211,7 +259,7 @@ impl PartyFile {
     /// As [`Self::check`] and [`Self::available_keys`].
     pub async fn signer(&self, client: &Client) -> Result<PolicySigner, PartyFileFault> {
         self.check(client).await?;
-        let keys = if self.keys.iter().any(|key| matches!(key, KeySource::Pkcs11(_))) {
+        let keys = if self.keys.iter().any(KeySource::is_in_hsm) {
             let file = self.clone();
             let opened = tokio::task::spawn_blocking(move || file.available_keys()).await;
             opened.map_err(|error| PartyFileFault::Source(format!("opening the keys was interrupted: {error}")))??

@@ -11,6 +11,7 @@ use ledger::policy::{
 use ledger::{Head, LogTime, Party};
 use proto::{Problem, ProblemKind};
 
+pub(crate) use signer::is_operating_key;
 pub(crate) use signer::sign_checked;
 pub use signer::{KeySigner, PolicySigner, SigningContent, sign_policy_change};
 

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connection::no_result;
 use super::{Account, Error, ErrorKind, Ledger, Settlement};
-use crate::connection::party_file::{KeySource, PartyFile, PartyFileFault};
+use crate::connection::party_file::{KeySource, PartyFile, PartyFileFault, UnfinishedChange};
 use crate::connection::policy::retired_keys;
 use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, Signer, sign_policy_change};
 
@@ -176,7 +176,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] if the policy names both keys or neither, or if the account needs [`Self::rotate_key_in_file`]. Code 320
+    /// [`ErrorKind::Invalid`] if the policy names both keys or neither, if `new` is retired, or if the account needs [`Self::rotate_key_in_file`]. Code 320
     /// if the account's keys are not an admin quorum. Otherwise as [`Ledger::change_policy`].
     #[compiled_once]
     pub async fn rotate_key(&self, old: PublicKey, new: Arc<dyn KeySigner>) -> Result<Rotation, Error> {
@@ -208,19 +208,26 @@ impl Account {
     pub async fn rotate_key_in_file(&self, old: PublicKey, new: KeySource) -> Result<Rotation, Error> {
         let no_file = || Error::invalid("the account was not opened from a file: use `rotate_key`");
         let (path, source) = (self.state.file.get().ok_or_else(no_file)?, new.clone());
-        let key = blocking(move || source.open()).await?;
+        let own = path.clone();
+        let (key, file) = blocking(move || Ok((source.open()?, PartyFile::open(&own)?))).await?;
+        let public = key.public_key();
+        file.check(self.client()).await?;
+        if file.discarded.contains(&public) {
+            return Err(retired(public));
+        }
         let (change, marker_secret) = self.prepare_rotation(old, &key).await?;
         let cluster = self.client().cluster().await?.identity.cluster;
+        let incarnation = self.client().ledger_in_use().and_then(|ledger| ledger.incarnation());
+        let unfinished = change.as_ref().map(|signed| UnfinishedChange { incarnation, change: signed.change.clone() });
         edit_file(path.clone(), move |file| {
             (file.ledger, file.marker_secret) = (Some(cluster), file.marker_secret.or(marker_secret));
-            if !file.keys.iter().any(|listed| listed.is_same(&new)) {
-                file.keys.push(new);
-            }
+            file.list_key(&new, new.is_in_hsm().then_some(public));
+            file.unfinished = unfinished.or(file.unfinished.take());
         })
         .await?;
         let rotation = self.finish_rotation(change, marker_secret, key).await?;
         let changes = rotation.changes.clone();
-        edit_file(path.clone(), |file| file.changes = changes).await.map_err(unknown_change)?;
+        edit_file(path.clone(), move |file| file.record(&changes)).await.map_err(unknown_change)?;
         Ok(rotation)
     }
 
@@ -251,6 +258,14 @@ impl Account {
         let advice =
             "the account has no key that can sign this change: open it with `account_with_keys` and current keys";
         let mut result = if keys.is_empty() { Err(Error::invalid(advice)) } else { Ok(()) };
+        // a signature that cannot count must not cost a login
+        let (current, new) = (policy_of(&status), change.change.action.policy().cloned());
+        let recovers = |key: &PublicKey| current.recovery.as_ref().is_some_and(|it| it.quorum.keys.contains(key));
+        let administers = |key: &PublicKey| new.iter().chain([&current]).any(|it| it.admin.keys.contains(key));
+        keys.retain(|key| {
+            let key = key.public_key();
+            administers(&key) || recovers(&key) || !current.keys().contains(&key)
+        });
         for key in keys {
             if !matches!(status.check(change), Ok(()) | Err(ChangeRefusal::TooEarly { .. })) {
                 result = result.and(self.sign_with_key(change, &*key).await);
@@ -338,6 +353,7 @@ impl Account {
         let status = self.ledger().policy(self.party()).await?;
         let (policy, public) = (policy_of(&status), new.public_key());
         let change = match [old, public].map(|key| policy.keys().contains(&key)) {
+            [true, false] if status.revision() > 0 && self.has_had_key(public).await? => return Err(retired(public)),
             [true, false] => {
                 let mut change = status.set(policy.replacing(&old, public))?;
                 self.sign_with_key(&mut change, &**new).await?;
@@ -362,7 +378,7 @@ impl Account {
         }
     }
 
-    /// Tells a repeated rotation from one whose keys were passed in the wrong order.
+    /// Whether any of the party's policies has named the key.
     async fn has_had_key(&self, key: PublicKey) -> Result<bool, Error> {
         let records = self.client().policy_records(&self.party()).await?;
         Ok(key == self.party().into() || records.iter().any(|record| record.state.policy.keys().contains(&key)))
@@ -388,6 +404,10 @@ impl Account {
 /// The policy, or its equivalent for a party that has none.
 fn policy_of(status: &PolicyStatus) -> Policy {
     status.policy().cloned().unwrap_or_else(|| Policy::single(status.party.into()))
+}
+
+fn retired(key: PublicKey) -> Error {
+    Error::invalid(format_args!("{key} is a retired key of this party, and may have been stolen: create a new key"))
 }
 
 fn applied(outcome: ChangeOutcome) -> Result<PolicyStatus, Error> {

@@ -79,7 +79,7 @@ fn a_doubtful_party_file_is_refused_without_quoting_secrets() {
     assert!(!format!("{file:?} {} {}", file.keys[1], file.save(&path).unwrap_err()).contains("abab"));
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
     for (old, new, advice) in [
-        ("format = 1", "format = 2\nfuture = 1", "upgrade"),
+        ("format = 1", "format = 3\nfuture = 1", "upgrade"),
         ("format = 1", "", "format = 1"),
         ("keys =", "key =", "\"key\" is unknown"),
         ("party1", "party1q", "`party` is invalid"),

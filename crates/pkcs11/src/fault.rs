@@ -17,6 +17,9 @@ pub enum Fault {
     /// No token matches. Lists the labels of the tokens that are present.
     #[error("no token matches the URI (tokens present: {0:?}): connect the token, or correct the URI")]
     NoToken(Vec<String>),
+    /// A call has exceeded its deadline.
+    #[error("the token is not responding: check the connection to the HSM, or allow more time with x-timeout=SECONDS")]
+    Silent,
     /// Several tokens match.
     #[error("{0} tokens match the URI: select one with token= or serial=")]
     AmbiguousToken(usize),
@@ -35,11 +38,14 @@ pub enum Fault {
     #[error("the PIN cannot be read: {0}")]
     NoPin(String),
     /// The token has rejected the PIN.
-    #[error("the token rejected the PIN: correct it before you try again, because repeated failures lock the token")]
+    #[error("the token rejected the PIN: correct it, because repeated failures lock the token")]
     WrongPin,
-    /// The token has rejected this PIN before.
-    #[error("the token rejected the PIN earlier, so it was not sent again: correct the PIN")]
-    WrongPinEarlier,
+    /// The token has rejected this PIN before. Names the file that records this, if one could be written.
+    #[error(
+        "the token rejected the PIN earlier, so it was not sent again: save the correct PIN in its file, or permit one more attempt with `seriatim key --retry-pin URI`, which {}",
+        .0.as_ref().map_or("requires a restart of this process".to_owned(), |file| format!("empties {}", file.display()))
+    )]
+    WrongPinEarlier(Option<std::path::PathBuf>),
     /// The token is locked, or one more failure would lock it.
     #[error(
         "the token's PIN is locked, expired or on its last attempt: log in or reset the PIN with the vendor's tool"
@@ -64,23 +70,32 @@ impl Fault {
     /// Whether a later attempt may succeed without a change of configuration.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
-        matches!(self, Self::Module(_) | Self::NoToken(_) | Self::Device(_))
+        matches!(self, Self::Module(_) | Self::NoToken(_) | Self::Silent | Self::Device(_))
+    }
+
+    /// Whether the token has rejected the PIN, now or earlier.
+    #[must_use]
+    pub const fn is_rejected_pin(&self) -> bool {
+        matches!(self, Self::WrongPin | Self::WrongPinEarlier(_) | Self::PinLocked)
     }
 }
 
 impl From<Error> for Fault {
     fn from(error: Error) -> Self {
         use RvError::{
-            AttributeValueInvalid, CurveNotSupported, DomainParamsInvalid, FunctionRejected, KeyFunctionNotPermitted,
-            MechanismInvalid, PinExpired, PinIncorrect, PinInvalid, PinLenRange, PinLocked, TemplateInconsistent,
-            TokenWriteProtected,
+            ArgumentsBad, AttributeReadOnly, AttributeTypeInvalid, AttributeValueInvalid, CurveNotSupported,
+            DomainParamsInvalid, FunctionRejected, KeyFunctionNotPermitted, MechanismInvalid, PinExpired, PinIncorrect,
+            PinInvalid, PinLenRange, PinLocked, TemplateInconsistent, TokenWriteProtected,
         };
         let Error::Pkcs11(code, _) = &error else { return Self::Device(describe(&error)) };
         #[expect(clippy::wildcard_enum_match_arm, reason = "PKCS#11 has about a hundred error codes")]
         match code {
             PinIncorrect | PinInvalid | PinLenRange => Self::WrongPin,
             PinLocked | PinExpired => Self::PinLocked,
-            AttributeValueInvalid
+            ArgumentsBad
+            | AttributeReadOnly
+            | AttributeTypeInvalid
+            | AttributeValueInvalid
             | CurveNotSupported
             | DomainParamsInvalid
             | FunctionRejected

@@ -1,43 +1,74 @@
-//! A key in a token, which reconnects when it has lost its session.
+//! A key in a token. It logs in for its first signature, and reconnects when it has lost its session.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cryptoki::object::ObjectHandle;
 use cryptoki::session::Session;
-use cryptoki::slot::Slot;
 use ledger::Signature;
 use ledger::policy::PublicKey;
-use tokio::sync::Semaphore;
+use tokio::sync::oneshot;
 
-use crate::module::{Access, Module, SESSIONS_MAX};
+use crate::token::{Access, Token};
 use crate::{Algorithm, Fault, Uri, lock, object};
 
-/// The shortest time between two resets for one key. A reset also closes the sessions of the module's healthy tokens.
-const RESET_INTERVAL: Duration = Duration::from_secs(1);
+/// Signed to test a key pair. Its first 16 bytes differ from those of every message that the ledger accepts.
+pub const TEST_MESSAGE: [u8; 48] = *b"seriatim keytest: this text authorises no action";
+/// The pause between two health checks of a key.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How many times longer than other calls the generation of a key may take.
+const GENERATION_FACTOR: u32 = 6;
 
 /// A private key in a PKCS#11 token.
 #[derive(Debug, Clone)]
-pub struct TokenKey {
-    shared: Arc<Shared>,
-    permits: Arc<Semaphore>,
-}
+pub struct TokenKey(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     uri: Uri,
     public: PublicKey,
-    location: Mutex<(Slot, ObjectHandle)>,
-    last_reset: Mutex<Option<Instant>>,
+    token: Mutex<Arc<Token>>,
+    health: Mutex<Health>,
+}
+
+#[derive(Debug, Default)]
+struct Health {
+    /// Why the last signature failed.
+    signing: Option<Fault>,
+    /// Why the last check did not find the token.
+    connection: Option<Fault>,
+    next_check: Option<Instant>,
 }
 
 impl TokenKey {
-    /// Loads the module, logs in and reads the public key. Blocks until the token responds.
+    /// A key whose public half is known. The token is not contacted until the key is used.
+    #[must_use]
+    pub fn new(uri: &Uri, public: PublicKey) -> Self {
+        Self(Arc::new(Shared {
+            uri: uri.clone(),
+            public,
+            token: Mutex::new(Token::of(uri)),
+            health: Mutex::default(),
+        }))
+    }
+
+    /// Reads the public key, and logs in only if the token requires that. Blocks until the URI's timeout.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn find(uri: &Uri) -> Result<Self, Fault> {
+        let (token, own) = (Token::of(uri), uri.clone());
+        let calls = token.calls.clone();
+        let read = move || token.with_session(Access::Public, |pooled| Ok(object::find_public(&pooled.session, &own)));
+        calls.run(uri.timeout, read)??.map_or_else(|| Self::open(uri), |public| Ok(Self::new(uri, public)))
+    }
+
+    /// Logs in, and checks that the token has a suitable private key. Blocks until the URI's timeout.
     ///
     /// # Errors
     /// If the login fails, or the URI does not select exactly one suitable key.
     pub fn open(uri: &Uri) -> Result<Self, Fault> {
-        Self::connect(uri, Access::ReadOnly, |session| object::find_private(session, uri))
+        Self::connect(uri, Access::ReadOnly, uri.timeout, object::find_private)
     }
 
     /// As [`Self::open`], but generates the key inside the token if it does not exist.
@@ -45,10 +76,11 @@ impl TokenKey {
     /// # Errors
     /// Also if the key exists with another algorithm, or the token cannot generate it.
     pub fn open_or_generate(uri: &Uri, algorithm: Algorithm) -> Result<Self, Fault> {
-        let key = Self::connect(uri, Access::ReadWrite, |session| match object::find_private(session, uri) {
+        let find = move |session: &Session, uri: &Uri| match object::find_private(session, uri) {
             Err(Fault::NoKey) => object::generate(session, uri, algorithm),
             found => found,
-        })?;
+        };
+        let key = Self::connect(uri, Access::ReadWrite, uri.timeout * GENERATION_FACTOR, find)?;
         if Algorithm::of(&key.public_key()) != algorithm {
             return Err(Fault::Unusable("this key already exists with another algorithm: choose a different label"));
         }
@@ -58,70 +90,90 @@ impl TokenKey {
     /// The public key.
     #[must_use]
     pub fn public_key(&self) -> PublicKey {
-        self.shared.public
+        self.0.public
     }
 
-    /// Signs on one of Tokio's blocking threads. The signature is verified, and has the form that the ledger accepts.
+    /// Signs a message. The signature is verified, and has the form that the ledger accepts.
     ///
     /// # Errors
-    /// If the token fails even after reconnecting. The next call reconnects again.
+    /// If the token does not respond in time, or fails even after reconnecting. A later call reconnects again.
     pub async fn sign(&self, message: [u8; 48]) -> Result<Signature, Fault> {
-        let (permit, shared) = (Arc::clone(&self.permits).acquire_owned().await, Arc::clone(&self.shared));
-        let signing = tokio::task::spawn_blocking(move || {
-            // The thread holds the permit, so that abandoned calls to a hung token cannot accumulate threads.
-            let _permit = permit;
-            shared.sign(&message)
+        let (permit, key) = (Arc::clone(&self.token().permits).acquire_owned().await, self.clone());
+        // The task records the result even if the caller has turned to another key.
+        let signing = tokio::spawn(async move {
+            let (_permit, result) = (permit, key.call(move |key, token| key.sign(token, &message)).await);
+            let mut health = lock(&key.0.health);
+            (health.signing, health.connection) = (result.clone().err(), None);
+            result
         });
         signing.await.map_err(|error| Fault::Device(error.to_string()))?
+    }
+
+    /// Why the key was unusable when it was last used or checked. Also starts the next check, so call it regularly, inside a
+    /// Tokio runtime. A check logs in only to repeat a signature that has failed.
+    #[must_use]
+    pub fn fault(&self) -> Option<Fault> {
+        let mut health = lock(&self.0.health);
+        if health.next_check.is_none_or(|due| due <= Instant::now()) {
+            health.next_check = Some(Instant::now() + self.0.uri.timeout + CHECK_INTERVAL);
+            // A PIN pad must not prompt for a check.
+            drop(tokio::spawn(self.clone().check(health.signing.is_some() && self.0.uri.pin.is_some())));
+        }
+        health.connection.clone().or_else(|| health.signing.clone())
+    }
+
+    async fn check(self, signs: bool) {
+        if signs {
+            drop(self.sign(TEST_MESSAGE).await);
+        } else {
+            let found = self.call(|_, token| token.with_slot(|_, _| Ok(()))).await;
+            let mut health = lock(&self.0.health);
+            health.connection = found.err();
+            health.signing.take_if(|_| self.0.uri.pin.is_none());
+        }
+        lock(&self.0.health).next_check = Some(Instant::now() + CHECK_INTERVAL);
+    }
+
+    async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Shared, &Token) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let (key, token, timeout, (sender, receiver)) =
+            (Arc::clone(&self.0), self.token(), self.0.uri.timeout, oneshot::channel());
+        token.calls.clone().start(timeout, move || call(&key, &token), |result| drop(sender.send(result)))?;
+        tokio::time::timeout(timeout, receiver).await.ok().and_then(Result::ok).unwrap_or(Err(Fault::Silent))
+    }
+
+    fn token(&self) -> Arc<Token> {
+        let mut token = lock(&self.0.token);
+        if token.is_inherited() {
+            *token = Token::of(&self.0.uri);
+        }
+        Arc::clone(&token)
     }
 
     fn connect(
         uri: &Uri,
         access: Access,
-        find: impl Fn(&Session) -> Result<ObjectHandle, Fault>,
+        timeout: Duration,
+        find: impl Fn(&Session, &Uri) -> Result<ObjectHandle, Fault> + Send + 'static,
     ) -> Result<Self, Fault> {
-        let (path, mut uri) = (&uri.module, uri.clone());
-        uri.module = path.canonicalize().map_err(|error| Fault::Module(format!("{}: {error}", path.display())))?;
-        let read = |slot, session: &Session| {
-            let private = find(session)?;
-            Ok((object::public_key(session, private)?, Mutex::new((slot, private))))
-        };
-        let module = Module::load(&uri.module)?;
-        let (public, location) = match module.connected(&uri, access, read) {
-            Err(fault) if fault.is_transient() && module.reset() => module.connected(&uri, access, read)?,
-            result => result?,
-        };
-        let shared = Arc::new(Shared { uri, public, location, last_reset: Mutex::default() });
-        Ok(Self { shared, permits: Arc::new(Semaphore::new(SESSIONS_MAX)) })
+        let (token, uri) = (Token::of(uri), uri.clone());
+        token.calls.clone().run(timeout, move || {
+            let public = token
+                .with_session(access, |pooled| object::public_key(&pooled.session, find(&pooled.session, &uri)?))?;
+            Ok(Self::new(&uri, public))
+        })?
     }
 }
 
 impl Shared {
-    /// Tries a pooled session, then a new login, then a reset of the module.
-    fn sign(&self, message: &[u8; 48]) -> Result<Signature, Fault> {
-        let module = Module::load(&self.uri.module)?;
-        let (slot, private) = *lock(&self.location);
-        let reconnect = || {
-            module.connected(&self.uri, Access::ReadOnly, |slot, session| {
-                let private = object::find_private(session, &self.uri)?;
-                *lock(&self.location) = (slot, private);
-                object::sign(session, private, &self.public, message)
-            })
-        };
-        let pooled = module.pooled(slot, |session| object::sign(session, private, &self.public, message));
-        match pooled.or_else(|_stale| reconnect()) {
-            // Some modules report a token that has disappeared as empty.
-            Err(fault) if (fault.is_transient() || fault == Fault::NoKey) && self.reset(&module) => reconnect(),
-            result => result,
-        }
-    }
-
-    fn reset(&self, module: &Module) -> bool {
-        let mut last = lock(&self.last_reset);
-        let is_reset = last.is_none_or(|last| last.elapsed() >= RESET_INTERVAL) && module.reset();
-        if is_reset {
-            *last = Some(Instant::now());
-        }
-        is_reset
+    fn sign(&self, token: &Token, message: &[u8; 48]) -> Result<Signature, Fault> {
+        token.with_session(Access::ReadOnly, |pooled| {
+            if !pooled.keys.contains_key(&self.uri) {
+                pooled.keys.insert(self.uri.clone(), object::find_private(&pooled.session, &self.uri)?);
+            }
+            object::sign(&pooled.session, pooled.keys[&self.uri], &self.public, message)
+        })
     }
 }

@@ -2,19 +2,26 @@
 //!
 //! Invariants:
 //! 1. A PIN is read when a login needs it. It is never part of a [`Uri`] or a [`Fault`].
-//! 2. A process presents a rejected PIN to a token only once, because tokens lock after a few failures.
+//! 2. A rejected PIN is not sent again, and a token's last login attempt is never used.
 //! 3. A URI selects exactly one token and one key, or it is refused.
-//! 4. Every signature is verified against the public key that was read when the key was opened.
+//! 4. Every signature is verified against the key's known public key.
+//! 5. The vendor's library runs only on detached threads, and every wait for it has a deadline.
 
 mod fault;
 mod uri;
+mod calls;
+mod rejections;
 mod module;
+mod token;
 mod object;
 mod key;
 
 pub use fault::Fault;
-pub use key::TokenKey;
+pub use key::{TEST_MESSAGE, TokenKey};
+pub use module::close_sessions;
 pub use object::Algorithm;
+pub use rejections::set_fallback_directory;
+pub use token::permit_login;
 pub use uri::Uri;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

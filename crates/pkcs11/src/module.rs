@@ -1,179 +1,218 @@
-//! A vendor's library, its sessions and its logins. PKCS#11 shares all three within a process, so this state is global.
+//! A vendor's library and its sessions. PKCS#11 shares both within a process, so this state is global.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, mpsc};
+use std::time::{Duration, Instant};
+use std::{mem, process, thread};
 
 use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
 use cryptoki::error::{Error, RvError};
-use cryptoki::session::{Session, UserType};
-use cryptoki::slot::{Slot, TokenInfo};
-use cryptoki::types::AuthPin;
-use ledger::identifier::tagged_hash;
+use cryptoki::object::ObjectHandle;
+use cryptoki::session::Session;
+use cryptoki::slot::{Slot, SlotInfo, TokenInfo};
 
+use crate::calls::Calls;
 use crate::fault::describe;
+use crate::uri::{PinSource, unpadded};
 use crate::{Fault, Uri, lock};
 
-/// The most concurrent calls for one key, and the most idle sessions for one token. Small HSMs allow only 16 sessions.
-pub(crate) const SESSIONS_MAX: usize = 4;
+/// How long closing sessions may delay the exit of a process.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a search that has found its token still waits for other slots, to detect an ambiguous URI.
+const OTHER_SLOTS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest time between two resets.
+const RESET_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while other tokens work, because they have to log in again.
+const SHARED_RESET_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Indexed by process id too, because a forked child must not use or close its parent's sessions.
 static MODULES: Mutex<BTreeMap<(u32, PathBuf), Arc<Module>>> = Mutex::new(BTreeMap::new());
-/// For each rejected login, a hash of the token's identity and the PIN.
-static REJECTED: Mutex<BTreeSet<[u8; 32]>> = Mutex::new(BTreeSet::new());
 
+#[derive(Debug, Default)]
 pub(crate) struct Module {
-    library: Pkcs11,
-    /// False if other code in the process initialised the library, in which case it is never finalised here.
+    path: PathBuf,
+    library: OnceLock<Pkcs11>,
+    /// Whether this crate initialised the library. If other code in the process did, it is never finalised here.
     is_owned: AtomicBool,
-    /// Shared while a session is in use, and exclusive during a reset.
-    calls: RwLock<()>,
-    /// Serialises logins, so that concurrent callers see a rejection before they try the same PIN.
-    login: Mutex<()>,
-    /// Indexed by slot id.
-    idle: Mutex<BTreeMap<u64, Vec<Session>>>,
+    /// Whether this crate initialised the library before a fork. The child then finalises it only after a failure.
+    is_inherited: bool,
+    initialization: Mutex<()>,
+    /// Shared during a call, and exclusive while the library is finalised.
+    in_use: RwLock<()>,
+    last_reset: Mutex<Option<Instant>>,
+    slots: Mutex<BTreeMap<u64, Arc<SlotState>>>,
+    /// Indexed by the token's URI.
+    pub(crate) idle: Mutex<BTreeMap<Uri, Vec<PooledSession>>>,
+    /// The tokens whose last connection attempt succeeded.
+    pub(crate) reachable: Mutex<BTreeSet<Uri>>,
 }
 
-#[derive(Clone, Copy)]
-pub(crate) enum Access {
-    ReadOnly,
-    ReadWrite,
+#[derive(Debug, Default)]
+pub(crate) struct SlotState {
+    searches: Calls,
+    /// The PIN source of the last login. Locked during a login.
+    pub(crate) login: Mutex<Option<PinSource>>,
+}
+
+/// A logged-in session. Object handles are stored with it, because they may name other objects once it has ended.
+#[derive(Debug)]
+pub(crate) struct PooledSession {
+    pub(crate) session: Session,
+    pub(crate) keys: BTreeMap<Uri, ObjectHandle>,
+}
+
+/// Closes this process's sessions, which some HSMs would otherwise keep after its exit. A key reconnects if it is used again.
+///
+/// Returns false if a call hangs. The module's exit handlers may then hang as well.
+pub fn close_sessions() -> bool {
+    let (sender, finished) = mpsc::channel::<()>();
+    for (_, module) in lock(&MODULES).iter().filter(|((owner, _), _)| *owner == process::id()) {
+        let (module, running) = (Arc::clone(module), sender.clone());
+        drop(Calls::default().start(CLOSE_TIMEOUT, move || module.close(), move |()| drop(running)));
+    }
+    drop(sender);
+    finished.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Disconnected)
 }
 
 impl Module {
-    /// Loads the library at a canonical path, unless it is loaded already.
-    pub(crate) fn load(path: &Path) -> Result<Arc<Self>, Fault> {
-        let (mut modules, index) = (lock(&MODULES), (std::process::id(), path.to_owned()));
-        if let Some(module) = modules.get(&index) {
-            return Ok(Arc::clone(module));
+    /// The module at a path. Its library is loaded on first use.
+    pub(crate) fn at(path: &Path) -> Arc<Self> {
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let mut modules = lock(&MODULES);
+        let is_inherited = modules.values().any(|other| other.path == path && other.is_owned.load(Ordering::Relaxed));
+        let entry = modules.entry((process::id(), path.clone()));
+        Arc::clone(entry.or_insert_with(|| Arc::new(Self { path, is_inherited, ..Self::default() })))
+    }
+
+    /// Prevents a reset for as long as the result lives.
+    pub(crate) fn enter(&self) -> RwLockReadGuard<'_, ()> {
+        self.in_use.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn library(&self) -> Result<&Pkcs11, Fault> {
+        if let Some(library) = self.library.get() {
+            return Ok(library);
         }
-        let library = Pkcs11::new(path).map_err(|error| Fault::Module(describe(&error)))?;
-        let (is_owned, calls, login, idle) = Default::default();
-        let module = Arc::new(Self { library, is_owned, calls, login, idle });
-        modules.insert(index, Arc::clone(&module));
-        Ok(module)
+        let library = Pkcs11::new(&self.path).map_err(|error| Fault::Module(describe(&error)))?;
+        Ok(self.library.get_or_init(|| library))
     }
 
-    /// Runs `call` in a pooled session, which relies on an earlier login.
-    pub(crate) fn pooled<T>(&self, slot: Slot, call: impl FnOnce(&Session) -> Result<T, Fault>) -> Result<T, Fault> {
-        let _shared = self.calls.read().unwrap_or_else(PoisonError::into_inner);
-        let idle = lock(&self.idle).get_mut(&slot.id()).and_then(Vec::pop);
-        let session = idle.map_or_else(|| self.library.open_ro_session(slot), Ok)?;
-        call(&session).inspect(|_| self.release(slot, session))
-    }
-
-    /// Finds the token, and runs `call` in a new, logged-in session.
-    pub(crate) fn connected<T>(
-        &self,
-        uri: &Uri,
-        access: Access,
-        call: impl FnOnce(Slot, &Session) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
-        let _shared = self.calls.read().unwrap_or_else(PoisonError::into_inner);
-        let _login = lock(&self.login);
-        self.initialize()?;
-        let (slot, token) = self.find_token(uri)?;
-        self.close_lost_sessions(slot);
-        let session = match access {
-            Access::ReadOnly => self.library.open_ro_session(slot)?,
-            Access::ReadWrite => self.library.open_rw_session(slot)?,
-        };
-        log_in(&session, &token, uri)?;
-        call(slot, &session).inspect(|_| self.release(slot, session))
+    pub(crate) fn slot(&self, slot: Slot) -> Arc<SlotState> {
+        Arc::clone(lock(&self.slots).entry(slot.id()).or_default())
     }
 
     /// Finalises the library, because many modules reconnect or detect tokens only when they are initialised. Does nothing
     /// during another call, so that a token that hangs cannot block the others.
     pub(crate) fn reset(&self) -> bool {
-        let Ok(_exclusive) = self.calls.try_write() else { return false };
-        if !self.is_owned.load(Ordering::Relaxed) {
+        let Ok(_exclusive) = self.in_use.try_write() else { return false };
+        let mut last = lock(&self.last_reset);
+        let is_due = match lock(&self.reachable).is_empty() {
+            true => last.is_none_or(|last| last.elapsed() >= RESET_INTERVAL),
+            false => last.get_or_insert_with(Instant::now).elapsed() >= SHARED_RESET_INTERVAL,
+        };
+        if !is_due || !(self.is_inherited || self.is_owned.load(Ordering::Relaxed)) {
             return false;
         }
-        lock(&self.idle).clear();
-        self.library.clone().finalize().is_ok()
+        *last = Some(Instant::now());
+        self.finalize()
     }
 
-    fn initialize(&self) -> Result<(), Fault> {
-        match self.library.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
+    fn close(&self) {
+        let entered = self.enter();
+        self.close_idle();
+        drop(entered);
+        // A waiting writer would block the calls to healthy tokens.
+        let deadline = Instant::now() + 2 * CLOSE_TIMEOUT;
+        while self.is_owned.load(Ordering::Relaxed) && Instant::now() < deadline {
+            if let Ok(_exclusive) = self.in_use.try_write() {
+                self.finalize();
+                return;
+            }
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    fn finalize(&self) -> bool {
+        self.close_idle();
+        self.library.get().is_some_and(|library| library.clone().finalize().is_ok())
+    }
+
+    /// Uses a thread for each token, so that a silent token does not keep the others' sessions open.
+    fn close_idle(&self) {
+        let idle = mem::take(&mut *lock(&self.idle));
+        thread::scope(|scope| idle.into_values().for_each(|sessions| drop(scope.spawn(|| drop(sessions)))));
+    }
+
+    fn initialize(&self) -> Result<&Pkcs11, Fault> {
+        let (_alone, library) = (lock(&self.initialization), self.library()?);
+        match library.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) => {
                 self.is_owned.store(true, Ordering::Relaxed);
-                lock(&self.idle).clear();
-                Ok(())
+                self.close_idle();
+                Ok(library)
             }
-            Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => Ok(()),
+            Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => Ok(library),
             Err(error) => Err(Fault::Module(describe(&error))),
         }
     }
 
-    /// The module may reuse the handles of lost sessions, so closing them later could close a new session.
-    fn close_lost_sessions(&self, slot: Slot) {
-        let idle = lock(&self.idle).remove(&slot.id()).unwrap_or_default();
-        for session in idle.into_iter().filter(|session| session.get_session_info().is_ok()) {
-            self.release(slot, session);
+    pub(crate) fn token_info(&self, slot: Slot) -> Result<TokenInfo, Fault> {
+        match self.library()?.get_token_info(slot) {
+            Err(error @ (Error::ParseInt(_) | Error::Utf8(_))) => {
+                Ok(pkcs11_token_info::without_clock(&self.path, slot.into()).ok_or(error)?.try_into()?)
+            }
+            read => Ok(read?),
         }
     }
 
-    fn release(&self, slot: Slot, session: Session) {
-        let mut idle = lock(&self.idle);
-        let sessions = idle.entry(slot.id()).or_default();
-        if sessions.len() < SESSIONS_MAX {
-            sessions.push(session);
+    /// Asks all slots concurrently, so that a faulty or silent token does not hide the one that the URI selects.
+    pub(crate) fn find_token(self: &Arc<Self>, uri: &Uri) -> Result<(Slot, TokenInfo), Fault> {
+        let library = self.initialize()?;
+        let (about, (sender, responses)) = (library.get_library_info()?, mpsc::channel());
+        let (mut labels, mut matching, mut faults) = (Vec::new(), Vec::new(), Vec::new());
+        for slot in library.get_slots_with_token()? {
+            let (module, sender) = (Arc::clone(self), sender.clone());
+            let read = move || -> Result<(Slot, SlotInfo, TokenInfo), Fault> {
+                let _entered = module.enter();
+                Ok((slot, module.library()?.get_slot_info(slot)?, module.token_info(slot)?))
+            };
+            faults
+                .extend(self.slot(slot).searches.start(uri.timeout, read, move |found| drop(sender.send(found))).err());
         }
-    }
-
-    fn find_token(&self, uri: &Uri) -> Result<(Slot, TokenInfo), Fault> {
-        let (library, mut labels, mut matching) = (self.library.get_library_info()?, Vec::new(), Vec::new());
-        for slot in self.library.get_slots_with_token()? {
-            // A faulty token in another slot must not hide this one.
-            let token = self.library.get_token_info(slot).ok().filter(TokenInfo::token_initialized);
-            let (Some(token), Ok(reader)) = (token, self.library.get_slot_info(slot)) else { continue };
-            labels.push(token.label().to_owned());
-            let (slot_id, version) = (slot.id().to_string(), library.library_version().to_string());
-            let attributes = [
-                ("token", token.label()),
-                ("serial", token.serial_number()),
-                ("manufacturer", token.manufacturer_id()),
-                ("model", token.model()),
-                ("slot-id", slot_id.as_str()),
-                ("slot-description", reader.slot_description()),
-                ("slot-manufacturer", reader.manufacturer_id()),
-                ("library-description", library.library_description()),
-                ("library-manufacturer", library.manufacturer_id()),
-                ("library-version", version.as_str()),
-            ];
-            if attributes.iter().all(|(name, value)| uri.permits(name, value)) {
-                matching.push((slot, token));
+        drop(sender);
+        loop {
+            let timeout = if matching.is_empty() { uri.timeout } else { OTHER_SLOTS_TIMEOUT.min(uri.timeout / 2) };
+            match responses.recv_timeout(timeout) {
+                Ok(Ok((slot, reader, token))) if token.token_initialized() => {
+                    labels.push(unpadded(token.label()).to_owned());
+                    let (slot_id, version) = (slot.id().to_string(), about.library_version().to_string());
+                    let attributes = [
+                        ("token", token.label()),
+                        ("serial", token.serial_number()),
+                        ("manufacturer", token.manufacturer_id()),
+                        ("model", token.model()),
+                        ("slot-id", slot_id.as_str()),
+                        ("slot-description", reader.slot_description()),
+                        ("slot-manufacturer", reader.manufacturer_id()),
+                        ("library-description", about.library_description()),
+                        ("library-manufacturer", about.manufacturer_id()),
+                        ("library-version", version.as_str()),
+                    ];
+                    if attributes.iter().all(|(name, value)| uri.permits(name, value)) {
+                        matching.push((slot, token));
+                    }
+                }
+                Ok(other) => faults.extend(other.err()),
+                Err(mpsc::RecvTimeoutError::Timeout) => break faults.push(Fault::Silent),
+                Err(mpsc::RecvTimeoutError::Disconnected) => break,
             }
         }
         if matching.len() > 1 {
             return Err(Fault::AmbiguousToken(matching.len()));
         }
-        matching.pop().ok_or(Fault::NoToken(labels))
+        labels.sort();
+        matching.pop().ok_or_else(|| faults.pop().unwrap_or(Fault::NoToken(labels)))
     }
-}
-
-fn log_in(session: &Session, token: &TokenInfo, uri: &Uri) -> Result<(), Fault> {
-    let pin = match &uri.pin {
-        Some(source) => Some(source.read()?),
-        None if token.protected_authentication_path() => None,
-        None if !token.login_required() => return Ok(()),
-        None => return Err(Fault::NoPin("add &pin-source=file:/PATH or &pin-source=env:NAME to the URI".to_owned())),
-    };
-    let attempt = pin.as_deref().map(|pin| {
-        tagged_hash(b"seriatim hsm pin", &[[token.serial_number(), token.label(), pin].join("\0").as_bytes()])
-    });
-    if attempt.is_some_and(|attempt| lock(&REJECTED).contains(&attempt)) {
-        return Err(Fault::WrongPinEarlier);
-    }
-    // A service that keeps restarting with a wrong PIN must not use up the last attempt.
-    if token.user_pin_locked() || token.user_pin_final_try() && token.user_pin_count_low() {
-        return Err(Fault::PinLocked);
-    }
-    let fault = match session.login(UserType::User, pin.map(AuthPin::from).as_ref()) {
-        Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => return Ok(()),
-        Err(error) => Fault::from(error),
-    };
-    lock(&REJECTED).extend(attempt.filter(|_| fault == Fault::WrongPin));
-    Err(fault)
 }

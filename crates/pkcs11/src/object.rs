@@ -12,6 +12,10 @@ use crate::{Fault, Uri};
 
 /// The DER encoding of the object identifier 1.3.101.112 (RFC 8410).
 const ED25519_OID: &[u8] = &[0x06, 0x03, 0x2b, 0x65, 0x70];
+/// The curve's name as a DER string (PKCS#11 3.0). YubiHSM 2 accepts only this form.
+const ED25519_NAME: &[u8] = b"\x13\x0cedwards25519";
+/// The DER encoding of the object identifier 1.3.6.1.4.1.11591.15.1, which Luna HSMs use.
+const ED25519_LEGACY_OID: &[u8] = &[0x06, 0x09, 0x2b, 0x06, 0x01, 0x04, 0x01, 0xda, 0x47, 0x0f, 0x01];
 /// The DER encoding of the object identifier 1.2.840.10045.3.1.7 (RFC 5480).
 const P256_OID: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
 const OTHER_ALGORITHM: Fault =
@@ -35,7 +39,37 @@ impl Algorithm {
 }
 
 pub(crate) fn find_private(session: &Session, uri: &Uri) -> Result<ObjectHandle, Fault> {
-    let class = Some(Attribute::Class(ObjectClass::PRIVATE_KEY));
+    let private = find(session, uri, ObjectClass::PRIVATE_KEY)?;
+    // Not every module knows this attribute.
+    if let Ok([Attribute::AlwaysAuthenticate(true)]) =
+        session.get_attributes(private, &[AttributeType::AlwaysAuthenticate]).as_deref()
+    {
+        return Err(Fault::Unusable(
+            "the key requires a PIN for every signature, which is not supported: create one without CKA_ALWAYS_AUTHENTICATE",
+        ));
+    }
+    Ok(private)
+}
+
+/// The public key with the URI's label and id, if the token shows exactly one.
+pub(crate) fn find_public(session: &Session, uri: &Uri) -> Option<PublicKey> {
+    let public = find(session, uri, ObjectClass::PUBLIC_KEY).ok()?;
+    let Attribute::EcPoint(point) = session.get_attributes(public, &[AttributeType::EcPoint]).ok()?.pop()? else {
+        return None;
+    };
+    decode_point(algorithm_of(session, public).ok()?, &point)
+}
+
+fn algorithm_of(session: &Session, key: ObjectHandle) -> Result<Algorithm, Fault> {
+    match session.get_attributes(key, &[AttributeType::KeyType, AttributeType::EcParams])?.as_slice() {
+        [Attribute::KeyType(kind), ..] if *kind == KeyType::EC_EDWARDS => Ok(Algorithm::Ed25519),
+        [_, Attribute::EcParams(curve)] if curve == P256_OID => Ok(Algorithm::P256),
+        _ => Err(OTHER_ALGORITHM),
+    }
+}
+
+fn find(session: &Session, uri: &Uri, class: ObjectClass) -> Result<ObjectHandle, Fault> {
+    let class = Some(Attribute::Class(class));
     let template = [class, uri.attribute("object").map(Attribute::Label), uri.attribute("id").map(Attribute::Id)];
     match session.find_objects(&template.into_iter().flatten().collect::<Vec<_>>())?.as_slice() {
         [] => Err(Fault::NoKey),
@@ -46,12 +80,7 @@ pub(crate) fn find_private(session: &Session, uri: &Uri) -> Result<ObjectHandle,
 
 /// Reads the public half of a key pair. Tools link the two halves by id, by label or by both.
 pub(crate) fn public_key(session: &Session, private: ObjectHandle) -> Result<PublicKey, Fault> {
-    let kind = session.get_attributes(private, &[AttributeType::KeyType, AttributeType::EcParams])?;
-    let algorithm = match kind.as_slice() {
-        [Attribute::KeyType(kind), ..] if *kind == KeyType::EC_EDWARDS => Algorithm::Ed25519,
-        [_, Attribute::EcParams(curve)] if curve == P256_OID => Algorithm::P256,
-        _ => return Err(OTHER_ALGORITHM),
-    };
+    let algorithm = algorithm_of(session, private)?;
     let mut names = session.get_attributes(private, &[AttributeType::Id, AttributeType::Label])?;
     names.retain(|name| !matches!(name, Attribute::Id(value) | Attribute::Label(value) if value.is_empty()));
     for link in [names.as_slice()].into_iter().chain(names.chunks(1)) {
@@ -94,14 +123,25 @@ pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Re
             return Err(Fault::Unusable("another key already has this label or id: choose a different one"));
         }
     }
-    let (mechanism, curve) = match algorithm {
-        Algorithm::Ed25519 => (Mechanism::EccEdwardsKeyPairGen, ED25519_OID),
-        Algorithm::P256 => (Mechanism::EccKeyPairGen, P256_OID),
+    let (mechanism, curves): (_, &[_]) = match algorithm {
+        Algorithm::Ed25519 => (Mechanism::EccEdwardsKeyPairGen, &[ED25519_OID, ED25519_NAME, ED25519_LEGACY_OID]),
+        Algorithm::P256 => (Mechanism::EccKeyPairGen, &[P256_OID]),
     };
-    let public = [&names[..], &[Token(true), Private(false), Verify(true), EcParams(curve.to_vec())]].concat();
     let usage = [Sign(true), Decrypt(false), Derive(false), Unwrap(false)];
     let private = [&names[..], &usage, &[Token(true), Private(true), Sensitive(true), Extractable(false)]].concat();
-    Ok(session.generate_key_pair(&mechanism, &public, &private)?.1)
+    let mut refusal = None;
+    // CloudHSM requires public keys to be private objects, whereas nShield and YubiHSM 2 forbid that.
+    for (curve, is_private) in
+        [false, true].into_iter().flat_map(|is_private| curves.iter().map(move |curve| (curve, is_private)))
+    {
+        let public = [&names[..], &[Token(true), Private(is_private), Verify(true), EcParams(curve.to_vec())]].concat();
+        match session.generate_key_pair(&mechanism, &public, &private).map_err(Fault::from) {
+            // After any other error, the token may have created the key.
+            Err(fault @ Fault::Refused(_)) => refusal = refusal.or(Some(fault)),
+            generated => return Ok(generated?.1),
+        }
+    }
+    Err(refusal.unwrap_or(OTHER_ALGORITHM))
 }
 
 pub(crate) fn sign(

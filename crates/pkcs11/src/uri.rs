@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
@@ -24,17 +25,22 @@ const PATH_ATTRIBUTES: &[&str] = &[
     "library-manufacturer",
     "library-version",
 ];
-const QUERY_ATTRIBUTES: &[&str] = &["module-path", "pin-source"];
+const QUERY_ATTRIBUTES: &[&str] = &["module-path", "pin-source", "x-timeout"];
+/// An HSM signs within milliseconds, and a smart card within a second or two.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Leaves time to type a PIN on a PIN pad.
+const PIN_PAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The location of a key: `pkcs11:token=LABEL;object=LABEL?module-path=/PATH&pin-source=file:/PATH`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Uri {
     path: BTreeMap<&'static str, Vec<u8>>,
     pub(crate) module: PathBuf,
     pub(crate) pin: Option<PinSource>,
+    pub(crate) timeout: Duration,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PinSource {
     File(PathBuf),
     Environment(String),
@@ -47,13 +53,30 @@ impl Uri {
         text.trim_start().get(..SCHEME.len()).is_some_and(|start| start.eq_ignore_ascii_case(SCHEME))
     }
 
+    /// Names the token for operators, without naming a key.
+    #[must_use]
+    pub fn token_name(&self) -> String {
+        let name = ["token", "serial", "slot-id"].iter().find_map(|attribute| self.path.get(attribute));
+        name.map_or_else(
+            || format!("the token of {}", self.module.display()),
+            |name| format!("token {:?}", String::from_utf8_lossy(name)),
+        )
+    }
+
+    /// The part that all keys with the same token and login share.
+    pub(crate) fn without_key(&self) -> Self {
+        let mut token = self.clone();
+        token.path.retain(|name, _| !["object", "id", "type"].contains(name));
+        token
+    }
+
     pub(crate) fn attribute(&self, name: &str) -> Option<Vec<u8>> {
         self.path.get(name).cloned()
     }
 
     /// Whether the attribute is absent or has this value.
     pub(crate) fn permits(&self, name: &str, value: &str) -> bool {
-        self.path.get(name).is_none_or(|wanted| wanted == value.as_bytes())
+        self.path.get(name).is_none_or(|wanted| wanted == unpadded(value).as_bytes())
     }
 }
 
@@ -79,7 +102,14 @@ impl FromStr for Uri {
         let module = module.ok_or_else(|| {
             invalid("add ?module-path= with the absolute path of the vendor's library, and quote the URI in a shell")
         })?;
-        Ok(Self { path, module, pin: text_of("pin-source").as_deref().map(PinSource::parse).transpose()? })
+        let pin = text_of("pin-source").as_deref().map(PinSource::parse).transpose()?;
+        let timeout = match text_of("x-timeout").map(|text| text.trim_end_matches('s').parse()) {
+            Some(Ok(seconds @ 1..=600)) => Duration::from_secs(seconds),
+            Some(_) => return Err(invalid("write x-timeout as a number of seconds from 1 to 600")),
+            None if pin.is_some() => TIMEOUT,
+            None => PIN_PAD_TIMEOUT,
+        };
+        Ok(Self { path, module, pin, timeout })
     }
 }
 
@@ -106,6 +136,11 @@ impl PinSource {
         }
         Ok(pin)
     }
+}
+
+/// PKCS#11 pads text with spaces, but some modules use NUL bytes.
+pub(crate) fn unpadded(text: &str) -> &str {
+    text.trim_end_matches(['\0', ' '])
 }
 
 fn attributes(text: &str, separator: char, known: &[&'static str]) -> Result<BTreeMap<&'static str, Vec<u8>>, Fault> {

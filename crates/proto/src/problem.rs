@@ -112,7 +112,7 @@ problems! {
     302 ShuttingDown (Elsewhere, None, Unavailable, 503) => "Use another node.";
     /// No response arrived in time.
     303 Timeout (Elsewhere, Unknown, DeadlineExceeded, 504) => "Resubmit the same bytes or query the transaction until valid_until has passed. A transaction commits at most once.";
-    /// The connection or the leader was lost after the node had received the request.
+    /// The node has received the request, but cannot tell whether it will take effect.
     304 OutcomeUnknown (Elsewhere, Unknown, Unknown, 504) => "Resubmit the same bytes or query the transaction until valid_until has passed. A transaction commits at most once.";
     /// Too few validators are reachable to certify transactions.
     305 NoValidators (Elsewhere, None, Unavailable, 503) => "Check that the validators are running, that the nodes can reach them, and that their keys are configured (`seriatim admin status`).";

@@ -4,6 +4,7 @@
 //! every party of the journal has its key. The copy gets its name when it is whole and on disk.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a command of its own, outside the engine")]
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -13,8 +14,9 @@ use std::time::Duration;
 
 use borsh::BorshDeserialize;
 use client::AddressBook;
-use client::party_file::{KeySource, PartyFile};
+use client::party_file::{KeySource, PartyFile, is_policy_key, read_key};
 use ledger::Head;
+use ledger::policy::{Policy, PublicKey};
 use rusqlite::{Connection, OpenFlags};
 use serde::Serialize;
 
@@ -31,6 +33,8 @@ const DATABASES: [&str; 3] = [instructions::store::FILE, "results.sqlite", "move
 const KEYS: &str = "keys";
 /// Where the desk has noted what it keeps elsewhere: in each line a usual name, a space and a path.
 const LOCATIONS: &str = "locations.txt";
+/// Larger files are not searched for a key.
+const KEY_FILE_BYTES_MAX: u64 = 4_096;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The files that a desk can keep outside its data directory; `None` for one that is not named.
@@ -99,6 +103,11 @@ pub struct DeskBackup {
     pub hsm_keys: usize,
     /// The key files that its party files name, but that do not exist.
     pub missing_keys: Vec<PathBuf>,
+    /// The files of admin and recovery keys, which it omits because a desk does not need them.
+    pub omitted_keys: BTreeSet<PathBuf>,
+    /// The desk's party files, each with the newest policy that the desk has seen.
+    #[serde(skip)]
+    parties: Vec<(PartyFile, Policy)>,
     /// The number of all its files.
     pub files: usize,
     /// Their size.
@@ -172,6 +181,19 @@ impl DeskBackup {
         into: &Path,
         progress: &(dyn Fn(u64, u64) + Sync),
     ) -> Result<(), DeskFault> {
+        let key_folder =
+            elsewhere.iter().find(|(name, _)| *name == KEYS).map_or_else(|| data_dir.join(KEYS), |it| it.1.clone());
+        for file in KeyFolder(key_folder.clone()).party_paths()?.values().filter_map(|path| PartyFile::load(path).ok())
+        {
+            let copy = PartyFile::load(&data_dir.join(format!("policies/{}.party", file.party.address())));
+            let policy = copy
+                .as_ref()
+                .ok()
+                .filter(|copy| copy.changes.len() > file.changes.len())
+                .unwrap_or(&file)
+                .last_policy();
+            self.parties.push((file, policy));
+        }
         self.copy(&data_dir.join(OUTBOX), &into.join(OUTBOX))?;
         self.copy_journal(&data_dir.join(FILE), &into.join(FILE), progress)?;
         for name in DATABASES.into_iter().filter(|name| data_dir.join(name).exists()) {
@@ -194,8 +216,7 @@ impl DeskBackup {
             let copy = if is_replaced { into.join(format!("{text}.unused")) } else { into.join(&name) };
             self.copy(&data_dir.join(&name), &copy)?;
         }
-        let key_folder =
-            elsewhere.iter().find(|(name, _)| *name == KEYS).map_or_else(|| data_dir.join(KEYS), |it| it.1.clone());
+
         self.copy_policy_keys(&key_folder, &into.join(KEYS))?;
         let keys = names_in(&into.join(KEYS)).unwrap_or_default();
         self.keys += keys.iter().filter(|name| name.extension().is_some_and(|extension| extension == "key")).count();
@@ -217,7 +238,13 @@ impl DeskBackup {
                     self.hsm_keys += 1;
                     continue;
                 };
+
                 let beside = path.file_name().filter(|key| is_same_file(path, &from.join(key)));
+                // a founding key in the key directory is always copied, because it names its party
+                if self.is_administrative(path) && (beside.is_none() || is_policy_key(path)) {
+                    self.omitted_keys.insert(path.clone());
+                    continue;
+                }
                 // not `.key`, which could add a party
                 let copy = into.join(
                     beside.map_or_else(|| name.with_extension(format!("key-{}-{index}", self.batch)), PathBuf::from),
@@ -235,6 +262,21 @@ impl DeskBackup {
         Ok(())
     }
 
+    /// Whether the file holds an admin or recovery key with which none of the desk's parties spends or reads.
+    fn is_administrative(&self, path: &Path) -> bool {
+        let source = KeySource::File(path.to_owned());
+        let recorded = || self.parties.iter().find_map(|(file, _)| file.public_key_of(&source));
+        let Some(key) = read_key(path).ok().map(|key| PublicKey::from(key.party())).or_else(recorded) else {
+            return false;
+        };
+        let (unneeded, others): (Vec<_>, Vec<_>) =
+            self.parties.iter().partition(|(file, policy)| file.is_administrative(&source, &key, Some(policy)));
+        !unneeded.is_empty()
+            && !others
+                .iter()
+                .any(|(file, policy)| policy.may_read(&key) || file.keys.iter().any(|it| it.is_same(&source)))
+    }
+
     /// Copies a file or a folder, and what links lead to. What has gone meanwhile is left out.
     fn copy(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
         let is_gone = |fault: &io::Error| fault.kind() == ErrorKind::NotFound && !from.is_symlink();
@@ -246,6 +288,10 @@ impl DeskBackup {
             fs::DirBuilder::new().mode(0o700).create(to).map_err(|fault| DeskFault::file(to, fault))?;
             names_in(from)?.iter().try_for_each(|name| self.copy(&from.join(name), &to.join(name)))?;
             return sync(to);
+        }
+        if kind.len() <= KEY_FILE_BYTES_MAX && is_policy_key(from) && self.is_administrative(from) {
+            self.omitted_keys.insert(from.to_owned());
+            return Ok(());
         }
         // sockets and pipes have no content
         let mut source = match kind.is_file().then(|| File::open(from)) {

@@ -77,7 +77,11 @@ impl KeyService for FirmKeys {
         Ok(lock(&self.party_files).iter().map(|(name, file)| ((*name).to_owned(), Ok(file.clone()))).collect())
     }
 
-    fn open_key(&self, source: &KeySource) -> Result<Arc<dyn KeySigner>, DeskFault> {
+    fn open_key(
+        &self,
+        source: &KeySource,
+        _public: Option<ledger::policy::PublicKey>,
+    ) -> Result<Arc<dyn KeySigner>, DeskFault> {
         Ok(Arc::new(key_at(source)))
     }
 

@@ -63,6 +63,9 @@ impl DeskBackupArgs {
                 path.display()
             );
         }
+        for path in &backup.omitted_keys {
+            eprintln!("The backup omits the admin or recovery key {}. Back it up separately.", path.display());
+        }
         if backup.hsm_keys > 0 {
             eprintln!("The backup does not contain the keys that are in an HSM. Back them up with the vendor's tools.");
         } else if backup.keys == 0 {

@@ -130,7 +130,12 @@ impl WalletCommand {
 
     const fn signs_policy_change(&self) -> bool {
         use PolicyEdit::{Recover, Set, Veto};
-        matches!(self, Self::Rotate(_) | Self::Policy(PolicyCommand::Change(Set(_) | Recover { .. } | Veto)))
+        matches!(
+            self,
+            Self::Rotate(_)
+                | Self::Request(RequestCommand::Cancel { .. })
+                | Self::Policy(PolicyCommand::Change(Set(_) | Recover { .. } | Veto))
+        )
     }
 }
 
@@ -190,7 +195,7 @@ pub(super) enum WalletCommand {
         #[arg(long, value_parser = clap::value_parser!(u8).range(..=i64::from(DECIMALS_MAX)))]
         decimals: u8,
     },
-    /// Add a party (`name bob party1…`) or an asset (`name USD@bank`) to the address book, or list its entries
+    /// Add a party (`name bob party1…`), an asset (`name USD@bank`) or a policy key (`name ann ed25519:…`) to the address book, or list its entries
     #[command(alias = "names")]
     Name {
         /// The party's name, or SYMBOL@ISSUER

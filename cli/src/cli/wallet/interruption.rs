@@ -16,6 +16,9 @@ use super::policy::UnknownChange;
 /// How long an interrupted command may take to print its result. Its output may be a full pipe.
 const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a submission may take before the command says that it is waiting. A failover takes less.
+const QUIET_SUBMISSION: Duration = Duration::from_secs(5);
+
 /// How far a write has come. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct WriteProgress(Arc<Mutex<WriteStage>>);
@@ -49,11 +52,23 @@ impl WriteProgress {
     /// Must be called before the transaction is sent.
     pub(super) fn submitting(&self, token: &Unresolved) {
         *self.stage() = WriteStage::Submitted(token.clone());
+        self.report_delay();
     }
 
     /// Must be called before a policy change is sent.
     pub(super) fn changing_policy(&self) {
         *self.stage() = WriteStage::ChangingPolicy;
+        self.report_delay();
+    }
+
+    fn report_delay(&self) {
+        let progress = self.clone();
+        drop(tokio::spawn(async move {
+            tokio::time::sleep(QUIET_SUBMISSION).await;
+            if progress.0.try_lock().is_ok_and(|stage| !matches!(*stage, WriteStage::Finished)) {
+                eprintln!("waiting: the cluster may lack a leader, or be held after a restore (see `seriatim status`)");
+            }
+        }));
     }
 
     /// Must be called before the result is printed.
@@ -100,7 +115,7 @@ pub(super) fn unknown_detail(token: &Unresolved, problem: &Problem) -> Value {
 
 pub(super) fn unknown_text(token: &Unresolved, problem: &Problem) -> String {
     format!(
-        "the outcome is unknown: {problem}. The transaction can commit until {}. Look it up with `seriatim wallet \
+        "the outcome is unknown: {problem}. The transaction cannot commit after {}. Look it up with `seriatim wallet \
          transaction {}`",
         history::time(token.valid_until()),
         token.transaction()
@@ -109,6 +124,7 @@ pub(super) fn unknown_text(token: &Unresolved, problem: &Problem) -> String {
 
 /// Ends the process by the signal itself. After an ordinary exit, a shell would continue its script with the next payment.
 fn terminate(signal: i32) -> ! {
+    pkcs11::close_sessions();
     // process 1 cannot be killed by its own signal
     if std::process::id() != 1 {
         drop(signal_hook::low_level::emulate_default_handler(signal));

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Error, bail, ensure};
-use client::party_file::{KeySource, PartyFile, is_policy_key};
+use client::party_file::{KeySource, PartyFile, PartyFileFault, UnfinishedChange, is_policy_key, retired_keys};
 use client::{Client, Consistency, Key, KeySigner, PolicySigner, PolicyStatus, Signer};
-use ledger::policy::{Policy, PolicyRecord, PublicKey};
+use ledger::policy::{Policy, PolicyChange, PolicyRecord, PublicKey, SignedPolicyChange};
 use ledger::{Party, Signature};
 use tokio::task::spawn_blocking;
 
@@ -25,15 +25,31 @@ pub(super) struct HeldKey {
 
 impl HeldKey {
     pub(super) async fn open(source: KeySource) -> anyhow::Result<Self> {
-        spawn_blocking(move || Ok(Self { signer: source.open()?, source })).await?
+        Self::open_as(source, None).await
+    }
+
+    async fn open_as(source: KeySource, public: Option<PublicKey>) -> anyhow::Result<Self> {
+        spawn_blocking(move || Ok(Self { signer: source.open_as(public)?, source })).await?
+    }
+
+    pub(super) fn read(path: PathBuf) -> anyhow::Result<Self> {
+        let source = KeySource::File(path);
+        Ok(Self { signer: source.open()?, source })
+    }
+
+    /// Lists the key in a party file, and says so. HSM and admin keys are listed so that they are opened only when needed.
+    pub(super) fn list_in(&self, file: &mut PartyFile, path: &Path, policy: &Policy) {
+        let key = self.public();
+        let roles = [("spend", &policy.spend.keys), ("read-only", &policy.readers), ("admin", &policy.admin.keys)];
+        let role = roles.iter().find(|(_, keys)| keys.contains(&key)).map(|(role, _)| *role);
+        if file.list_key(&self.source, (self.source.is_in_hsm() || role == Some("admin")).then_some(key)) {
+            let note = if role == Some("admin") { ", which desks neither load nor back up" } else { "" };
+            eprintln!("{} now lists the {} key {}{note}", path.display(), role.unwrap_or("additional"), self.source);
+        }
     }
 
     pub(super) fn public(&self) -> PublicKey {
         self.signer.public_key()
-    }
-
-    pub(super) const fn is_in_hsm(&self) -> bool {
-        matches!(self.source, KeySource::Pkcs11(_))
     }
 
     pub(super) async fn sign(&self, message: [u8; 48]) -> anyhow::Result<Signature> {
@@ -49,20 +65,32 @@ impl HeldKey {
 
 /// The files that `--key` and `--sign-with` name. Finding them needs neither a ledger nor an HSM.
 pub(super) struct KeyFiles {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     sign_with: Vec<KeySource>,
+    /// Whether the command may need more than a spend quorum.
+    needs_all_keys: bool,
     pub(super) stored: Option<(PathBuf, PartyFile)>,
     /// The founding key at `path`, or why there is none. It is read only once, because it may come from a pipe.
     founding: Result<Key, String>,
 }
 
 impl KeyFiles {
-    pub(super) fn find(path: &Path, sign_with: &[KeySource]) -> anyhow::Result<Self> {
+    pub(super) fn find(path: &Path, sign_with: &[KeySource], needs_all_keys: bool) -> anyhow::Result<Self> {
         let founding = load_founding_key(path).map_err(|fault| match path.is_file() && is_policy_key(path) {
             true => format!("{}, or create one with `policy attach PARTY`", with_causes(&fault)),
             false => with_causes(&fault),
         });
-        Ok(Self { path: path.to_owned(), sign_with: sign_with.to_vec(), stored: load_party_file(path)?, founding })
+        Ok(Self {
+            path: path.to_owned(),
+            sign_with: sign_with.to_vec(),
+            needs_all_keys,
+            stored: load_party_file(path)?,
+            founding,
+        })
+    }
+
+    pub(super) fn is_founding_key(&self) -> bool {
+        self.founding.is_ok()
     }
 
     pub(super) fn party(&self) -> anyhow::Result<Party> {
@@ -73,7 +101,7 @@ impl KeyFiles {
     }
 
     /// Opens the keys. A party file's keys may be offline, so the reasons why some are unavailable are returned as well.
-    pub(super) async fn open_keys(&self) -> anyhow::Result<(Vec<HeldKey>, String)> {
+    pub(super) async fn open_keys(&self, policy: &Policy) -> anyhow::Result<(Vec<HeldKey>, String)> {
         let (mut keys, mut unavailable) = (Vec::new(), String::new());
         let own = uri_of(&self.path).unwrap_or_else(|| KeySource::File(self.path.clone()));
         let mut sources = self.stored.as_ref().map(|(_, file)| file.keys.clone()).unwrap_or_default();
@@ -84,14 +112,35 @@ impl KeyFiles {
             Err(why) if self.stored.is_none() && self.sign_with.is_empty() => unavailable = format!(" ({why})"),
             Err(_) => {}
         }
+        sources.sort_by_key(KeySource::is_in_hsm);
         for source in sources {
-            match HeldKey::open(source).await {
+            let public = self.stored.as_ref().and_then(|(_, file)| file.public_key_of(&source));
+            // Files of release 0.4.0 record no public keys, so only the token can tell whether its key is needed.
+            let spending = policy
+                .spend
+                .keys
+                .iter()
+                .filter(|key| keys.iter().any(|it| it.public() == **key && !it.source.is_in_hsm()));
+            if source.is_in_hsm()
+                && public.is_none()
+                && !self.needs_all_keys
+                && spending.count() >= policy.spend.threshold.into()
+            {
+                continue;
+            }
+            match HeldKey::open_as(source, public).await {
                 Ok(key) => keys.push(key),
                 Err(fault) => unavailable += &format!(" ({})", with_causes(&fault)),
             }
         }
         for source in &self.sign_with {
-            keys.push(HeldKey::open(source.clone()).await?);
+            match HeldKey::open(source.clone()).await {
+                Err(fault) if matches!(fault.downcast_ref(), Some(PartyFileFault::Hsm(_))) => {
+                    eprintln!("warning: a key is unavailable: {}", with_causes(&fault));
+                    unavailable += &format!(" ({})", with_causes(&fault));
+                }
+                opened => keys.push(opened?),
+            }
         }
         Ok((keys, unavailable))
     }
@@ -106,8 +155,8 @@ pub(super) struct Keyring {
     pub(super) held: Vec<HeldKey>,
     /// Why other keys could not be opened, as the end of a sentence.
     pub(super) unavailable: String,
-    /// Whether the party file lacked the change that set the current policy when the command started.
-    pub(super) was_outdated: bool,
+    /// The change that the party file recorded as unfinished when the command started, unless the ledger was restored since.
+    pub(super) resumed: Option<PolicyChange>,
 }
 
 impl Keyring {
@@ -132,15 +181,16 @@ impl Keyring {
             }
         };
         warn_of_recovery(&status);
-        let (held, unavailable) = files.open_keys().await?;
+        let (held, unavailable) = files.open_keys(&policy_of(&status)).await?;
         files.stored.take_if(|(_, file)| file.party != status.party);
-        let (mut is_behind, mut was_outdated) = (false, false);
+        let (mut is_behind, mut resumed) = (false, None);
         if let Some((path, file)) = &files.stored {
             file.check(client).await.with_context(|| format!("{} cannot be used", path.display()))?;
             is_behind = u64::try_from(file.changes.len())? < status.revision();
-            was_outdated = is_behind && status.state().is_some_and(|state| state.attempts == 0);
+            resumed =
+                file.unfinished.clone().filter(|own| own.incarnation == incarnation(client)).map(|own| own.change);
         }
-        let mut keyring = Self { client: client.clone(), files, status, held, unavailable, was_outdated };
+        let mut keyring = Self { client: client.clone(), files, status, held, unavailable, resumed };
         if is_behind {
             // the file may be read-only, such as a mounted secret
             drop(keyring.record_changes().await);
@@ -155,7 +205,7 @@ impl Keyring {
 
     /// The policy in force, or the equivalent of the founding key.
     pub(super) fn policy(&self) -> Policy {
-        self.status.policy().cloned().unwrap_or_else(|| Policy::single(self.party().into()))
+        policy_of(&self.status)
     }
 
     pub(super) fn stored_path(&self) -> Option<&Path> {
@@ -172,10 +222,13 @@ impl Keyring {
         }
     }
 
-    /// The available keys that satisfy a condition, each once.
+    /// The available keys that satisfy a condition, each once. Key files come first, because they need no login.
     pub(super) fn matching(&self, wanted: impl Fn(&PublicKey) -> bool) -> Vec<HeldKey> {
         let mut seen = BTreeSet::new();
-        self.held.iter().filter(|key| wanted(&key.public()) && seen.insert(key.public())).cloned().collect()
+        let mut keys = self.held.clone();
+        keys.sort_by_key(|key| key.source.is_in_hsm());
+        keys.retain(|key| wanted(&key.public()) && seen.insert(key.public()));
+        keys
     }
 
     /// Whether the key comes from `--key` or its party file, and not only from `--sign-with`.
@@ -268,43 +321,59 @@ impl Keyring {
         Ok(path)
     }
 
-    /// Durably lists these keys in the party file, with the marker secret if the founding key is available.
-    pub(super) async fn save(&mut self, keys: &[HeldKey]) -> anyhow::Result<()> {
+    /// Durably lists these keys in the party file, with the marker secret if the founding key is available. `started` is the
+    /// change that is about to be submitted or prepared.
+    pub(super) async fn save(&mut self, keys: &[HeldKey], started: Option<&PolicyChange>) -> anyhow::Result<()> {
         let (party, mut secret) = (self.party(), self.party_file().marker_secret);
         if secret.is_none() && self.held.iter().any(|key| key.public() == PublicKey::from(party)) {
-            secret = Some(self.client.marker_secret(&*self.signer()).await?);
+            secret = match self.client.marker_secret(&*self.signer()).await {
+                // under a policy, the founding key may be the broken key that is being replaced
+                Err(problem) if self.status.id().is_none() => return Err(problem.into()),
+                derived => derived.ok(),
+            };
         }
+        let policy = started.and_then(|change| change.action.policy()).cloned().unwrap_or_else(|| self.policy());
+        let unfinished =
+            started.map(|change| UnfinishedChange { incarnation: incarnation(&self.client), change: change.clone() });
+        let (path, held) = (self.party_file_path().await?, self.held.clone());
         self.update(|file| {
             file.marker_secret = file.marker_secret.or(secret);
-            for key in keys {
-                if !file.keys.iter().any(|listed| listed.is_same(&key.source)) {
-                    file.keys.push(key.source.clone());
-                }
+            let listed = held.iter().filter(|key| file.keys.iter().any(|it| it.is_same(&key.source)));
+            for key in listed.chain(keys).collect::<Vec<_>>() {
+                key.list_in(file, &path, &policy);
+            }
+            // a concurrent command may have finished the same change
+            if let Some(own) = unfinished.filter(|own| file.changes.iter().all(|signed| signed.change != own.change)) {
+                file.unfinished = Some(own);
             }
         })
         .await
     }
 
     /// Copies the committed changes to the party file, and returns them.
-    pub(super) async fn record_changes(&mut self) -> anyhow::Result<Vec<PolicyRecord>> {
-        let records = self.records().await?;
-        self.update(|file| {
-            if records.len() > file.changes.len() {
-                file.changes = records.iter().map(|record| record.signed.clone()).collect();
-            }
-        })
-        .await?;
-        Ok(records)
+    pub(super) async fn record_changes(&mut self) -> anyhow::Result<Vec<SignedPolicyChange>> {
+        let changes: Vec<_> = self.records().await?.into_iter().map(|record| record.signed).collect();
+        self.update(|file| file.record(&changes)).await?;
+        Ok(changes)
+    }
+
+    /// The keys that earlier policies had and the current one does not, and those of discarded changes.
+    pub(super) async fn retired(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
+        let records =
+            self.records().await?.into_iter().filter(|record| record.state.revision <= self.status.revision());
+        let changes: Vec<_> = records.map(|record| record.signed).collect();
+        Ok(&retired_keys(self.party(), &changes) | &self.party_file().discarded)
     }
 
     /// Records a change that has committed, and removes the keys that it retired from the party file.
-    pub(super) async fn record_and_prune(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn record_and_prune(&mut self, approved: Option<u64>) -> anyhow::Result<()> {
         let (retired, policy) = (retired_keys(self.party(), &self.record_changes().await?), self.policy());
         let obsolete: Vec<_> = self.held.iter().filter(|key| retired.contains(&key.public())).cloned().collect();
         // a missing file may be on a detached drive, unless every key that could be listed has been found
         let is_complete = self.status.pending_recovery().is_none()
             && policy.keys().iter().all(|key| !policy.may_read(key) || self.held.iter().any(|it| it.public() == *key));
         self.update(|file| {
+            file.approve(file.approved_version().max(approved.unwrap_or_default()));
             file.keys.retain(|listed| {
                 let is_lost = is_complete && matches!(listed, KeySource::File(path) if !path.exists());
                 !is_lost && !obsolete.iter().any(|key| key.source.is_same(listed))
@@ -313,38 +382,33 @@ impl Keyring {
         .await
     }
 
-    /// The keys that earlier policies had, and the current one does not.
-    pub(super) async fn retired(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
-        let mut records = self.records().await?;
-        records.retain(|record| record.state.revision <= self.status.revision());
-        Ok(retired_keys(self.party(), &records))
-    }
-
     pub(super) async fn records(&self) -> anyhow::Result<Vec<PolicyRecord>> {
         Ok(if self.status.revision() == 0 { Vec::new() } else { self.client.policy_records(&self.party()).await? })
     }
 
     /// Changes the newest content of the party file under a lock, so that concurrent commands keep each other's keys.
-    async fn update(&mut self, change: impl FnOnce(&mut PartyFile)) -> anyhow::Result<()> {
+    pub(super) async fn update<T>(&mut self, change: impl FnOnce(&mut PartyFile) -> T) -> anyhow::Result<T> {
         let (path, cluster) = (self.party_file_path().await?, self.client.cluster().await?.identity.cluster);
         let locked = PartyFile::lock(&path);
         let _locked = locked.with_context(|| format!("the directory of {} must be writable", path.display()))?;
         let mut file = if path.exists() { PartyFile::load(&path)? } else { self.party_file() };
         let is_own = (file.party, *file.ledger.get_or_insert(cluster)) == (self.party(), cluster);
         ensure!(is_own, "{} is for another party or ledger: choose another name with --key", path.display());
-        change(&mut file);
+        let result = change(&mut file);
         file.save(&path)?;
         self.files.stored = Some((path, file));
-        Ok(())
+        Ok(result)
     }
 }
 
-fn retired_keys(party: Party, records: &[PolicyRecord]) -> BTreeSet<PublicKey> {
-    let Some(PolicyRecord { state, .. }) = records.last() else { return BTreeSet::new() };
-    let mut active = state.policy.keys();
-    active.extend(state.pending.iter().flat_map(|pending| pending.policy.keys()));
-    let all = records.iter().flat_map(|record| record.state.policy.keys()).chain([party.into()]);
-    all.filter(|key| !active.contains(key)).collect()
+/// The policy in force, or the equivalent of the founding key.
+pub(super) fn policy_of(status: &PolicyStatus) -> Policy {
+    status.policy().cloned().unwrap_or_else(|| Policy::single(status.party.into()))
+}
+
+/// The ledger's incarnation, which changes with every restore.
+pub(super) fn incarnation(client: &Client) -> Option<[u8; 16]> {
+    client.ledger_in_use()?.incarnation()
 }
 
 pub(super) fn uri_of(path: &Path) -> Option<KeySource> {

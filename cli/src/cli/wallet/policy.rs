@@ -1,46 +1,46 @@
 //! `wallet rotate` and `wallet policy`.
 //!
-//! Every change stores its new keys, lists them in the party file beside the old ones, and only then submits. A generated key's
-//! file is named after the next policy version, so a repeated or concurrent run finds the same key and submits the same change.
+//! Every change stores its new keys, lists them in the party file beside the old ones, and only then submits. The party file
+//! records the unfinished change, so a repeated or concurrent run submits the same one.
 
 mod arguments;
 mod roles;
 mod show;
+mod check;
+mod generated;
+mod rotate;
 mod allocations;
 mod rollback;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use client::party_file::{KeySource, is_policy_key, write_policy_key};
-use client::{ChangeOutcome, Client, Consistency, Key, PolicyStatus};
-use ledger::policy::{Policy, PolicyAction, PolicyRecord, PublicKey, SignedPolicyChange};
+use client::party_file::{KeySource, is_policy_key};
+use client::{ChangeOutcome, Client, Consistency, PolicyStatus};
+use ledger::policy::{Policy, PolicyAction, PublicKey, SignedPolicyChange};
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
-use seams::OsEntropy;
 use serde_json::{Value, json};
 
-use super::keyring::{HeldKey, uri_of};
+use super::keyring::HeldKey;
 use super::request::{RequestedOperation, SigningRequest};
 use super::session::WalletSession;
 use crate::cli::explain::with_causes;
 use crate::cli::progress;
 use arguments::RoleOptions;
-use roles::{is_public_key, resolve_key};
-use show::{duration_text, status_json, status_text};
+use generated::generated_keys;
+use show::{status_json, status_text};
 
 pub(super) use arguments::{PolicyCommand, PolicyEdit, RotateArguments};
 pub(super) use roles::risks;
 pub(super) use rollback::reapply;
-pub(super) use show::{action_text, policy_text, query, warn_of_recovery};
+pub(super) use show::{action_text, duration_text, query, warn_of_recovery};
 
 /// The bounds of the pause between two batches that `complete --wait` causes. The recovery clock needs one per hour.
 const WAIT_STEP_MIN: Duration = Duration::from_millis(200);
 const WAIT_STEP_MAX: Duration = Duration::from_secs(60);
-/// How long after a rotation that the party file does not record a plain `rotate` counts as its repeat.
-const REPEAT_WINDOW_MS: u64 = 10 * 60_000;
 
 /// The error of a policy change that may have committed.
 #[derive(Debug)]
@@ -58,87 +58,24 @@ impl std::fmt::Display for UnknownChange {
 pub(super) struct ChangeSummary {
     /// Whether the change was in force before this command.
     is_earlier: bool,
+    /// The policy version that the owner has set with this command.
+    approved: Option<u64>,
     new_key: Option<HeldKey>,
     withdraws: bool,
     warnings: Vec<String>,
 }
 
 impl WalletSession {
-    pub(super) async fn rotate(&mut self, arguments: RotateArguments) -> anyhow::Result<ExitCode> {
-        let RotateArguments { new_key, old_key, withdraw: withdraws } = arguments;
-        ensure!(
-            !withdraws || self.prepare.is_none(),
-            "--withdraw cannot be prepared: run `withdraw` after the rotation"
-        );
-        let (policy, version) = (self.keys.policy(), self.policy_version());
-        let (keys, mut added) = (policy.keys(), Vec::new());
-        let old = match &old_key {
-            Some(text) => resolve_key(text, &mut self.keys.held).await.context("--old-key")?,
-            None => self.only_key()?,
-        };
-        let last_generated = KeySource::File(self.generated_path(&version.to_string()).await?);
-        let last = self.keys.held.iter().find(|key| key.source.is_same(&last_generated)).cloned();
-        let retired = self.keys.retired().await?;
-        let is_replaced = retired.contains(&old);
-        // An old copy of the party file must not turn a rotation into a repeat, which would leave a stolen key valid.
-        let is_recent = |record: &PolicyRecord| self.client.now() < record.log_time.plus_millis(REPEAT_WINDOW_MS);
-        let was_interrupted =
-            self.keys.was_outdated && !withdraws && self.keys.records().await?.last().is_some_and(is_recent);
-        let new = match (&new_key, last.filter(|key| keys.contains(&key.public()))) {
-            // an earlier run has submitted this rotation
-            (None, Some(last)) if is_replaced || (was_interrupted && old_key.is_none()) => {
-                added.push(last.clone());
-                last.public()
-            }
-            _ if !(keys.contains(&old) || (is_replaced && new_key.is_some())) => {
-                bail!("{old} is not in the party's policy: `seriatim wallet policy show` lists the keys")
-            }
-            (None, _) if self.keys.held.iter().any(|key| key.public() == old && key.is_in_hsm()) => bail!(
-                "the current key is in an HSM: create the next key with `seriatim key URI --algorithm ALGORITHM`, and \
-                 pass its URI with --new-key. To move the party out of the HSM, pass a file name instead"
-            ),
-            (None, _) => generate(&self.generated_path(&(version + 1).to_string()).await?, &mut added).await?,
-            (Some(text), _) if is_public_key(text) || uri_of(text.as_ref()).is_some() => {
-                resolve_key(text, &mut added).await?
-            }
-            (Some(path), _) => generate(path.as_ref(), &mut added).await?,
-        };
-        let summary = ChangeSummary { new_key: added.first().cloned(), withdraws, ..ChangeSummary::default() };
-        if keys.contains(&new) {
-            let is_repeated = is_replaced || (new == old && version > 0 && old_key.is_none());
-            ensure!(is_repeated, "{new} already signs for this party: choose another --new-key");
-            added.retain(|key| policy.may_read(&key.public()));
-            self.keys.save(&added).await?;
-            self.keys.held.extend(added);
-            eprintln!("an earlier command made this rotation, so no further key was replaced");
-            return self.conclude(ChangeSummary { is_earlier: true, ..summary }).await;
-        }
-        ensure!(!is_replaced, "{old} was replaced already: `seriatim wallet policy show` lists the current keys");
-        ensure!(!retired.contains(&new), "{new} is a retired key of this party: choose another --new-key");
-        self.change(self.keys.status.set(policy.replacing(&old, new))?, added, summary).await
-    }
-
-    /// The key that `rotate` replaces by default.
-    fn only_key(&self) -> anyhow::Result<PublicKey> {
-        self.keys.require_reader()?;
-        let policy = self.keys.policy();
-        let mut keys = self.keys.matching(|key| policy.may_read(key));
-        keys.retain(|key| self.keys.is_own(key));
-        // a key that cannot be opened may be the one that was meant
-        let is_certain =
-            self.keys.unavailable.is_empty() || keys.iter().any(|key| policy.spend.keys == [key.public()].into());
-        match keys.as_slice() {
-            [only] if is_certain => Ok(only.public()),
-            _ => bail!("it is unclear which key to replace: name it with --old-key"),
-        }
-    }
-
     pub(super) async fn edit_policy(&mut self, command: PolicyEdit) -> anyhow::Result<ExitCode> {
         match command {
             PolicyEdit::Set(roles) => {
                 ensure!(*roles != RoleOptions::default(), "no change was specified: see `policy set --help`");
                 let (policy, added) = roles.apply(self.keys.policy()).await?;
-                if self.keys.status.policy() == Some(&policy) {
+                // Setting the same policy again invalidates a request that this wallet has prepared.
+                if self.keys.status.policy() == Some(&policy) && self.keys.party_file().unfinished.is_none() {
+                    eprintln!(
+                        "the policy is unchanged, so signed requests stay valid: `seriatim wallet request cancel` cancels them"
+                    );
                     return self.conclude_earlier().await;
                 }
                 self.change(self.keys.status.set(policy)?, added, ChangeSummary::default()).await
@@ -164,9 +101,18 @@ impl WalletSession {
             let ([lost], true) = (signers.as_slice(), roles.spend.is_empty() && roles.admin.is_empty()) else {
                 bail!("it is unclear which keys are lost: name the new keys with --spend and --admin");
             };
-            let path = self.generated_path(&format!("{}-recovered", self.policy_version() + 1)).await?;
-            policy = policy.replacing(lost, generate(&path, &mut added).await?);
-            summary.new_key = added.last().cloned();
+            let (status, retired) = (self.keys.status.clone(), self.keys.retired().await?);
+            let policy_with = |key| policy.clone().replacing(lost, key);
+            let is_pending = |key| {
+                !retired.contains(&key) && status.pending_recovery().is_some_and(|it| it.policy == policy_with(key))
+            };
+            let pending = generated_keys(&self.keys.party_file_path().await?).find(|key| is_pending(key.public()));
+            let key = match pending {
+                Some(key) => key,
+                None => self.next_key("-recovered", true, |key| status.start_recovery(policy_with(key))).await?,
+            };
+            policy = policy_with(key.public());
+            added.push(summary.new_key.insert(key).clone());
         }
         // starting the same recovery again would restart its delay
         if self.keys.status.pending_recovery().is_some_and(|pending| pending.policy == policy) {
@@ -176,6 +122,7 @@ impl WalletSession {
     }
 
     async fn complete(&mut self, waits: bool) -> anyhow::Result<ExitCode> {
+        self.refuse_discarded(self.keys.status.pending_recovery().map(|pending| pending.policy).as_ref())?;
         let attempt_of = |status: &PolicyStatus| (status.id(), status.pending_recovery().map(|it| it.attempt));
         let (attempt, mut bar, mut is_current) = (attempt_of(&self.keys.status), None, false);
         while let Some(remaining) = self.keys.status.pending_recovery().map(|pending| pending.remaining) {
@@ -232,7 +179,8 @@ impl WalletSession {
     async fn attach(&mut self) -> anyhow::Result<ExitCode> {
         let mut active = self.keys.policy().keys();
         active.extend(self.keys.status.pending_recovery().iter().flat_map(|pending| pending.policy.keys()));
-        self.open_generated_keys().await?;
+        let (path, policy) = (self.keys.party_file_path().await?, self.keys.policy());
+        self.keys.held.extend(generated_keys(&path).filter(|key| policy.may_read(&key.public())));
         // a retired founding key still provides the marker secret
         let unknown = self.keys.matching(|key| !active.contains(key) && *key != PublicKey::from(self.keys.party()));
         for key in unknown.iter().filter(|key| !self.keys.is_own(key)) {
@@ -245,8 +193,16 @@ impl WalletSession {
         if self.keys.stored_path().is_none() && !self.keys.unavailable.is_empty() {
             self.keys.require_reader()?;
         }
-        self.keys.save(&self.keys.matching(|key| active.contains(key))).await?;
+        self.keys.save(&self.keys.matching(|key| active.contains(key)), None).await?;
         self.keys.record_changes().await?;
+        let (version, reinstates) = (self.policy_version(), self.skips_prompts);
+        self.keys
+            .update(|file| {
+                file.approve(version);
+                file.discarded.retain(|key| !(reinstates && policy.keys().contains(key)));
+            })
+            .await?;
+        check::warn_of_revived(&self.keys.party_file(), &policy);
         let mut report = self.report("attached");
         let warning = self.keys.require_reader().is_err().then_some(
             "no key in the party file can act for the party now: to add one, repeat this command with --sign-with KEY",
@@ -259,24 +215,8 @@ impl WalletSession {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Finds the current keys that `rotate` and `recover` wrote beside the party file, which may have been lost since.
-    async fn open_generated_keys(&mut self) -> anyhow::Result<()> {
-        let policy = self.keys.policy();
-        for version in 1..=self.policy_version() {
-            for label in [version.to_string(), format!("{version}-recovered")] {
-                let key = HeldKey::open(KeySource::File(self.generated_path(&label).await?)).await;
-                self.keys.held.extend(key.ok().filter(|key| policy.may_read(&key.public())));
-            }
-        }
-        Ok(())
-    }
-
     fn policy_version(&self) -> u64 {
         self.keys.status.id().map_or(0, |id| id.version)
-    }
-
-    async fn generated_path(&self, label: &str) -> anyhow::Result<PathBuf> {
-        Ok(self.keys.party_file_path().await?.with_extension(format!("{label}.key")))
     }
 
     /// Signs a change with the available keys and saves the party file. Then submits the change, or writes a request.
@@ -291,10 +231,8 @@ impl WalletSession {
         self.keys.held.extend(added.clone());
         let operation = RequestedOperation::Policy(change.clone().into());
         let mut request = SigningRequest::new(&self.client, &self.keys.status, operation).await?;
-        for key in self.keys.matching(|key| request.accepts(key)) {
-            if let Err(fault) = request.sign(&key).await {
-                eprintln!("warning: a key did not sign: {}", with_causes(&fault));
-            }
+        for fault in request.sign_with(self.keys.matching(|_| true)).await {
+            eprintln!("warning: a key did not sign: {}", with_causes(&fault));
         }
         if let (None, Err(missing)) = (&self.prepare, request.require_complete()) {
             let advice = "add keys with --sign-with, or collect signatures with --prepare FILE";
@@ -307,7 +245,10 @@ impl WalletSession {
             // recovery keys belong offline
             added.retain(|key| policy.may_read(&key.public()));
             if !added.is_empty() || change.previous.is_none() {
-                self.keys.save(&added).await?;
+                self.keys.save(&added, Some(&change)).await?;
+            } else if self.keys.stored_path().is_some() {
+                // the file may be read-only, such as a mounted secret
+                drop(self.keys.save(&[], Some(&change)).await);
             }
             summary.warnings = self.local_risks(policy, &added).await?;
         }
@@ -332,7 +273,13 @@ impl WalletSession {
                         run `seriatim wallet policy attach --sign-with FOUNDING_KEY`";
             risks.push(risk.to_owned());
         }
-        let retired = self.keys.retired().await?;
+        let file = self.keys.party_file();
+        if !file.changes.is_empty() && file.approved_version() < self.policy_version() {
+            risks.push(
+                "the current policy was set elsewhere: check that you recognise every key that remains".to_owned(),
+            );
+        }
+        let retired = &self.keys.retired().await? - &self.keys.policy().keys();
         risks.extend(
             policy.keys().intersection(&retired).map(|key| format!("this change restores the retired key {key}")),
         );
@@ -356,9 +303,44 @@ impl WalletSession {
             matches!(signed.change.action, PolicyAction::Set(_)) || earlier.is_none() || earlier == records.last(),
             "this change committed earlier, but was later superseded: see `seriatim wallet policy show --history`"
         );
+        let is_last = earlier.is_none() || earlier == records.last();
+        let sets_policy = matches!(signed.change.action, PolicyAction::Set(_) | PolicyAction::CompleteRecovery { .. });
+        let approved = (is_last && sets_policy).then(|| signed.change.previous.map_or(1, |id| id.version + 1));
         self.progress.changing_policy();
         self.keys.status = submit(&self.client, signed).await?;
-        self.conclude(ChangeSummary { is_earlier: earlier.is_some(), ..summary }).await
+        self.conclude(ChangeSummary { is_earlier: earlier.is_some(), approved, ..summary }).await
+    }
+
+    /// Refuses a change from before a restore that would install a key which the owner has since discarded.
+    pub(super) fn refuse_discarded(&self, policy: Option<&Policy>) -> anyhow::Result<()> {
+        let added = &policy.map(Policy::keys).unwrap_or_default() - &self.keys.policy().keys();
+        match added.intersection(&self.keys.party_file().discarded).next().filter(|_| !self.skips_prompts) {
+            Some(key) => bail!(
+                "nothing was submitted, because the change would restore the retired key {key}: start it again with a new key, or confirm with --yes"
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// Sets the current policy again. That gives it a new id, which no existing request names.
+    pub(super) async fn cancel_requests(&mut self, request: Option<&SigningRequest>) -> anyhow::Result<ExitCode> {
+        if let Some(request) = request {
+            let signed = request.signed_change().context("this is a transaction request, which expires by itself: to cancel all of the party's requests now, omit the file")?;
+            ensure!(
+                signed.change.cluster == self.keys.status.head.cluster,
+                "the request is for another ledger: check --endpoint"
+            );
+            ensure!(
+                self.keys.records().await?.iter().all(|record| record.signed.change != signed.change),
+                "the request has already committed: undo it with `seriatim wallet policy set`, or with `policy veto` for a recovery"
+            );
+            if signed.change.previous != self.keys.status.id() {
+                eprintln!("the policy has changed since the request was prepared, so the request can no longer commit");
+                return self.conclude_earlier().await;
+            }
+        }
+        let renewal = self.keys.status.set(self.keys.policy())?;
+        self.change(renewal, Vec::new(), ChangeSummary::default()).await
     }
 
     async fn conclude_earlier(&mut self) -> anyhow::Result<ExitCode> {
@@ -367,18 +349,20 @@ impl WalletSession {
 
     /// Reports a change that is in force. Later failures are warnings, so that nobody takes the change to have failed.
     async fn conclude(&mut self, summary: ChangeSummary) -> anyhow::Result<ExitCode> {
-        let ChangeSummary { is_earlier, new_key, withdraws, mut warnings } = summary;
-        let recorded = if self.keys.stored_path().is_some() { self.keys.record_and_prune().await } else { Ok(()) };
+        let ChangeSummary { is_earlier, approved, new_key, withdraws, mut warnings } = summary;
+        let recorded =
+            if self.keys.stored_path().is_some() { self.keys.record_and_prune(approved).await } else { Ok(()) };
         self.progress.finish();
         let mut report = self.report(if is_earlier && !self.json { "committed earlier" } else { "committed" });
         report["earlier"] = is_earlier.into();
         if let Some(key) = new_key {
             report["new_key"] = json!({ "public_key": key.public().to_string(), "source": key.source.to_string() });
             if !self.json {
-                let backup = if key.is_in_hsm() { "back up the token and" } else { "back it up with" };
+                let backup = if key.source.is_in_hsm() { "back up the token and" } else { "back it up with" };
                 println!("new key: {} ({backup} the party file)", key.source);
             }
         }
+        check::warn_of_revived(&self.keys.party_file(), &self.keys.policy());
         self.keys.enable_reads();
         let has_new_keys = self.keys.status.state().is_some_and(|state| state.attempts == 0);
         let reviewed =
@@ -410,24 +394,13 @@ impl WalletSession {
 }
 
 async fn submit(client: &Client, signed: &SignedPolicyChange) -> anyhow::Result<PolicyStatus> {
-    let problem = match client.change_policy(signed).await {
-        ChangeOutcome::Applied(status) => return Ok(status),
-        ChangeOutcome::Refused(refusal) => return Err(refusal.into()),
-        ChangeOutcome::Unknown(problem) => problem,
-        other => Problem::new(ProblemKind::OutcomeUnknown, format!("{other:?}")),
+    let problem = match client.relay_policy_change(signed).await {
+        Ok(ChangeOutcome::Applied(status)) => return Ok(status),
+        Ok(ChangeOutcome::Refused(refusal)) => return Err(refusal.into()),
+        // a cluster that is held after a restore has accepted nothing yet
+        Err(problem) if problem.kind == ProblemKind::NotInitialized => return Err(problem.into()),
+        Err(problem) => problem.with_unknown_outcome(),
+        Ok(other) => Problem::new(ProblemKind::OutcomeUnknown, format!("{other:?}")),
     };
     Err(anyhow::Error::new(problem).context(UnknownChange))
-}
-
-/// Creates a policy key durably, or uses the key that an earlier or concurrent run has created. Adds it to `held`.
-async fn generate(path: &Path, held: &mut Vec<HeldKey>) -> anyhow::Result<PublicKey> {
-    if let Err(fault) = write_policy_key(path, &Key::generate(&OsEntropy)) {
-        ensure!(path.exists(), fault);
-        eprintln!("using the existing key {}", path.display());
-        // the other run may have stopped before this step; a read-only mount needs no sync
-        drop(seams::files::sync_directory_of(path));
-    }
-    let key = HeldKey::open(KeySource::File(path.to_owned())).await?;
-    held.push(key.clone());
-    Ok(key.public())
 }

@@ -3,6 +3,8 @@
 //! A request fixes the signed bytes, so it commits at most once, whichever quorum signs it and however often it is submitted.
 
 mod file;
+mod review;
+mod difference;
 mod description;
 
 use std::io::{IsTerminal, stderr, stdin};
@@ -12,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
-use client::{AddressBook, Outcome, Prepared, Signer};
+use client::{Outcome, Prepared, Signer};
 use futures::future::{BoxFuture, ready};
 use ledger::identifier::canonical_bytes;
 use ledger::policy::{ReadCredential, SignedPolicyChange};
@@ -25,20 +27,16 @@ use super::policy::ChangeSummary;
 use super::session::{WalletSession, confirm};
 use crate::cli::text::CommandOutput;
 
+use review::{Review, ReviewArguments};
+
 pub(super) use file::{RequestedOperation, SigningRequest};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RequestCommand {
     /// Print what a request does and who still has to sign it. Works offline
-    Show {
-        /// Request file written by --prepare
-        file: PathBuf,
-    },
+    Show(ReviewArguments),
     /// Review a request, and sign it with the keys of --key and --sign-with. Works offline
-    Sign {
-        /// Request file, to which the signatures are added
-        file: PathBuf,
-    },
+    Sign(ReviewArguments),
     /// Combine copies of a request that were signed separately. Works offline
     Merge {
         /// Request file, to which the signatures are added
@@ -46,6 +44,11 @@ pub(super) enum RequestCommand {
         /// Other copies of the same request
         #[arg(required = true, value_name = "COPY")]
         copies: Vec<PathBuf>,
+    },
+    /// Cancel a policy request, and every other open request of the party. The admin keys must sign
+    Cancel {
+        /// Request file. The command fails if this request has already committed
+        file: Option<PathBuf>,
     },
     /// Submit a fully signed request. It commits at most once, so you can safely repeat this command
     Submit {
@@ -66,19 +69,16 @@ pub(in crate::cli) fn read_signed_change(path: &Path) -> anyhow::Result<SignedPo
     Ok(signed)
 }
 
-pub(super) fn show(file: &Path, book: &AddressBook, as_json: bool) -> anyhow::Result<ExitCode> {
-    Ok(print(SigningRequest::read(file)?.describe(book, file), None, as_json))
-}
-
 pub(super) async fn sign(
     file: &Path,
+    mut request: SigningRequest,
+    mut review: Review,
     files: &KeyFiles,
-    book: &AddressBook,
     is_confirmed: bool,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let mut request = SigningRequest::read(file)?;
-    let (mut keys, unavailable) = files.open_keys().await?;
+    let (mut keys, unavailable) = files.open_keys(&request.policy()).await?;
+    review.name_own(&keys);
     keys.retain(|key| request.accepts(&key.public()));
     ensure!(
         !keys.is_empty(),
@@ -86,32 +86,36 @@ pub(super) async fn sign(
         file.display()
     );
     if !is_confirmed {
-        eprintln!("{}\n", request.describe(book, file).text);
+        eprintln!("{}\n", request.describe(&review, file).text);
         let may_ask = stdin().is_terminal() && stderr().is_terminal();
         ensure!(may_ask, "nothing was signed: review the request, and confirm it with --yes");
         ensure!(spawn_blocking(|| confirm("signing this request")).await??, "nothing was signed");
     }
-    for key in &keys {
-        request.sign(key).await?;
+    let mut faults = request.sign_with(keys.clone()).await;
+    if !keys.iter().any(|key| request.signers().any(|signer| *signer == key.public()))
+        && let Some(fault) = faults.pop()
+    {
+        return Err(fault.context("nothing was signed"));
     }
+    faults.iter().for_each(|fault| eprintln!("warning: a key did not sign: {fault:#}"));
     request.write(file)?;
-    let mut output = request.describe(book, file);
+    let mut output = request.describe(&review, file);
     if !is_confirmed {
-        output.text = request.signatures_text(file);
+        output.text = request.signatures_text(&review, file);
     }
     Ok(print(output, Some("signed"), as_json))
 }
 
-pub(super) fn merge(file: &Path, copies: &[PathBuf], book: &AddressBook, as_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn merge(file: &Path, copies: &[PathBuf], book: &Path, as_json: bool) -> anyhow::Result<ExitCode> {
     let mut request = SigningRequest::read(file)?;
     for copy in copies {
         request.merge(SigningRequest::read(copy)?).with_context(|| format!("{} cannot be merged", copy.display()))?;
     }
     request.write(file)?;
-    Ok(print(request.describe(book, file), Some("merged"), as_json))
+    Ok(print(request.describe(&Review::offline(book)?, file), Some("merged"), as_json))
 }
 
-fn print(CommandOutput { text, mut json }: CommandOutput, outcome: Option<&str>, as_json: bool) -> ExitCode {
+pub(super) fn print(CommandOutput { text, mut json }: CommandOutput, outcome: Option<&str>, as_json: bool) -> ExitCode {
     if let Some(outcome) = outcome {
         json["outcome"] = outcome.into();
     }
@@ -136,7 +140,10 @@ impl WalletSession {
                 file.display()
             );
         }
-        Ok(print(request.describe(&self.book, file), Some("prepared"), self.json))
+        let mut review = Review::offline(&self.book_file)?;
+        (review.has_verified_decimals, review.now) = (true, self.client.now());
+        review.name_own(&self.keys.held);
+        Ok(print(request.describe(&review, file), Some("prepared"), self.json))
     }
 
     pub(super) async fn submit_request(
@@ -159,6 +166,7 @@ impl WalletSession {
             "use --output if, and only if, `countersign` prepared the request"
         );
         if let Some(signed) = request.signed_change() {
+            self.refuse_discarded(signed.change.action.policy())?;
             return self.submit_change(&signed, ChangeSummary::default()).await;
         }
         if request.policy_id() != self.keys.status.id() {

@@ -36,6 +36,7 @@ pub(super) struct WalletSession {
     pub(super) recorder: Arc<RecordingSigner>,
     pub(super) skips_prompts: bool,
     pub(super) book: AddressBook,
+    pub(super) book_file: PathBuf,
     pub(super) json: bool,
     pub(super) progress: WriteProgress,
     /// Set if the command's reference is taken as new, although the ledger may have forgotten it.

@@ -105,9 +105,16 @@ impl WalletSession {
     async fn sign_offer(&self, offer: SwapOffer) -> anyhow::Result<SignedOffer> {
         let (policy, spend) = (self.keys.status.id(), self.keys.policy().spend);
         let mut signatures = KeySignatures::new();
-        for key in self.keys.matching(|key| spend.keys.contains(key)).iter().take(spend.threshold.into()) {
-            signatures.insert(key.public(), key.sign(SignedOffer::message(&offer, policy)).await?);
+        let mut failure = None;
+        for key in self.keys.matching(|key| spend.keys.contains(key)) {
+            if signatures.len() < spend.threshold.into() {
+                match key.sign(SignedOffer::message(&offer, policy)).await {
+                    Ok(signature) => _ = signatures.insert(key.public(), signature),
+                    Err(fault) => failure = Some(fault),
+                }
+            }
         }
+        failure.filter(|_| signatures.is_empty()).map_or(Ok(()), Err)?;
         self.keys.require_reader()?;
         let first = *signatures.values().next().context("an offer needs one spend key: pass it with --sign-with")?;
         let signature = policy.map_or(Authorization::FoundingKey(first), |id| Authorization::Policy { id, signatures });

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::basics::{errors, seriatim, text};
 use super::support::TestCluster;
+use super::wallet_keys::WalletShell;
 
 #[test]
 fn the_key_command_creates_and_shows_both_kinds_of_key_file() {
@@ -55,11 +56,98 @@ async fn the_hsm_guide_works_with_softhsm() {
     );
     let mut shell = Command::new("bash");
     shell.args(["-euc", &script]).current_dir(&directory).env("PROGRAM", env!("CARGO_BIN_EXE_seriatim"));
-    shell.env("SERIATIM_ENDPOINTS", cluster.address(1).to_string());
+    shell.env("XDG_STATE_HOME", directory.path()).env("SERIATIM_ENDPOINTS", cluster.address(1).to_string());
     let output = tokio::task::spawn_blocking(move || shell.output().unwrap()).await.unwrap();
     let shown = text(&output) + &errors(&output);
     assert!(
         output.status.success() && shown.contains("rejected the PIN") && !shown.contains("example-pin"),
         "{shown}"
     );
+}
+
+/// A funded wallet with the tokens `bank` and `spare` behind the module in `hsm_quirks.c`. `$BANK` and `$SPARE` name their keys.
+async fn with_quirks() -> (TestCluster, WalletShell) {
+    let (cluster, mut shell) = WalletShell::funded().await;
+    let root = shell.directory.path().display().to_string();
+    std::fs::write(format!("{root}/quirks.c"), include_str!("hsm_quirks.c")).unwrap();
+    let access = format!("module-path={root}/quirks.so&pin-source=file:{root}/pin");
+    shell.variables.extend([
+        ("SOFTHSM2_CONF", format!("{root}/softhsm2.conf")),
+        ("BANK", format!("pkcs11:token=bank;object=key?{access}")),
+        ("SPARE", format!("pkcs11:token=spare;object=key?{access}")),
+        ("HSM", access),
+    ]);
+    shell.expect(
+        "cc -shared -fPIC -o quirks.so quirks.c -ldl && mkdir tokens && echo directories.tokendir = $PWD/tokens > softhsm2.conf
+        for token in bank spare; do softhsm2-util --init-token --free --label $token --pin right-pin --so-pin 0000; done
+        umask 077 && echo right-pin > pin && seriatim key $BANK --algorithm p256 && seriatim key $SPARE --algorithm p256",
+    );
+    (cluster, shell)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs softhsm2"]
+async fn keys_are_generated_and_used_despite_the_quirks_of_modules() {
+    let (_cluster, shell) = with_quirks().await;
+    for quirk in ["yubihsm", "cloudhsm", "luna", "odd-clock", "nul-padding"] {
+        let key = format!("\"pkcs11:token=bank;object={quirk}?$HSM\"");
+        shell.expect(&format!(
+            "touch {quirk} && seriatim key {key} --algorithm ed25519 && w alice rotate --new-key {key}
+            w alice issue CASH 1 && rm {quirk}"
+        ));
+    }
+    shell.expect("test $(grep -c open calls) = $(grep -c close calls)");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs softhsm2"]
+async fn an_outdated_pin_is_sent_once_and_only_for_a_needed_signature() {
+    let (_cluster, shell) = with_quirks().await;
+    shell.expect(
+        "w alice policy set --admin $BANK => alice.party now lists the admin key pkcs11:token=bank
+        echo wrong-pin > pin && : > calls && w alice balance && w alice transfer bob 1 CASH && ! grep . calls
+        for run in 1 2 3 4; do w alice request cancel & done; wait => rejected the PIN
+        test $(grep -c login calls) = 1 && ! grep -r wrong-pin seriatim
+        seriatim key --retry-pin $BANK; seriatim key --show $BANK; test $(grep -c login calls) = 2
+        echo right-pin > pin && touch last-attempt && seriatim key --retry-pin $BANK !> on its last attempt
+        test $(grep -c login calls) = 2 && rm last-attempt
+        w alice policy set --spend $BANK --spend $SPARE --spend-threshold 1
+        echo wrong-pin > pin && umask 077 && echo right-pin > other && sed -i '/token=spare/s,/pin,/other,' alice.party
+        w alice transfer bob 1 CASH => token \"bank\": the token rejected the PIN",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs softhsm2, curl"]
+async fn a_silent_token_affects_only_its_own_key() {
+    let (_cluster, mut shell) = with_quirks().await;
+    shell.expect(
+        "w alice rotate --new-key $BANK && w bob policy set --spend $BANK --spend $SPARE --spend-threshold 1
+        mkdir -p desk/keys && mv alice.* bob.* desk/keys && touch silent
+        seriatim key --show \"$BANK&x-timeout=1\" !> the token is not responding
+        w desk/keys/alice balance && w desk/keys/bob issue BOND 1",
+    );
+    shell.variables.push(("DESK", test_cluster::addresses::free_addresses(1)[0].to_string()));
+    let mut desk =
+        tokio::process::Command::from(shell.command("exec seriatim desk --data-dir desk --http-listen $DESK"));
+    let mut desk = desk.kill_on_drop(true).spawn().unwrap();
+    let until = |command: &str, text: &str| {
+        shell.expect(&format!(
+            "for try in $(seq 600); do {command} | grep -F '{text}' && exit; sleep 0.2; done; {command}; false"
+        ));
+    };
+    let issue = |party: &str| {
+        let body = serde_json::json!({ "action": "issue", "reference": "R", "party": party, "deliver": format!("1 X@{party}") });
+        format!(
+            "curl -s $DESK/v1/settlements -H \"Authorization: Bearer $(cat desk/admin.token)\" -H 'Content-Type: application/json' -d '{body}'"
+        )
+    };
+    until(&issue("bob"), "\"settled\"");
+    until("curl -s $DESK/health/conditions", r#"token \"bank\": the token is not responding"#);
+    until(&issue("alice"), "the token is not responding");
+    shell.expect("rm silent");
+    until(&issue("alice"), "\"settled\"");
+    until("curl -s $DESK/health/conditions | grep -c hsm_unavailable", "0");
+    shell.expect(&format!("touch silent && sleep 4 && kill {}", desk.id().unwrap()));
+    assert!(super::support::in_time(desk.wait()).await.unwrap().success());
 }

@@ -36,9 +36,9 @@ const TWO_OF_THREE: &str = "
     sign policy cat && w alice request submit policy => spend: 2 of 3";
 
 /// A shell in an empty directory.
-struct WalletShell {
-    directory: tempfile::TempDir,
-    variables: Vec<(&'static str, String)>,
+pub(super) struct WalletShell {
+    pub(super) directory: tempfile::TempDir,
+    pub(super) variables: Vec<(&'static str, String)>,
 }
 
 impl WalletShell {
@@ -49,7 +49,7 @@ impl WalletShell {
         Self { directory: tempfile::tempdir().unwrap(), variables }
     }
 
-    async fn funded() -> (TestCluster, Self) {
+    pub(super) async fn funded() -> (TestCluster, Self) {
         let cluster = TestCluster::start(1).await;
         cluster.wait_for_keys(1).await;
         let mut shell = Self::at(cluster.address(1));
@@ -58,10 +58,10 @@ impl WalletShell {
         (cluster, shell)
     }
 
-    fn command(&self, script: &str) -> Command {
+    pub(super) fn command(&self, script: &str) -> Command {
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("{FUNCTIONS}{script}")).current_dir(&self.directory);
-        command.envs(self.variables.clone()).stdin(Stdio::null());
+        command.envs(self.variables.clone()).env("XDG_STATE_HOME", self.directory.path()).stdin(Stdio::null());
         command
     }
 
@@ -71,7 +71,7 @@ impl WalletShell {
     }
 
     /// Runs each line. It must succeed and print what follows `=>`, or fail and print what follows `!>`.
-    fn expect(&self, lines: &str) {
+    pub(super) fn expect(&self, lines: &str) {
         let mut failures = String::new();
         for line in lines.trim().lines() {
             let (script, expected) = line.split_once(" => ").or(line.split_once(" !> ")).unwrap_or((line, ""));
@@ -145,6 +145,7 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
         w bob issue BOND 1 {other}
         w alice policy reapply {other} !> reapply change 2
         cp -p alice.party copy.party && w copy policy reapply --discard-from 2 --yes {other} => policy version 1
+        w copy policy check {other} !> valid again after a restore
         w copy balance {other} && w copy policy reapply --discard-from 1 --yes {other} !> is on the ledger
         w alice policy reapply --yes {other} && w alice policy reapply {other} => policy version 2
         w alice issue CASH 1 {other}"
@@ -275,15 +276,20 @@ async fn a_recovery_needs_its_delay_and_can_be_vetoed() {
         rm new/* && w new/alice policy recover $(cat id) --sign-with spare.key
         w new/alice policy complete --wait && w new/alice policy complete => committed earlier
         w new/alice issue CASH 1 && w new/alice balance => 1000  CASH
-        w alice issue CASH 1 !> is retired"#,
+        w alice issue CASH 1 !> is retired
+        w alice policy check; echo code $? => code 4
+        w nobody policy check alice --json !> its owner last recorded version 2
+        w stolen policy check !> last recorded version 0
+        test -z "$(w new/alice policy check 2>&1)"
+        w alice policy attach && w alice policy check"#,
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_and_concurrent_rotations_lose_no_key() {
     let (cluster, shell) = WalletShell::funded().await;
-    // Only the new key was stored. The next run is killed as soon as it has sent that key.
-    shell.expect("keys alice.1 && cp alice.1.key copy");
+    // The rotation was only prepared. The next run is killed as soon as it has sent the new key.
+    shell.expect("w alice rotate --prepare first && cp alice.1.key copy");
     let new = read_key(&shell.directory.path().join("alice.1.key")).unwrap().party();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rotate = format!("exec seriatim wallet --key alice.key rotate --endpoint {}", listener.local_addr().unwrap());
@@ -352,8 +358,36 @@ async fn a_wallet_signs_with_both_algorithms_in_softhsm() {
         w alice rotate --new-key $EC && w alice pass && w alice offer bob 10 CASH 1 BOND@bob -o offer => p256:
         w bob countersign offer -o accepted --expect alice 1 BOND 10 CASH@alice && w alice submit accepted
         export PIN=0; w alice transfer bob 1 CASH !> PIN
+        w alice transfer bob 1 CASH !> --retry-pin
+        seriatim key --retry-pin $EC
         w alice policy set --spend $ED --spend $EC --spend-threshold 2 && w alice transfer bob 1 CASH --prepare pay
         seriatim wallet request sign pay --yes --key $ED --sign-with $EC && w nobody request submit pay
         w alice transfer bob 1 CASH && w alice balance => 988  CASH",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn officers_see_amounts_differences_and_stale_requests_and_admins_can_cancel() {
+    let (_cluster, shell) = WalletShell::funded().await;
+    shell.expect("w alice describe CASH Cash --decimals 2");
+    shell.expect(TWO_OF_THREE);
+    shell.expect(
+        r#"
+        w alice transfer bob 2.50 CASH --prepare pay => alice pays bob 2.50 CASH (250 minor units
+        w ann request show pay --tls-ca missing => the decimals are not verified
+        w alice transfer bob 1 CASH --prepare brief --submit-within 1s && sleep 2 && w ann request show brief => Expired at
+        w alice name ann $(cat ann.pub) && w alice name cat $(cat cat.pub) && w alice name ann $(cat ben.pub) !> already refers
+        w alice policy set --spend $(cat ann.pub) --spend-threshold 1 --prepare alone => spend: 1 of 1 (was 2 of 3)
+        sign alone boss > shown && grep remove shown => (cat)
+        grep -c 'keep.*(ann)\|admin: 1 of 1 (unchanged)' shown => 2
+        w alice request cancel alone !> 1 of the admin keys
+        w alice request cancel policy --sign-with boss.key !> has already committed
+        w alice request cancel alone --prepare cancel && sign cancel boss && w alice request submit cancel => policy version 2
+        w alice request cancel alone => can no longer commit
+        w alice request show alone --tls-ca missing => this request is outdated
+        ! w alice request submit alone && w alice policy check && w alice policy show => spend: 2 of 3
+        keys spare && w alice policy set --recovery spare.key --sign-with boss.key --prepare weak => to take over the party
+        w alice policy set --spend-threshold 2 --sign-with boss.key && ! w alice request submit weak => policy version 3
+        w alice policy set --spend-threshold 2 => committed earlier"#,
     );
 }

@@ -18,7 +18,11 @@ const HSM_KEY: &str = "pkcs11:token=desk;object=alice?module-path=/usr/lib/softh
 
 fn command(program: &str, directory: &Path) -> Command {
     let mut command = Command::new(program);
-    command.current_dir(directory).env("SOFTHSM2_CONF", directory.join("softhsm2.conf")).env("PIN", "1234");
+    command
+        .current_dir(directory)
+        .env("SOFTHSM2_CONF", directory.join("softhsm2.conf"))
+        .env("PIN", "1234")
+        .env("XDG_STATE_HOME", directory);
     command
 }
 
@@ -87,5 +91,32 @@ async fn a_hold_survives_a_rotation_into_softhsm_on_a_fresh_second_desk() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_has_the_spend_keys_but_no_admin_or_recovery_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let (root, node) = (directory.path(), NodeProcess::start(&directory.path().join("node"), 1).unwrap());
+    let seriatim = |arguments: &str| run(BINARY, root, arguments).unwrap();
+    let desk = DeskProcess::start(&node, &root.join("desk"));
+    post(&desk, "parties", json!({ "name": "alice" })).await;
+    let keys = [("spend", "drive/spend.key"), ("admin", "drive/admin.key"), ("recovery", "desk/keys/recovery.key")];
+    for (role, file) in keys {
+        seriatim(&format!("key --policy {file}"));
+        seriatim(&format!("wallet --endpoints {} --key desk/keys/alice.key policy set --{role} {file}", node.grpc));
+    }
+    seriatim("desk backup backup --data-dir desk");
+    let copies: Vec<_> =
+        fs::read_dir(root.join("backup/keys")).unwrap().map(|it| fs::read(it.unwrap().path()).unwrap()).collect();
+    assert_eq!(keys.map(|(_, file)| copies.contains(&fs::read(root.join(file)).unwrap())), [true, false, false]);
+    drop(desk);
+    fs::remove_dir_all(root.join("drive")).unwrap();
+    let restored = DeskProcess::start(&node, &root.join("backup"));
+    post(
+        &restored,
+        "settlements",
+        json!({ "action": "issue", "reference": "I", "party": "alice", "deliver": "9 X@alice" }),
+    )
     .await;
 }

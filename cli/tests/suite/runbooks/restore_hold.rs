@@ -14,19 +14,19 @@ const SECTIONS: &[&str] = &["Restore hold"];
 const BACK_UP: &str = "backups run backups/venue --once --key-file backup.key";
 
 /// Runs a command in the stage's directory, against the node on this host.
-async fn attempt(stage: &Stage, host: char, line: &str) -> Output {
+pub(super) async fn attempt(stage: &Stage, host: char, line: &str) -> Output {
     let mut command = tokio::process::Command::from(stage.command(line.split(' ').map(str::to_owned).collect()));
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc(host)).kill_on_drop(true);
     in_time(command.output()).await.unwrap()
 }
 
-async fn json(stage: &Stage, host: char, line: &str) -> Value {
+pub(super) async fn json(stage: &Stage, host: char, line: &str) -> Value {
     let output = attempt(stage, host, &format!("{line} --json")).await;
     assert!(output.status.success(), "{line}: {}{}", String::from_utf8_lossy(&output.stdout), errors(&output));
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-fn spawn(stage: &Stage, host: char, options: &str) -> Running {
+pub(super) fn spawn(stage: &Stage, host: char, options: &str) -> Running {
     let at = &stage.hosts[&host];
     let line = format!(
         "node --cluster venue {options} --data-dir {} --listen {} --http-listen {}",

@@ -226,11 +226,18 @@ impl Client {
     /// If it uses desks, keep its founding key: they derive their marker secret from it, unless a party file holds that secret.
     #[compiled_once]
     pub async fn change_policy(&self, signed: &SignedPolicyChange) -> ChangeOutcome {
-        self.relay(signed).await.unwrap_or_else(|problem| ChangeOutcome::Unknown(problem.with_unknown_outcome()))
+        self.relay_policy_change(signed)
+            .await
+            .unwrap_or_else(|problem| ChangeOutcome::Unknown(problem.with_unknown_outcome()))
     }
 
     /// A refused change leaves no record, so the result always comes from reading the party's state.
-    async fn relay(&self, signed: &SignedPolicyChange) -> Result<ChangeOutcome, Problem> {
+    ///
+    /// # Errors
+    /// The last problem, if the outcome is not known.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn relay_policy_change(&self, signed: &SignedPolicyChange) -> Result<ChangeOutcome, Problem> {
         let (party, deadline) = (&signed.change.party, self.deadline());
         let (mut has_advanced_time, mut attempts, mut rebuilds) = (false, 0, Rebuilds::default());
         loop {

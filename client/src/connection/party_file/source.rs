@@ -1,9 +1,11 @@
 //! The location of a private key: a file or a PKCS#11 token.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
@@ -26,20 +28,37 @@ pub enum KeySource {
 }
 
 impl KeySource {
-    /// Reads the key file, or logs in to the HSM. Blocks until the HSM responds.
+    /// Reads the key file, or the public key in the HSM. Blocks until the HSM responds or the URI's timeout elapses. The login is
+    /// left to the first signature, unless the token hides its public keys.
     ///
     /// # Errors
     /// If the key is missing or inaccessible, or the URI is invalid or ambiguous.
     pub fn open(&self) -> Result<Arc<dyn KeySigner>, PartyFileFault> {
+        self.open_as(None)
+    }
+
+    /// As [`Self::open`], but does not contact an HSM if the public key is given.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    #[doc(hidden)]
+    pub fn open_as(&self, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, PartyFileFault> {
         match self {
             Self::File(path) => Ok(Arc::new(read_key(path)?)),
             Self::Pkcs11(text) => {
                 let uri = text.parse::<Uri>().map_err(|fault| PartyFileFault::Source(fault.to_string()))?;
-                let name = text.split('?').next().unwrap_or_default().to_owned();
-                let key = TokenKey::open(&uri).map_err(|fault| PartyFileFault::Hsm(problem(&name, &fault)))?;
-                Ok(Arc::new(HsmKey { name, key }))
+                let name =
+                    HsmName { key: text.split('?').next().unwrap_or_default().to_owned(), token: uri.token_name() };
+                let key = public.map_or_else(|| TokenKey::find(&uri), |public| Ok(TokenKey::new(&uri, public)));
+                Ok(Arc::new(HsmKey { key: key.map_err(|fault| PartyFileFault::Hsm(name.problem(&fault)))?, name }))
             }
         }
+    }
+
+    /// Whether the key is in an HSM.
+    #[must_use]
+    pub const fn is_in_hsm(&self) -> bool {
+        matches!(self, Self::Pkcs11(_))
     }
 
     /// Whether both name the same location, however their paths are written.
@@ -83,8 +102,14 @@ impl fmt::Debug for KeySource {
 
 #[derive(Debug)]
 struct HsmKey {
-    name: String,
+    name: HsmName,
     key: TokenKey,
+}
+
+#[derive(Debug)]
+struct HsmName {
+    key: String,
+    token: String,
 }
 
 impl KeySigner for HsmKey {
@@ -93,13 +118,28 @@ impl KeySigner for HsmKey {
     }
 
     fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
-        self.key.sign(message).map_err(|fault| problem(&self.name, &fault)).boxed()
+        self.key.sign(message).map_err(|fault| self.name.problem(&fault)).boxed()
+    }
+
+    fn known_fault(&self) -> Option<String> {
+        self.key.fault().map(|fault| format!("{}: {fault}", self.name.token))
     }
 }
 
-fn problem(name: &str, fault: &pkcs11::Fault) -> Problem {
-    let kind = if fault.is_transient() { ProblemKind::Unreachable } else { ProblemKind::Forbidden };
-    Problem::new(kind, format!("{name}: {fault}"))
+impl HsmName {
+    /// Also reports a rejected PIN, which would go unnoticed if other keys complete the quorum.
+    fn problem(&self, fault: &pkcs11::Fault) -> Problem {
+        static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+        let is_first = || REPORTED.lock().is_ok_and(|mut tokens| tokens.insert(self.token.clone()));
+        if fault.is_rejected_pin() && (is_first() || *fault == pkcs11::Fault::WrongPin) {
+            match tracing::enabled!(tracing::Level::WARN) {
+                true => tracing::warn!("{}: {fault}", self.token),
+                false => drop(writeln!(io::stderr(), "warning: {}: {fault}", self.token)),
+            }
+        }
+        let kind = if fault.is_transient() { ProblemKind::Unreachable } else { ProblemKind::Forbidden };
+        Problem::new(kind, format!("{}: {fault}", self.key))
+    }
 }
 
 /// Resolves a file's directory, but not the file itself, which may be missing or a symbolic link.

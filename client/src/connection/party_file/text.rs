@@ -3,14 +3,17 @@
 use std::path::Path;
 
 use ledger::identifier::canonical_bytes;
-use ledger::policy::SignedPolicyChange;
+use ledger::policy::{PublicKey, SignedPolicyChange};
 use toml_edit::{Array, DocumentMut, Item, TomlError, Value};
 
 use super::source::absolute;
 use super::{KeySource, PartyFile, peek};
 
+/// A file has format 2 only while it has one of [`NEWER_FIELDS`], so that release 0.4.0 can read most files.
 const FORMAT: i64 = 1;
+const NEWER_FORMAT: i64 = 2;
 const FIELDS: [&str; 6] = ["format", "party", "ledger", "keys", "marker_secret", "changes"];
+const NEWER_FIELDS: [&str; 4] = ["public_keys", "discarded", "unfinished", "approved_version"];
 const INTRODUCTION: &str = "# A Seriatim party file. Keep it private, and back it up with the keys that it lists.";
 
 /// Recognises a party file by its content, even if it has errors.
@@ -23,11 +26,11 @@ pub fn is_party_file(path: &Path) -> bool {
 pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
     let file = document(text)?;
     match file.get("format").and_then(Item::as_integer) {
-        Some(FORMAT) => {}
+        Some(FORMAT | NEWER_FORMAT) => {}
         Some(other) => return Err(format!("format {other} is unknown to this release: upgrade Seriatim")),
         None => return Err(format!("the format version is missing: add the line `format = {FORMAT}`")),
     }
-    if let Some((name, _)) = file.iter().find(|(name, _)| !FIELDS.contains(name)) {
+    if let Some((name, _)) = file.iter().find(|(name, _)| !FIELDS.contains(name) && !NEWER_FIELDS.contains(name)) {
         return Err(format!("the field {name:?} is unknown: use {}", FIELDS.join(", ")));
     }
     let party = field(&file, "party", "the party's address", |text| text.parse().ok())?;
@@ -37,6 +40,12 @@ pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
         let own = signed.filter(|signed: &SignedPolicyChange| signed.change.party == party);
         own.ok_or_else(|| "not a policy change of this party: restore the file from a backup".to_owned())
     };
+    let public_key =
+        |text: &str| text.parse::<PublicKey>().or(Err("not a public key: restore the file from a backup".to_owned()));
+    let described_key = |text: &str| {
+        let (public, source) = text.split_once(' ').unwrap_or_default();
+        Ok((key(source, directory)?, public_key(public)?))
+    };
     Ok(PartyFile {
         party,
         ledger: field(&file, "ledger", "the ledger's id of 64 hexadecimal digits", |text| text.parse().ok())?,
@@ -45,6 +54,12 @@ pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
             hex::decode(text).ok()?.try_into().ok()
         })?,
         changes: list(&file, "changes", change)?,
+        public_keys: list(&file, "public_keys", described_key)?,
+        discarded: list(&file, "discarded", public_key)?.into_iter().collect(),
+        unfinished: field(&file, "unfinished", "the wallet's value", |text| {
+            borsh::from_slice(&hex::decode(text).ok()?).ok()
+        })?,
+        approved_version: field(&file, "approved_version", "a number", |text| text.parse().ok())?,
     })
 }
 
@@ -75,6 +90,16 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
             new.changes.iter().map(|change| hex::encode(canonical_bytes(change))).collect(),
         );
     }
+    let described = new.keys.iter().filter_map(|key| Some((key, new.public_key_of(key)?)));
+    let described = described.map(|(key, public)| key_text(key, directory).map(|key| format!("{public} {key}")));
+    let discarded: Vec<_> = new.discarded.iter().map(ToString::to_string).collect();
+    for (name, entries) in [("public_keys", described.collect::<Result<_, _>>()?), ("discarded", discarded)] {
+        if entries.is_empty() { set(&mut file, name, None) } else { set_list(&mut file, name, entries) }
+    }
+    set(&mut file, "unfinished", new.unfinished.as_ref().map(|own| hex::encode(canonical_bytes(own)).into()));
+    set(&mut file, "approved_version", new.approved_version.map(|version| version.to_string().into()));
+    let format = if NEWER_FIELDS.iter().any(|name| file.contains_key(name)) { NEWER_FORMAT } else { FORMAT };
+    set(&mut file, "format", Some(format.into()));
     let rendered = file.to_string();
     parse(&rendered, directory)?;
     Ok(if text.contains("\r\n") { rendered.replace('\n', "\r\n") } else { rendered })

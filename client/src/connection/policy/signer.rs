@@ -45,6 +45,12 @@ pub trait KeySigner: Send + Sync + Debug + 'static {
     ) -> BoxFuture<'a, Result<Signature, Problem>> {
         self.sign_message(message)
     }
+
+    /// Why the key cannot sign at the moment, if that is known. Never blocks.
+    #[doc(hidden)]
+    fn known_fault(&self) -> Option<String> {
+        None
+    }
 }
 
 /// What a [`KeySigner`] is asked to sign.
@@ -202,7 +208,9 @@ impl PolicySigner {
             self.refresh().await?;
         }
         let state = self.client.known_policy(&self.party);
-        let keys = self.keys_in(state.as_deref(), |state, key| state.policy.may_read(key));
+        let mut keys = self.keys_in(state.as_deref(), |state, key| state.policy.may_read(key));
+        // admin keys come last, because their tokens may need a login that nothing else requires
+        keys.sort_by_key(|key| state.as_ref().is_some_and(|state| !is_operating_key(&state.policy, &key.public_key())));
         if keys.is_empty() {
             return Err(retired_keys(ProblemKind::Unauthenticated, &self.party, "none of them may read its data"));
         }
@@ -241,6 +249,11 @@ impl PolicySigner {
         }
         Ok(signatures)
     }
+}
+
+/// Whether the key has a role in daily use, as opposed to only administering or recovering the party.
+pub(crate) fn is_operating_key(policy: &ledger::policy::Policy, key: &PublicKey) -> bool {
+    policy.spend.keys.contains(key) || policy.readers.contains(key)
 }
 
 async fn ask(

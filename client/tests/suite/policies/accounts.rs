@@ -137,7 +137,9 @@ async fn an_interrupted_rotation_can_be_repeated_from_the_same_file() -> Result<
 
         let alice = connect(&local).await?.account_from_file(&path).await?;
         alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
-        assert_eq!(alice.rotate_key_in_file(public(1), new).await?.status.revision(), 1);
+        assert_eq!(alice.rotate_key_in_file(public(1), new.clone()).await?.status.revision(), 1);
+        let revived = alice.rotate_key_in_file(new.open()?.public_key(), KeySource::File(path.clone())).await;
+        assert!(revived.unwrap_err().to_string().contains("retired key"));
         std::fs::remove_file(&path).unwrap();
         connect(&local).await?.account_from_file(&path).await?.pay("P-2", bob.party(), usd.amount("1")?).await?;
         local.restore(&backup);

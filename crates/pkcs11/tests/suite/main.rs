@@ -36,7 +36,11 @@ impl Hsm {
         let run = |program: &Path, arguments: &[&str]| {
             let mut command = Command::new(program);
             command.args(arguments).env("SOFTHSM2_CONF", &configuration).env("TEST_HSM", directory.path());
-            let output = command.env("TEST_PIN", PIN).output().expect("softhsm2 is installed");
+            let output = command
+                .env("TEST_PIN", PIN)
+                .env("XDG_STATE_HOME", directory.path())
+                .output()
+                .expect("softhsm2 is installed");
             let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             assert!(output.status.success(), "{}: {text}", output.status);
             text
@@ -96,7 +100,8 @@ async fn assert_signing(keys: &[TokenKey]) {
 #[ignore = "needs softhsm2"]
 async fn softhsm_generates_keys_once_and_signs_with_both_algorithms() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    let public = hsm.keys().map(|key| key.public_key());
+    let keys = hsm.keys();
+    let public = keys.each_ref().map(TokenKey::public_key);
     assert!(matches!(public, [PublicKey::Ed25519(_), PublicKey::P256(_)]));
     assert_eq!(hsm.keys().map(|key| key.public_key()), public);
     assert_signing(&hsm.keys()).await;
@@ -147,8 +152,10 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
     session().logout().unwrap();
     hsm.store_pin("wrong pin");
     let results = join_all(keys.iter().cycle().take(16).map(|key| key.sign([0; 48]))).await;
+    let record = fs::read_dir(hsm.0.join("seriatim/rejected-pins")).unwrap().next().unwrap().unwrap().path();
+    let earlier = Fault::WrongPinEarlier(Some(record));
     let count = |fault| results.iter().filter(|result| result.as_ref().err() == Some(&fault)).count();
-    assert_eq!((count(Fault::WrongPin), count(Fault::WrongPinEarlier)), (1, 15), "{results:?}");
+    assert_eq!((count(Fault::WrongPin), count(earlier.clone())), (1, 15), "{results:?}");
 
     // The token's own record of failures, which a successful login clears, shows that no further attempt reaches it.
     let session = session();
@@ -157,8 +164,8 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
     assert!(has_failures());
     session.login(UserType::User, Some(&PIN.into())).unwrap();
     session.logout().unwrap();
-    assert_eq!(TokenKey::open(&hsm.uri("object=other;token=bank")).unwrap_err(), Fault::WrongPinEarlier);
-    assert_eq!(keys[0].sign([0; 48]).await, Err(Fault::WrongPinEarlier));
+    assert_eq!(TokenKey::open(&hsm.uri("object=other;token=bank")).unwrap_err(), earlier.clone());
+    assert_eq!(keys[0].sign([0; 48]).await, Err(earlier.clone()));
     assert!(!has_failures());
 
     hsm.store_pin(PIN);
@@ -170,13 +177,24 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
 #[ignore = "needs softhsm2"]
 fn softhsm_uris_must_select_one_suitable_key() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    hsm.keys();
+    let _logged_in = hsm.keys();
     let secp256k1 = Attribute::EcParams(vec![0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x0a]);
     let (session, label) = (session(), Attribute::Label(b"k1".to_vec()));
     session.generate_key_pair(&Mechanism::EccKeyPairGen, &[secp256k1, label.clone()], &[label]).unwrap();
+    let (curve, label) = (b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07".to_vec(), Attribute::Label(b"always".to_vec()));
+    session
+        .generate_key_pair(
+            &Mechanism::EccKeyPairGen,
+            &[Attribute::EcParams(curve)],
+            &[label, Attribute::AlwaysAuthenticate(true)],
+        )
+        .unwrap();
+    let other_user = format!("pkcs11:token=bank;object=ed?module-path={MODULE}&pin-source=env:TEST_HSM");
+    assert!(TokenKey::open(&other_user.parse().unwrap()).unwrap_err().to_string().contains("different PIN"));
     for (path, algorithm, expected) in [
+        ("token=bank;object=always", None, "for every signature"),
         ("object=ed", None, "2 tokens match"),
-        ("token=bank", None, "3 private keys match"),
+        ("token=bank", None, "4 private keys match"),
         ("token=spare;object=ed", None, "no private key"),
         ("token=bank;object=k1", None, "neither"),
         ("token=bank;object=ed", Some(P256), "another algorithm"),
@@ -195,7 +213,7 @@ fn softhsm_uris_must_select_one_suitable_key() {
 #[ignore = "needs softhsm2"]
 async fn softhsm_raw_points_are_read_and_signatures_are_verified() {
     let Some(hsm) = Hsm::in_child_process() else { return };
-    hsm.keys();
+    let _logged_in = hsm.keys();
     let (session, ed) = (session(), *SigningKey::from_seed([1; 32]).party().as_bytes());
     let PublicKey::P256(ec) = P256Key::from_seed([1; 32]).public_key() else { unreachable!() };
     for (label, kind, point, public) in [
@@ -209,4 +227,18 @@ async fn softhsm_raw_points_are_read_and_signatures_are_verified() {
         let key = TokenKey::open(&hsm.uri(&format!("token=bank;object={label}"))).unwrap();
         assert_eq!((key.public_key(), key.sign([0; 48]).await), (public, Err(Fault::InvalidSignature)));
     }
+}
+
+#[tokio::test]
+#[ignore = "needs softhsm2"]
+async fn softhsm_is_logged_in_only_from_the_first_signature_until_the_last_key_is_dropped() {
+    let Some(hsm) = Hsm::in_child_process() else { return };
+    let public = hsm.keys()[0].public_key();
+    let is_logged_in = || !session().find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY)]).unwrap().is_empty();
+    let key = TokenKey::find(&hsm.uri("token=bank;object=ed")).unwrap();
+    assert_eq!((key.public_key(), is_logged_in()), (public, false));
+    key.sign([0; 48]).await.unwrap();
+    assert!(is_logged_in());
+    drop(key);
+    assert!(!is_logged_in());
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use client::party_file::{KeySource, PartyFile};
 use client::{KeySigner, Signer};
+use ledger::policy::PublicKey;
 
 use crate::base::error::DeskFault;
 
@@ -28,12 +29,12 @@ pub trait KeyService: Send + Sync + Debug + 'static {
         Ok(PartyFiles::new())
     }
 
-    /// Opens a key that a party file names.
+    /// Opens a key that a party file names, with the public key that the file records.
     ///
     /// # Errors
     /// If the key is unavailable. The desk tries again later.
-    fn open_key(&self, source: &KeySource) -> Result<Arc<dyn KeySigner>, DeskFault> {
-        source.open().map_err(|fault| DeskFault::Settings(fault.to_string()))
+    fn open_key(&self, source: &KeySource, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, DeskFault> {
+        source.open_as(public).map_err(|fault| DeskFault::Settings(fault.to_string()))
     }
 
     /// Makes a key that nobody has seen before, and keeps it durably under this name.

@@ -110,6 +110,10 @@ pub(in crate::cli::wallet) fn risks(old: &Policy, change: &PolicyChange) -> Vec<
         "a key that no longer spends remains an admin key, so it can still change the policy: see --admin",
     );
     add(
+        matches!(&change.action, ledger::policy::PolicyAction::Set(same) if same == old),
+        "the keys stay the same, but the party's open requests, swap offers and read credentials become invalid",
+    );
+    add(
         new.admin.threshold < new.spend.threshold,
         "fewer keys are needed to change the policy than to spend: see --admin-threshold",
     );
@@ -119,6 +123,10 @@ pub(in crate::cli::wallet) fn risks(old: &Policy, change: &PolicyChange) -> Vec<
             add(
                 recovery.delay_ms < SHORT_DELAY_MS,
                 &format!("the recovery delay is only {delay}, which leaves little time to veto: see --recovery-delay"),
+            );
+            add(
+                recovery.quorum.threshold < new.spend.threshold.max(new.admin.threshold),
+                "fewer keys are needed to take over the party by recovery than to spend or change the policy: see --recovery-threshold",
             );
             add(
                 recovery.quorum.keys.is_subset(&new.admin.keys),

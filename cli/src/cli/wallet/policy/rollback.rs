@@ -8,12 +8,14 @@ use anyhow::{Context, bail, ensure};
 use client::party_file::{PartyFile, PartyFileFault};
 use client::{Client, Consistency};
 
-use super::super::keyring::KeyFiles;
+use super::super::keyring::{HeldKey, KeyFiles};
 use super::arguments::ReapplyArguments;
+use super::check::warn_of_revived;
+use super::generated::generated_keys;
 use super::show::{action_text, status_json, status_text, warn_of_recovery};
 use super::submit;
 
-/// The changes are already signed, so no key is opened.
+/// The changes are already signed, so no key is needed.
 pub(in crate::cli::wallet) async fn reapply(
     client: &Client,
     files: KeyFiles,
@@ -49,9 +51,16 @@ pub(in crate::cli::wallet) async fn reapply(
     if kept < file.changes.len() {
         let _locked = PartyFile::lock(&path)?;
         let mut newest = PartyFile::load(&path)?;
-        newest.changes.truncate(kept);
+        newest.discard_after(kept);
+        // the keys that are valid again must sign the next rotation
+        let (policy, founding) = (newest.last_policy(), [files.path.clone(), path.with_extension("key")]);
+        for key in generated_keys(&path).chain(founding.into_iter().filter_map(|file| HeldKey::read(file).ok())) {
+            if policy.may_read(&key.public()) {
+                key.list_in(&mut newest, &path, &policy);
+            }
+        }
         newest.save(&path)?;
-        eprintln!("warning: the keys that the discarded changes retired may be valid again: rotate them now");
+        warn_of_revived(&newest, &policy);
     }
     for (number, signed) in lost.into_iter().filter(|(number, _)| *number <= kept) {
         submit(client, signed).await.with_context(|| format!("change {number} of {}", file.changes.len()))?;

@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use client::party_file::PartyFileFault;
 use client::{AddressBook, Client, Consistency, PolicyStatus};
 use json::policies::{PolicyRecordView, PolicyView};
 use ledger::policy::{Policy, PolicyAction, PolicyRecord, Quorum};
@@ -12,9 +11,7 @@ use serde_json::{Value, json};
 use super::super::history::time;
 use super::super::keyring::KeyFiles;
 use super::arguments::PolicyQuery;
-
-/// The exit code of `policy check`. Errors have code 1, and usage errors code 2.
-const RECOVERY_PENDING: u8 = 3;
+use super::check;
 
 /// Runs a query. The wallet's files are required only if the query names no party.
 pub(in crate::cli::wallet) async fn query(
@@ -29,15 +26,22 @@ pub(in crate::cli::wallet) async fn query(
         PolicyQuery::Check { parties } => parties,
     };
     let parties: Vec<_> = named.iter().map(|name| book.party(name)).collect::<Result<_, _>>()?;
-    let stored = files.as_ref().ok().and_then(|files| files.stored.clone());
-    let parties = if parties.is_empty() { vec![files?.party()?] } else { parties };
+    let (parties, files) = if parties.is_empty() {
+        let files = files?;
+        (vec![files.party()?], Ok(files))
+    } else {
+        (parties, files)
+    };
     let statuses = client.policies(&parties, Consistency::Linearizable).await?;
     statuses.iter().for_each(warn_of_recovery);
-    if let Some((_, file)) = stored.filter(|(_, file)| parties.contains(&file.party))
-        && let Err(fault @ PartyFileFault::RolledBack { .. }) = file.check(client).await
-    {
-        eprintln!("warning: {fault}");
+    let mut differences = Vec::new();
+    for status in &statuses {
+        match check::compare(client, book, &files, status).await {
+            Err(fault) if matches!(query, PolicyQuery::Show { .. }) => eprintln!("warning: {fault:#}"),
+            compared => differences.push(compared?),
+        }
     }
+    differences.iter().flatten().for_each(|difference| eprintln!("warning: {difference}"));
     if let (PolicyQuery::Show { history, .. }, [status]) = (query, statuses.as_slice()) {
         let has_records = *history && status.revision() > 0;
         let records = if has_records { client.policy_records(&status.party).await? } else { Vec::new() };
@@ -56,10 +60,18 @@ pub(in crate::cli::wallet) async fn query(
         eprintln!("warning: {} has no signing policy: check the party and the ledger", status.party.address());
     }
     if as_json {
-        println!("{}", statuses.iter().map(status_json).collect::<Value>());
+        let mut reports: Vec<_> = statuses.iter().map(status_json).collect();
+        reports.iter_mut().zip(&differences).for_each(|(report, difference)| report["unexpected"] = json!(difference));
+        println!("{}", Value::from(reports));
     }
     let is_pending = statuses.iter().any(|status| status.pending_recovery().is_some());
-    Ok(if is_pending { RECOVERY_PENDING.into() } else { ExitCode::SUCCESS })
+    Ok(if is_pending {
+        check::RECOVERY_PENDING.into()
+    } else if differences.iter().any(Option::is_some) {
+        check::UNEXPECTED_POLICY.into()
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 pub(in crate::cli::wallet) fn warn_of_recovery(status: &PolicyStatus) {
@@ -129,7 +141,7 @@ pub(in crate::cli::wallet) fn action_text(action: &PolicyAction) -> String {
 }
 
 /// Each role and key on a new, indented line.
-pub(in crate::cli::wallet) fn policy_text(policy: &Policy) -> String {
+fn policy_text(policy: &Policy) -> String {
     let line = |key| format!("\n        {key}");
     let quorum = |role: &str, quorum: &Quorum| {
         let keys: String = quorum.keys.iter().copied().map(line).collect();
@@ -151,6 +163,6 @@ fn due_text(remaining: Duration) -> String {
 }
 
 /// Rounds up to whole seconds.
-pub(super) fn duration_text(time: Duration) -> String {
+pub(in crate::cli::wallet) fn duration_text(time: Duration) -> String {
     humantime::format_duration(Duration::from_secs(time.as_secs() + u64::from(time.subsec_nanos() > 0))).to_string()
 }

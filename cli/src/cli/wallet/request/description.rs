@@ -1,11 +1,11 @@
 //! What a signing request does, derived from its signed bytes and the signer's own address book.
 //!
-//! Quantities are in minor units, because an asset's decimals are not signed and cannot be checked offline.
+//! Amounts are also given in minor units, because only those are part of the signed bytes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use client::{AddressBook, Total, quoted_text};
+use client::{Total, quoted_text};
 use json::policies::PolicyChangeView;
 use ledger::{
     Allocation, AssetType, Body, Command, Contract, Intent, Leg, LogTime, Movements, Note, Party, Quantity, Terms,
@@ -14,28 +14,56 @@ use ledger::{
 use serde_json::json;
 
 use super::super::history::time;
-use super::super::policy::{action_text, policy_text, risks};
+use super::super::policy::{action_text, risks};
+use super::difference::difference;
 use super::file::{RequestedOperation, SigningRequest};
+use super::review::Review;
 use crate::cli::naming::Naming;
 use crate::cli::text::CommandOutput;
 
 impl SigningRequest {
     /// The request's content, its signatures and the next step.
-    pub(super) fn describe(&self, book: &AddressBook, path: &Path) -> CommandOutput {
-        let wording = EffectWording(Naming::with_book(book));
+    pub(in crate::cli::wallet) fn describe(&self, review: &Review, path: &Path) -> CommandOutput {
+        let wording = EffectWording(
+            Naming::with_book(&review.book).describing(self.descriptions.iter().map(|it| it.first.description.clone())),
+        );
         let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| wording.transaction(body)).collect();
         let (party, ledger) = (wording.0.party(&self.party), quoted_text(&self.ledger));
         let mut lines = vec![format!("Request {}\nfor {party} on ledger {ledger}\n", self.fingerprint())];
-        let (mut warnings, deadline) = (Vec::new(), self.bodies().iter().map(deadline).min().map(time));
+        let (mut warnings, deadline) = (Vec::new(), self.bodies().iter().map(deadline).min());
+        lines.extend(effects.clone());
         if let RequestedOperation::Policy(change) = &self.operation {
-            lines.push(format!("current keys{}", policy_text(&self.policy())));
-            effects.push(action_text(&change.action));
+            let action = action_text(&change.action);
+            let roles = change.action.policy().map(|new| difference(&self.policy(), new, |key| review.key(key)));
+            lines.push(action.lines().take(1).chain(roles.as_deref()).collect());
+            effects.push(action);
             warnings = risks(&self.policy(), change);
         }
-        lines.extend(effects.clone());
+        let is_expired = deadline.is_some_and(|deadline| deadline < review.now);
+        let is_outdated = review.is_outdated == Some(true);
+        let has_unverified_decimals = !review.has_verified_decimals && !self.descriptions.is_empty();
+        let conditions = [
+            (is_expired, "this request has expired: unless it has already committed, have it prepared again"),
+            (
+                is_outdated,
+                "this request is outdated, because the party's policy has changed: unless it has already committed, have it prepared again",
+            ),
+            (
+                has_unverified_decimals,
+                "the decimals are not verified: check the minor units, or pass a trust file with --trust",
+            ),
+        ];
+        warnings.extend(conditions.iter().filter(|(applies, _)| *applies).map(|(_, text)| (*text).to_owned()));
+        let deadline = deadline.map(time);
         lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
-        lines.push(format!("\nValid until {}", deadline.as_deref().unwrap_or("the policy changes")));
-        lines.push(self.signatures_text(path));
+        lines.push(match deadline.as_deref() {
+            _ if is_outdated => "\nNo longer valid".to_owned(),
+            Some(deadline) if is_expired => format!("\nExpired at {deadline}"),
+            deadline => {
+                format!("\nValid until {}", deadline.unwrap_or("the policy changes, or `request cancel` cancels it"))
+            }
+        });
+        lines.push(self.signatures_text(review, path));
         let missing = self.missing().into_iter().map(|missing| {
             let keys: Vec<_> = missing.of.iter().map(ToString::to_string).collect();
             json!({ "role": missing.role, "count": missing.count, "of": keys })
@@ -51,6 +79,8 @@ impl SigningRequest {
             "transactions": self.bodies().iter().map(|body| body.id().to_string()).collect::<Vec<_>>(),
             "terms": self.terms().map(json::terms),
             "valid_until": deadline,
+            "expired": is_expired,
+            "outdated": review.is_outdated,
             "warnings": warnings,
             "signed_by": self.signers().map(ToString::to_string).collect::<Vec<_>>(),
             "still_to_sign": missing.collect::<Vec<_>>(),
@@ -59,10 +89,10 @@ impl SigningRequest {
         CommandOutput { text: lines.join("\n"), json }
     }
 
-    pub(super) fn signatures_text(&self, path: &Path) -> String {
-        let signed = self.signers().map(|key| format!("Signed by {key}\n"));
+    pub(super) fn signatures_text(&self, review: &Review, path: &Path) -> String {
+        let signed = self.signers().map(|key| format!("Signed by {}\n", review.key(key)));
         let missing = self.missing().into_iter().map(|missing| {
-            let keys: String = missing.of.iter().map(|key| format!("    {key}\n")).collect();
+            let keys: String = missing.of.iter().map(|key| format!("    {}\n", review.key(key))).collect();
             format!("Still to sign: {} of these {} keys\n{keys}", missing.count, missing.role)
         });
         format!("{}Next: {}", signed.chain(missing).collect::<String>(), self.next_command(path))
@@ -180,6 +210,10 @@ impl EffectWording {
     }
 
     fn amount(&self, units: impl std::fmt::Display, asset: &AssetType) -> String {
-        format!("{units} minor units of {}", self.0.asset(asset))
+        let exact = format!("{units} minor units of {}", self.0.asset(asset));
+        match self.0.description(asset) {
+            Some(_) => format!("{} {} ({exact})", self.0.number(asset, &units), asset.symbol),
+            None => exact,
+        }
     }
 }

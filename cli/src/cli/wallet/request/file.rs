@@ -1,6 +1,6 @@
 //! A signing request: an operation of one party, and the signatures collected for it.
 //!
-//! The file contains no description. Everything that a signer is shown is either signed, or matches a hash that is signed.
+//! Everything that a signer is shown is signed with the request, except the descriptions of assets, which nodes have signed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,18 +10,20 @@ use anyhow::{Context, Error, ensure};
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::{Client, PolicyStatus, Prepared, SignatureFault};
 use ledger::check::{LedgerIdentity, check_structure};
+use ledger::description::{SignedDescription, assets_of};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::policy::{
     KeySignatures, Policy, PolicyAction, PolicyChange, PolicyId, PublicKey, Quorum, SignedPolicyChange,
     authorization_message,
 };
 use ledger::transaction::SIGNATURE_BYTES;
-use ledger::{AtomicGroupId, Body, ClusterId, Limits, Party, Signature, Transaction};
+use ledger::{AssetType, AtomicGroupId, Body, ClusterId, Intent, Limits, Party, Signature, Transaction};
 
 use super::super::armor::{self, REQUEST};
 use super::super::keyring::HeldKey;
 
-const VERSION: u8 = 1;
+/// Format 2 appends the descriptions of assets. A request without any is written in format 1.
+const VERSION: u8 = 2;
 /// Long enough that whoever prepares requests cannot find two with the same fingerprint.
 const FINGERPRINT_BYTES: usize = 20;
 
@@ -35,6 +37,8 @@ pub(in crate::cli::wallet) struct SigningRequest {
     pub(super) operation: RequestedOperation,
     /// One signature for each of [`Self::messages`].
     signatures: BTreeMap<PublicKey, Vec<Signature>>,
+    #[borsh(skip)]
+    pub(super) descriptions: Vec<SignedDescription>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -70,7 +74,9 @@ impl SigningRequest {
             policy = Some((previous, current.clone()));
         }
         let ledger = client.cluster().await?.name.clone();
-        let request = Self { ledger, party, policy, operation, signatures: BTreeMap::new() };
+        let mut request =
+            Self { ledger, party, policy, operation, signatures: BTreeMap::new(), descriptions: Vec::new() };
+        request.descriptions = client.signed_descriptions(request.assets()).await?;
         request.check().context("the request cannot be prepared")?;
         Ok(request)
     }
@@ -81,14 +87,31 @@ impl SigningRequest {
     }
 
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let (_, content) = armor::decode(text, REQUEST, VERSION).map_err(Error::msg)?;
-        let request = Self::try_from_slice(&content).context("the file was not written by a wallet")?;
+        let (version, content) = armor::decode(text, REQUEST, VERSION).map_err(Error::msg)?;
+        let request = match version {
+            1 => Self::try_from_slice(&content),
+            _ => borsh::from_slice(&content).map(|(request, descriptions)| Self { descriptions, ..request }),
+        };
+        let request = request.context("the file was not written by a wallet")?;
         request.check().context("the request was altered, so do not sign it, and have it prepared again")?;
         Ok(request)
     }
 
     fn text(&self) -> String {
-        armor::encode(REQUEST, VERSION, &canonical_bytes(self))
+        match self.descriptions.is_empty() {
+            true => armor::encode(REQUEST, 1, &canonical_bytes(self)),
+            false => armor::encode(REQUEST, VERSION, &canonical_bytes(&(self, &self.descriptions))),
+        }
+    }
+
+    fn assets(&self) -> BTreeSet<AssetType> {
+        let mut assets: BTreeSet<_> = self.bodies().iter().flat_map(assets_of).collect();
+        for body in self.bodies() {
+            if let Intent::Movements(movements) = &body.intent {
+                assets.extend(movements.inputs.iter().map(|input| input.contract.asset()));
+            }
+        }
+        assets
     }
 
     /// Creates the file, or merges with the same request in it. Never replaces other content, or a concurrent signature.
@@ -126,6 +149,12 @@ impl SigningRequest {
             let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); body.signers.len()];
             let unsigned = Transaction { body: body.clone(), signatures };
             check_structure(&unsigned.into(), &LedgerIdentity { cluster, group: body.group }, &Limits::V1)?;
+        }
+        let mut undescribed = self.assets();
+        for SignedDescription { first, signatures, .. } in &self.descriptions {
+            let is_signed = !signatures.is_empty() && signatures.iter().all(|signature| first.is_signed(signature));
+            let is_valid = is_signed && first.cluster == cluster && undescribed.remove(&first.description.asset);
+            ensure!(is_valid, "its description of {} is not valid for it", first.description.asset);
         }
         for (key, signatures) in &self.signatures {
             let is_valid = self.accepts(key)
@@ -223,7 +252,21 @@ impl SigningRequest {
         Ok(())
     }
 
-    pub(in crate::cli::wallet) async fn sign(&mut self, key: &HeldKey) -> anyhow::Result<()> {
+    /// Signs with the key files that count, and with keys in an HSM while their signatures are missing. Returns the failures.
+    pub(in crate::cli::wallet) async fn sign_with(&mut self, mut keys: Vec<HeldKey>) -> Vec<Error> {
+        // every new key must sign, and may complete another quorum
+        let (known, mut faults) = (self.policy().keys(), Vec::new());
+        keys.sort_by_key(|key| (key.source.is_in_hsm(), known.contains(&key.public())));
+        for key in keys {
+            let is_missing = self.missing().iter().any(|missing| missing.of.contains(&key.public()));
+            if is_missing || (self.accepts(&key.public()) && !key.source.is_in_hsm()) {
+                faults.extend(self.sign(&key).await.err());
+            }
+        }
+        faults
+    }
+
+    async fn sign(&mut self, key: &HeldKey) -> anyhow::Result<()> {
         let mut signatures = Vec::new();
         for message in self.messages() {
             signatures.push(key.sign(message).await?);
@@ -263,7 +306,8 @@ mod tests {
 
     use client::Key;
     use client::testkit::LocalLedger;
-    use ledger::{AssetType, Quantity};
+    use ledger::description::FirstDescription;
+    use ledger::{AssetDescription, Quantity, Sequence};
 
     use super::*;
 
@@ -278,13 +322,28 @@ mod tests {
         let change = PolicyChange::new(body.cluster, party, Some(id), PolicyAction::Set(policy.clone()));
         for operation in [RequestedOperation::Transactions(vec![body]), RequestedOperation::Policy(change.into())] {
             let (ledger, policy) = ("requests".to_owned(), Some((None, policy.clone())));
-            let mut request = SigningRequest { ledger, party, policy, operation, signatures: BTreeMap::new() };
+            let mut request = SigningRequest {
+                ledger,
+                party,
+                policy,
+                operation,
+                signatures: BTreeMap::new(),
+                descriptions: Vec::new(),
+            };
+            for asset in request.assets() {
+                let description = AssetDescription { asset, name: "X".parse().unwrap(), decimals: 2 };
+                let first = FirstDescription::new(ClusterId::of_name("requests"), 0, Sequence::new(1), description);
+                request
+                    .descriptions
+                    .push(SignedDescription::new(first.clone(), vec![first.sign(founder.signing_key())]));
+            }
             request.signatures.insert(officer.party().into(), vec![officer.signing_key().sign(&request.messages()[0])]);
             assert_eq!(SigningRequest::parse(&request.text()).unwrap(), request);
-            for index in 0..canonical_bytes(&request).len() {
-                let mut bytes = canonical_bytes(&request);
+            let (version, content) = armor::decode(&request.text(), REQUEST, VERSION).unwrap();
+            for index in 0..content.len() {
+                let mut bytes = content.clone();
                 bytes[index] ^= 1;
-                assert!(SigningRequest::parse(&armor::encode(REQUEST, VERSION, &bytes)).is_err(), "byte {index}");
+                assert!(SigningRequest::parse(&armor::encode(REQUEST, version, &bytes)).is_err(), "byte {index}");
             }
         }
     }

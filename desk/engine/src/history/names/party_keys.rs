@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-use client::party_file::{KeySource, PartyFile};
+use client::party_file::PartyFile;
 use client::{Client, KeySigner, PolicySigner, Prepared, Signer};
 use futures::future::BoxFuture;
 use ledger::policy::{PolicyId, PublicKey, ReadCredential};
@@ -33,6 +33,10 @@ pub(super) struct KeyState {
     pub(super) rollback_check: Option<((Hash, u64), bool)>,
     /// Why the other keys could not be opened.
     faults: Vec<String>,
+    /// Those of the faults that concern an HSM.
+    unopened_tokens: Vec<String>,
+    /// The policy under which the keys were selected.
+    selected_under: Option<PolicyId>,
     /// Why the desk cannot act for the party, with the remedy.
     pub(super) obstacle: Option<String>,
     pub(super) access: ReadAccess,
@@ -61,6 +65,8 @@ impl PartyKeys {
             rollback_check: None,
             keys: BTreeMap::new(),
             faults: Vec::new(),
+            unopened_tokens: Vec::new(),
+            selected_under: None,
             obstacle: None,
             access: ReadAccess::Current,
         };
@@ -77,33 +83,61 @@ impl PartyKeys {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Signs with the keys of this file from now on. Blocks on the key service.
+    /// Signs with the keys of this file from now on, except admin and recovery keys. Blocks on the key service.
     pub(super) fn load(&self, client: &Client, service: &dyn KeyService, file: PartyFile) {
+        let current = client.known_policy(&self.party);
+        let (id, policy) = current.as_ref().map(|state| (state.id, &state.policy)).unzip();
         let opened = {
             let state = self.state();
-            if state.file.as_ref() == Some(&file) && state.faults.is_empty() && state.obstacle.is_none() {
+            if state.file.as_ref() == Some(&file)
+                && state.selected_under == id
+                && state.faults.is_empty()
+                && state.obstacle.is_none()
+            {
                 return;
             }
             state.keys.clone()
         };
-        let (mut keys, mut faults) = (BTreeMap::new(), Vec::new());
+        let (mut keys, mut faults, mut unopened_tokens) = (BTreeMap::new(), Vec::new(), Vec::new());
         for source in &file.keys {
+            let (public, is_unneeded) =
+                (file.public_key_of(source), |key| file.is_administrative(source, &key, policy));
+            if public.is_some_and(is_unneeded) {
+                continue;
+            }
             // a key file may have been replaced
-            let known = opened.get(&source.to_string()).filter(|_| !matches!(source, KeySource::File(_)));
-            match known.cloned().map_or_else(|| service.open_key(source), Ok) {
+            let known = opened
+                .get(&source.to_string())
+                .filter(|key| source.is_in_hsm() && public.is_none_or(|it| it == key.public_key()));
+            match known.cloned().map_or_else(|| service.open_key(source, public), Ok) {
+                Ok(key) if is_unneeded(key.public_key()) => {}
                 Ok(key) => drop(keys.insert(source.to_string(), key)),
-                Err(fault) => faults.push(fault.to_string()),
+                Err(fault) => {
+                    unopened_tokens.extend(source.is_in_hsm().then(|| fault.to_string()));
+                    faults.push(fault.to_string());
+                }
             }
         }
         let mut state = self.state();
         for fault in faults.iter().filter(|fault| !state.faults.contains(fault)) {
             tracing::warn!(party = self.party.address(), fault, "a key in the party file cannot be opened");
         }
-        if state.file.is_none() || public_keys(&keys) != public_keys(&opened) {
+        if state.file.is_none() || public_keys(&keys) != public_keys(&opened) || !keys.keys().eq(opened.keys()) {
             tracing::info!(party = self.party.address(), keys = keys.len(), "loaded the keys in the party file");
-            state.signer = Arc::new(PolicySigner::new(client, self.party, keys.values().cloned().collect()));
+            let (tokens, files): (Vec<_>, Vec<_>) = file.keys.iter().partition(|source| source.is_in_hsm());
+            let ordered = files.into_iter().chain(tokens).filter_map(|source| keys.get(&source.to_string()).cloned());
+            state.signer = Arc::new(PolicySigner::new(client, self.party, ordered.collect()));
         }
         (state.file, state.keys, state.faults) = (Some(file), keys, faults);
+        (state.unopened_tokens, state.selected_under) = (unopened_tokens, id);
+    }
+
+    /// Why keys in an HSM cannot sign at the moment. Retired keys do not count.
+    pub(super) fn token_faults(&self, client: &Client) -> BTreeSet<String> {
+        let (current, mut keys) = (client.known_policy(&self.party), self.key_signers());
+        keys.retain(|key| current.as_ref().is_none_or(|state| state.policy.may_read(&key.public_key())));
+        let unopened = self.state().unopened_tokens.clone();
+        keys.iter().filter_map(|key| key.known_fault()).chain(unopened).collect()
     }
 
     /// Reloads the keys if the client has seen a newer policy, which it reads after a node has refused a signature. Returns whether

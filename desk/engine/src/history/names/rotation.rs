@@ -121,9 +121,14 @@ impl Names {
         if file.is_none() && status.id().is_none() {
             return (block, true);
         }
-        let held: BTreeSet<_> = keys.key_signers().iter().map(|key| key.public_key()).collect();
+
         let founding = Policy::single(status.party.into());
         let policy = status.policy().unwrap_or(&founding);
+        let usable = keys
+            .key_signers()
+            .into_iter()
+            .filter(|key| policy.may_read(&key.public_key()) && key.known_fault().is_none());
+        let held: BTreeSet<_> = usable.map(|key| key.public_key()).collect();
         let (count, threshold) = (policy.spend.keys.intersection(&held).count(), policy.spend.threshold);
         let obstacle = if file.flatten().is_some_and(|ledger| ledger != status.head.cluster) {
             Some("its party file is for a different ledger. Install the party file for this ledger".to_owned())
@@ -137,6 +142,10 @@ impl Names {
             )
         } else if block.is_some() {
             block
+        } else if count < usize::from(threshold)
+            && let Some(fault) = keys.token_faults(&self.client).pop_first()
+        {
+            Some(fault)
         } else if count < usize::from(threshold) {
             Some(format!(
                 "the desk holds {count} of its current spend keys, but needs {threshold}. Copy its current party file and \
@@ -215,6 +224,12 @@ impl Names {
             (state.access != ReadAccess::Current).then_some("the desk is catching up with its events. Try again");
         let why = state.obstacle.as_deref().or(lapse)?;
         Some(format!("the desk cannot act for {}: {why}", self.book().party_text(party)))
+    }
+
+    /// Why keys in an HSM cannot sign at the moment. Each message names the token.
+    pub fn token_faults(&self) -> BTreeSet<String> {
+        let parties: Vec<_> = self.signers.borrow().values().cloned().collect();
+        parties.iter().flat_map(|keys| keys.token_faults(&self.client)).collect()
     }
 
     pub(crate) fn expect_unblocked(&self, party: &Party) -> Result<(), EngineError> {

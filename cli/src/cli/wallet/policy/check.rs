@@ -1,0 +1,68 @@
+//! Compares a party's policy on the ledger with the one that its owner last recorded.
+
+use anyhow::anyhow;
+use client::party_file::{PartyFile, PartyFileFault, policy_version};
+use client::{AddressBook, Client, PolicyStatus};
+use ledger::policy::{Policy, PolicyAction};
+
+use super::super::keyring::{KeyFiles, load_party_file, policy_of};
+
+/// The exit codes of `policy check`. Errors have code 1, and usage errors code 2.
+pub(super) const RECOVERY_PENDING: u8 = 3;
+pub(super) const UNEXPECTED_POLICY: u8 = 4;
+
+/// Why the policy is not the expected one. The record is the party file of `--key`, or else `NAME.party` beside it.
+pub(super) async fn compare(
+    client: &Client,
+    book: &AddressBook,
+    files: &anyhow::Result<KeyFiles>,
+    status: &PolicyStatus,
+) -> anyhow::Result<Option<String>> {
+    let (files, party) = (files.as_ref().map_err(|fault| anyhow!("{fault:#}"))?, status.party);
+    let is_for_ledger = |file: &PartyFile| file.ledger.is_none_or(|ledger| ledger == status.head.cluster);
+    let record = if files.party().is_ok_and(|own| own == party) {
+        // a founding key without a party file for this ledger expects no policy
+        let stored = files.stored.clone().filter(|(_, file)| is_for_ledger(file) || !files.is_founding_key());
+        Some(stored.map_or_else(|| PartyFile::new(party), |(_, file)| file))
+    } else {
+        let named =
+            book.name_of(&party).map(|name| load_party_file(&files.path.with_file_name(format!("{name}.party"))));
+        named.transpose()?.flatten().map(|(_, file)| file).filter(|file| file.party == party && is_for_ledger(file))
+    };
+    let changes = if status.revision() == 0 { Vec::new() } else { client.policy_changes(&party).await? };
+    let (name, version) = (book.party_text(&party), policy_version(&changes));
+    let Some(mut file) = record else {
+        if changes.iter().any(|signed| matches!(signed.change.action, PolicyAction::CompleteRecovery { .. })) {
+            eprintln!(
+                "warning: a recovery has replaced the keys of {name}. To compare them with the expected keys, pass its party file with --key"
+            );
+        }
+        return Ok(None);
+    };
+    match file.check(client).await {
+        Err(fault @ PartyFileFault::RolledBack { .. }) => return Ok(Some(fault.to_string())),
+        checked => checked?,
+    }
+    file.record(&changes);
+    if file.approved_version() != version {
+        return Ok(Some(format!(
+            "{name} has policy version {version}, but its owner last recorded version {}. Review the changes with `seriatim \
+             wallet policy show --history`. If you expected them, record them with `seriatim wallet policy attach`",
+            file.approved_version()
+        )));
+    }
+    Ok(revived(&file, &policy_of(status)))
+}
+
+pub(super) fn warn_of_revived(file: &PartyFile, policy: &Policy) {
+    revived(file, policy).iter().for_each(|warning| eprintln!("warning: {warning}"));
+}
+
+fn revived(file: &PartyFile, policy: &Policy) -> Option<String> {
+    let keys: Vec<_> = policy.keys().intersection(&file.discarded).map(ToString::to_string).collect();
+    (!keys.is_empty()).then(|| format!(
+            "these retired keys are valid again after a restore: {}. Replace each now with `seriatim wallet rotate`. If only an \
+             attacker retired them, keep them with `seriatim wallet policy attach --yes`",
+        keys.join(", ")
+    ))
+}

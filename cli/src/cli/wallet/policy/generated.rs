@@ -1,0 +1,75 @@
+//! The key files that `rotate` and `recover` generate beside the party file: `NAME.VERSION.key`, or `NAME.VERSION-2.key` if that
+//! name is taken.
+//!
+//! Invariant: a file's name is never a reason to reuse its key. A restore rewinds the version, so the key may have been revoked.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use client::Key;
+use client::party_file::{UnfinishedChange, write_policy_key};
+use ledger::policy::{ChangeRefusal, PublicKey, SignedPolicyChange};
+use seams::OsEntropy;
+
+use super::super::keyring::{HeldKey, incarnation};
+use super::super::session::WalletSession;
+
+impl WalletSession {
+    /// A new key for the change that `change_to` builds, or the key of an earlier or concurrent run of the same change.
+    pub(super) async fn next_key(
+        &mut self,
+        suffix: &str,
+        may_resume: bool,
+        change_to: impl Fn(PublicKey) -> Result<SignedPolicyChange, ChangeRefusal>,
+    ) -> anyhow::Result<HeldKey> {
+        let (path, incarnation, retired) =
+            (self.keys.party_file_path().await?, incarnation(&self.client), self.keys.retired().await?);
+        let (label, revision) =
+            (format!("{}{suffix}", self.policy_version() + 1), usize::try_from(self.keys.status.revision())?);
+        self.keys.save(&[], None).await?;
+        self.keys
+            .update(|file| {
+                let unfinished =
+                    file.unfinished.as_ref().filter(|own| own.incarnation == incarnation).map(|own| &own.change);
+                let started = [unfinished, file.changes.get(revision).map(|concurrent| &concurrent.change)];
+                let is_started = |key| change_to(key).is_ok_and(|signed| started.contains(&Some(&signed.change)));
+                if may_resume
+                    && let Some(key) =
+                        generated_keys(&path).find(|key| is_started(key.public()) && !retired.contains(&key.public()))
+                {
+                    eprintln!("using the existing key {}, to finish the change that created it", key.source);
+                    return Ok(key);
+                }
+                let labels =
+                    (1..=u32::MAX).map(|number| if number == 1 { label.clone() } else { format!("{label}-{number}") });
+                let free = labels
+                    .map(|label| path.with_extension(format!("{label}.key")))
+                    .find(|it| it.symlink_metadata().is_err());
+                let key = create_key(free.context("every name for a new key is taken: pass one with --new-key")?)?;
+                file.unfinished = Some(UnfinishedChange { incarnation, change: change_to(key.public())?.change });
+                Ok(key)
+            })
+            .await?
+    }
+}
+
+/// Creates a policy key durably.
+pub(super) fn create_key(path: PathBuf) -> anyhow::Result<HeldKey> {
+    write_policy_key(&path, &Key::generate(&OsEntropy))?;
+    HeldKey::read(path)
+}
+
+/// The keys that were generated beside a party file, whether or not it lists them.
+pub(super) fn generated_keys(party_file: &Path) -> impl Iterator<Item = HeldKey> {
+    let entries = party_file.with_file_name(".").read_dir().into_iter().flatten().flatten();
+    let is_generated = move |path: &PathBuf| {
+        let stem = path.with_extension("");
+        let has_version =
+            stem.extension().is_some_and(|label| label.as_encoded_bytes().first().is_some_and(u8::is_ascii_digit));
+        has_version && stem.file_stem() == party_file.file_stem() && path.extension().is_some_and(|it| it == "key")
+    };
+    entries
+        .map(|entry| party_file.with_file_name(entry.file_name()))
+        .filter(is_generated)
+        .filter_map(|path| HeldKey::read(path).ok())
+}

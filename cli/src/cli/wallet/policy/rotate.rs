@@ -1,0 +1,110 @@
+//! `wallet rotate`: replaces one key in every role.
+
+use std::io::{IsTerminal, stderr, stdin};
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+use ledger::policy::PublicKey;
+use tokio::task::spawn_blocking;
+
+use super::super::keyring::{HeldKey, uri_of};
+use super::super::session::{WalletSession, confirm};
+use super::generated::{create_key, generated_keys};
+use super::roles::{is_public_key, resolve_key};
+use super::{ChangeSummary, RotateArguments};
+
+/// How long after an unfinished rotation has committed a plain `rotate` counts as its repeat.
+const REPEAT_WINDOW_MS: u64 = 10 * 60_000;
+
+impl WalletSession {
+    pub(in crate::cli::wallet) async fn rotate(&mut self, arguments: RotateArguments) -> anyhow::Result<ExitCode> {
+        let RotateArguments { new_key, old_key, withdraw: withdraws } = arguments;
+        ensure!(
+            !withdraws || self.prepare.is_none(),
+            "--withdraw cannot be prepared: run `withdraw` after the rotation"
+        );
+        let (status, policy, version) = (self.keys.status.clone(), self.keys.policy(), self.policy_version());
+        let (keys, mut added) = (policy.keys(), Vec::new());
+        let old = match &old_key {
+            Some(text) => resolve_key(text, &mut self.keys.held).await.context("--old-key")?,
+            None => self.only_key()?,
+        };
+        let (retired, records) = (self.keys.retired().await?, self.keys.records().await?);
+        let is_replaced = retired.contains(&old) && !keys.contains(&old);
+        // An old copy of the party file must not turn a rotation into a repeat, which would leave a stolen key valid.
+        let was_interrupted = !withdraws
+            && old_key.is_none()
+            && records.last().is_some_and(|last| {
+                self.keys.resumed.as_ref() == Some(&last.signed.change)
+                    && self.client.now() < last.log_time.plus_millis(REPEAT_WINDOW_MS)
+            });
+        let is_newest = |key: PublicKey| {
+            let mut older = records.iter().filter(|record| record.state.id.version < version);
+            keys.contains(&key)
+                && !retired.contains(&key)
+                && !older.any(|record| record.state.policy.keys().contains(&key))
+        };
+        let newest = generated_keys(&self.keys.party_file_path().await?).find(|key| is_newest(key.public()));
+        let change_to = |new| status.set(policy.clone().replacing(&old, new));
+        let mut add = |key: HeldKey| {
+            added.push(key.clone());
+            key.public()
+        };
+        let new = match (&new_key, newest) {
+            // an earlier run has submitted this rotation
+            (None, Some(newest)) if is_replaced || was_interrupted => add(newest),
+            _ if !(keys.contains(&old) || (is_replaced && new_key.is_some())) => {
+                bail!("{old} is not in the party's policy: `seriatim wallet policy show` lists the keys")
+            }
+            (None, _) if self.keys.held.iter().any(|key| key.public() == old && key.source.is_in_hsm()) => bail!(
+                "the current key is in an HSM: create the next key with `seriatim key URI --algorithm ALGORITHM`, and \
+                 pass its URI with --new-key. To move the party out of the HSM, pass a file name instead"
+            ),
+            // after a theft, the key of an unfinished rotation may be stolen too
+            (None, _) => add(self.next_key("", !withdraws, change_to).await?),
+            (Some(text), _) if is_public_key(text) || uri_of(text.as_ref()).is_some() || Path::new(text).exists() => {
+                resolve_key(text, &mut added).await?
+            }
+            (Some(path), _) => add(self.create_named_key(path).await?),
+        };
+        ensure!(!retired.contains(&new), "{new} is a retired key of this party: choose another --new-key");
+        let summary = ChangeSummary { new_key: added.first().cloned(), withdraws, ..ChangeSummary::default() };
+        if keys.contains(&new) {
+            let is_repeated = is_replaced || (new == old && version > 0 && old_key.is_none());
+            ensure!(is_repeated, "{new} already signs for this party: choose another --new-key");
+            added.retain(|key| policy.may_read(&key.public()));
+            self.keys.save(&added, None).await?;
+            self.keys.held.extend(added);
+            eprintln!("an earlier command made this rotation, so no further key was replaced");
+            return self.conclude(ChangeSummary { is_earlier: true, ..summary }).await;
+        }
+        ensure!(!is_replaced, "{old} was replaced already: `seriatim wallet policy show` lists the current keys");
+        self.change(change_to(new)?, added, summary).await
+    }
+
+    /// Asks first in a terminal, because the name may be a typing error for an existing key.
+    async fn create_named_key(&self, path: &str) -> anyhow::Result<HeldKey> {
+        eprintln!("warning: {path} does not exist, so a new key is generated there");
+        if !(self.skips_prompts || self.json) && stdin().is_terminal() && stderr().is_terminal() {
+            ensure!(spawn_blocking(|| confirm("a new key")).await??, "nothing was changed: correct --new-key");
+        }
+        // a concurrent run may have created the file
+        create_key(path.into()).or_else(|fault| HeldKey::read(path.into()).or(Err(fault)))
+    }
+
+    /// The key that `rotate` replaces by default.
+    fn only_key(&self) -> anyhow::Result<PublicKey> {
+        self.keys.require_reader()?;
+        let policy = self.keys.policy();
+        let mut keys = self.keys.matching(|key| policy.may_read(key));
+        keys.retain(|key| self.keys.is_own(key));
+        // a key that cannot be opened may be the one that was meant
+        let is_certain =
+            self.keys.unavailable.is_empty() || keys.iter().any(|key| policy.spend.keys == [key.public()].into());
+        match keys.as_slice() {
+            [only] if is_certain => Ok(only.public()),
+            _ => bail!("it is unclear which key to replace: name it with --old-key"),
+        }
+    }
+}

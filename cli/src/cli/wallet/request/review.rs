@@ -1,0 +1,122 @@
+//! What a signer knows independently of a request: names, the time, trusted node keys, and the ledger if it is reachable.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::ensure;
+use client::party_file::policy_version;
+use client::trust::TrustFile;
+use client::{AddressBook, Client, Consistency};
+use ledger::policy::PublicKey;
+use ledger::{ClusterId, LogTime, Party};
+use proto::Problem;
+
+use super::super::key_names;
+use super::super::keyring::{HeldKey, KeyFiles};
+use super::SigningRequest;
+
+/// How long a review waits for the ledger before it continues offline.
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli::wallet) struct ReviewArguments {
+    /// Request file written by --prepare
+    pub(in crate::cli::wallet) file: PathBuf,
+    /// Trust file, with which the assets' decimals are verified offline
+    #[arg(long, env = "SERIATIM_TRUST", value_name = "FILE")]
+    trust: Option<PathBuf>,
+}
+
+pub(in crate::cli::wallet) struct Review {
+    pub(super) book: AddressBook,
+    key_names: BTreeMap<PublicKey, String>,
+    pub(super) now: LogTime,
+    /// Whether the party's policy has changed since the request was prepared; `None` if that is unknown.
+    pub(super) is_outdated: Option<bool>,
+    pub(super) has_verified_decimals: bool,
+}
+
+impl ReviewArguments {
+    /// Reads the request, and compares it with the party file, the trust file and the ledger, as far as they are available.
+    pub(in crate::cli::wallet) async fn review(
+        &self,
+        book: &Path,
+        files: Option<&KeyFiles>,
+        client: Option<Client>,
+    ) -> anyhow::Result<(SigningRequest, Review)> {
+        let (request, mut review) = (SigningRequest::read(&self.file)?, Review::offline(book)?);
+        let (cluster, version) = (ClusterId::of_name(&request.ledger), request.policy_id().map_or(0, |id| id.version));
+        if let Some((_, file)) = files.and_then(|files| files.stored.as_ref())
+            && (file.party, file.ledger) == (request.party, Some(cluster))
+        {
+            review.is_outdated = (policy_version(&file.changes) > version).then_some(true);
+        }
+        if let Some(client) = client
+            && let Ok(Ok(Some((is_outdated, has_same_decimals)))) =
+                tokio::time::timeout(LEDGER_TIMEOUT, compare(&client, &request)).await
+        {
+            ensure!(
+                has_same_decimals,
+                "the request's asset descriptions differ from the ledger's: do not sign it, and have it prepared again"
+            );
+            (review.is_outdated, review.has_verified_decimals, review.now) = (Some(is_outdated), true, client.now());
+        } else if let Some(path) = self.trust.as_ref().filter(|_| !request.descriptions.is_empty()) {
+            let file = TrustFile::open(path)?;
+            let nodes = &file.trust().keys().nodes;
+            let (trusted, required) = (Vec::from_iter(nodes.keys.iter().copied()), usize::from(nodes.required.max(1)));
+            ensure!(
+                file.trust().cluster() == cluster
+                    && request.descriptions.iter().all(|it| it.signers_among(&trusted) >= required),
+                "the nodes in {} have not signed the request's asset descriptions: update that file, or have the request prepared again",
+                path.display()
+            );
+            review.has_verified_decimals = true;
+        }
+        Ok((request, review))
+    }
+}
+
+/// Whether the request is outdated, and whether its descriptions are the ledger's. `None` if the nodes serve another ledger.
+async fn compare(client: &Client, request: &SigningRequest) -> Result<Option<(bool, bool)>, Problem> {
+    if client.cluster().await?.name != request.ledger {
+        return Ok(None);
+    }
+    let mut is_same = true;
+    for claimed in request.descriptions.iter().map(|signed| &signed.first.description) {
+        is_same &= client.description(&claimed.asset, Consistency::Linearizable).await?.as_ref() == Some(claimed);
+    }
+    Ok(Some((
+        client.policy(&request.party, Consistency::Linearizable).await?.id() != request.policy_id(),
+        is_same,
+    )))
+}
+
+impl Review {
+    pub(super) fn offline(book: &Path) -> anyhow::Result<Self> {
+        Ok(Self {
+            book: AddressBook::load(book)?,
+            key_names: key_names::load(book)?.into_iter().map(|(name, key)| (key, name)).collect(),
+            now: LogTime::from_unix_millis(std::time::UNIX_EPOCH.elapsed()?.as_millis().try_into()?),
+            is_outdated: None,
+            has_verified_decimals: false,
+        })
+    }
+
+    /// Names this wallet's own keys after their files or labels.
+    pub(super) fn name_own(&mut self, keys: &[HeldKey]) {
+        for key in keys {
+            let location = key.source.to_string();
+            self.key_names
+                .entry(key.public())
+                .or_insert_with(|| location.split('?').next().unwrap_or_default().to_owned());
+        }
+    }
+
+    /// The key, followed by its local name.
+    pub(super) fn key(&self, key: &PublicKey) -> String {
+        let party =
+            if let PublicKey::Ed25519(bytes) = key { self.book.name_of(&Party::from_bytes(*bytes)) } else { None };
+        format!("{key} ({})", self.key_names.get(key).map(String::as_str).or(party).unwrap_or("unnamed"))
+    }
+}

@@ -1,0 +1,204 @@
+//! Drives the wallet and a real node through seeded rotations, interruptions, lost files and restores.
+//!
+//! The model is the set of keys that were ever replaced, which no restore rewinds. After each step the owner must be able to
+//! spend, and the party's key must not be in that set.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::Duration;
+
+use client::party_file::PartyFile;
+use serde_json::Value;
+
+use super::restore_hold::{attempt, json, spawn};
+use super::stage::{Running, Stage};
+use Step::*;
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Rotate,
+    Revoke,
+    StopBeforeSubmitting,
+    StopAfterCommitting,
+    KillAfterMillis(u8),
+    CopyPartyFile,
+    UseOldPartyFile,
+    LosePartyFile,
+    LoseKey,
+    BackUp,
+    RestoreAndReapply,
+    RestoreAndDiscard,
+    RestoreWithoutPartyFile,
+    /// The copy may record a rotation as unfinished that was later revoked.
+    RestoreWithOldPartyFile,
+}
+
+fn steps_of(seed: u64) -> Vec<Step> {
+    let draw = |pair: &[u8]| {
+        let rotations = [Rotate, Revoke, StopBeforeSubmitting, StopAfterCommitting, KillAfterMillis(pair[1])];
+        let files = [CopyPartyFile, UseOldPartyFile, LosePartyFile, LoseKey, BackUp];
+        let restores = [RestoreAndReapply, RestoreAndDiscard, RestoreWithoutPartyFile, RestoreWithOldPartyFile];
+        let all = [&rotations[..], &rotations, &files, &restores].concat();
+        all[usize::from(pair[0]) % all.len()]
+    };
+    blake3::hash(&seed.to_le_bytes()).as_bytes().chunks(2).map(draw).collect()
+}
+
+struct Owner {
+    stage: Stage,
+    node: Option<Running>,
+    node_id: u64,
+    /// The injected bug: after a restore, the new key's file is chosen by the policy version alone.
+    reuses_files: bool,
+}
+
+impl Owner {
+    async fn run(&self, line: &str) -> Value {
+        json(&self.stage, 'a', line).await
+    }
+
+    async fn wallet(&self, line: &str) -> Value {
+        self.run(&format!("wallet --key alice.key {line}")).await
+    }
+
+    /// The policy's version, and the party's key.
+    async fn policy(&self) -> (u64, String) {
+        let shown = self.wallet("policy show").await;
+        (shown["version"].as_u64().unwrap(), shown["policy"]["spend"]["keys"][0].as_str().unwrap().to_owned())
+    }
+
+    fn remove(&self, name: &str) {
+        drop(fs::remove_file(self.stage.path(name)).or_else(|_| fs::remove_dir_all(self.stage.path(name))));
+    }
+
+    fn copy(&self, from: &str, to: &str) {
+        fs::copy(self.stage.path(from), self.stage.path(to)).unwrap();
+    }
+
+    async fn prepare_rotation(&self, options: &str) {
+        self.remove("request");
+        self.wallet(&format!("rotate --prepare request{options}")).await;
+    }
+
+    async fn back_up(&self) {
+        self.remove("backup");
+        self.run("admin backup backup").await;
+    }
+
+    /// Discards the changes that the ledger does not have, and finds the current key.
+    async fn reconcile(&self) {
+        if let Ok(file) = PartyFile::load(&self.stage.path("alice.party")) {
+            let committed = self.stage.client("a").policy_changes(&file.party).await.unwrap();
+            let shared =
+                file.changes.iter().zip(&committed).take_while(|(own, other)| own.change == other.change).count();
+            if shared < file.changes.len() {
+                self.wallet(&format!("policy reapply --yes --discard-from {}", shared + 1)).await;
+            }
+            if shared == committed.len() && shared < file.changes.len() {
+                return;
+            }
+        }
+        self.wallet("policy attach").await;
+    }
+
+    async fn take(&mut self, step: Step) {
+        if matches!(step, UseOldPartyFile | RestoreWithOldPartyFile) {
+            self.copy("copy", "alice.party");
+        } else if matches!(step, LosePartyFile | RestoreWithoutPartyFile) {
+            self.remove("alice.party");
+        }
+        match step {
+            Rotate => drop(self.wallet("rotate").await),
+            Revoke => drop(self.wallet("rotate --withdraw").await),
+            StopBeforeSubmitting => self.prepare_rotation("").await,
+            StopAfterCommitting => {
+                self.prepare_rotation("").await;
+                self.run("admin reapply request").await;
+                assert_eq!(self.wallet("rotate").await["earlier"], true);
+            }
+            KillAfterMillis(millis) => {
+                let rotation = attempt(&self.stage, 'a', "wallet --key alice.key rotate");
+                drop(tokio::time::timeout(Duration::from_millis(millis.into()), rotation).await);
+                self.wallet("rotate").await;
+            }
+            CopyPartyFile => self.copy("alice.party", "copy"),
+            UseOldPartyFile | LosePartyFile => self.reconcile().await,
+            LoseKey => {
+                self.remove(self.wallet("rotate").await["new_key"]["source"].as_str().unwrap());
+                self.wallet("policy recover --sign-with recovery.key").await;
+                self.wallet("policy complete --wait").await;
+                // reapplying a recovery would wait for its delay again
+                self.back_up().await;
+            }
+            BackUp => self.back_up().await,
+            RestoreAndReapply | RestoreAndDiscard | RestoreWithoutPartyFile | RestoreWithOldPartyFile => {
+                self.restore(matches!(step, RestoreAndReapply)).await
+            }
+        }
+    }
+
+    async fn restore(&mut self, reapplies: bool) {
+        (self.node, self.node_id) = (None, self.node_id + 1);
+        self.remove("a");
+        let (id, address) = (self.node_id, self.stage.grpc('a'));
+        self.run(&format!("restore backup --cluster venue --id {id} --advertise {address} --data-dir a")).await;
+        self.node = Some(spawn(&self.stage, 'a', &format!("--id {id}")).ready().await);
+        if !reapplies {
+            self.reconcile().await;
+            let by_version = format!(" --new-key alice.{}.key", self.policy().await.0 + 1);
+            self.prepare_rotation(if self.reuses_files { &by_version } else { "" }).await;
+        }
+        self.run(if reapplies { "admin reapply alice.party" } else { "admin reapply request" }).await;
+        self.run("admin resume").await;
+    }
+}
+
+async fn check(steps: &[Step], reuses_files: bool) -> Result<(), String> {
+    let stage = Stage::with_quick_elections("");
+    let node = Some(spawn(&stage, 'a', "--id 1 --initialize").ready().await);
+    let mut owner = Owner { stage, node, node_id: 1, reuses_files };
+    owner.wallet("keygen").await;
+    owner.run("key --policy recovery.key").await;
+    owner.wallet("issue CASH 1").await;
+    owner.wallet("policy set --recovery recovery.key --recovery-delay 1s").await;
+    let (mut current, mut retired) = (owner.policy().await.1, BTreeSet::new());
+    for step in [BackUp, CopyPartyFile].iter().chain(steps) {
+        println!("{step:?}");
+        Box::pin(owner.take(*step)).await;
+        if !matches!(
+            step,
+            StopBeforeSubmitting | CopyPartyFile | UseOldPartyFile | LosePartyFile | BackUp | RestoreAndReapply
+        ) {
+            retired.insert(current);
+        }
+        current = owner.policy().await.1;
+        if retired.contains(&current) {
+            return Err(format!("a retired key controls the party after {step:?}"));
+        }
+        owner.wallet("policy check").await;
+        owner.wallet("issue CASH 1").await;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_owner_keeps_control_and_no_retired_key_regains_it() {
+    let restores = [StopBeforeSubmitting, CopyPartyFile, Rotate, Revoke, RestoreWithOldPartyFile, RestoreAndDiscard];
+    assert_eq!(check(&[&restores[..], &steps_of(0)].concat(), false).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long; nightly"]
+async fn the_owner_keeps_control_and_no_retired_key_regains_it_in_full() {
+    let first = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
+    for seed in first..first + 20 {
+        println!("seed {seed}");
+        assert_eq!(check(&steps_of(seed), false).await, Ok(()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_model_finds_a_key_that_is_reused_by_its_file_name() {
+    let found = check(&[Rotate, Revoke, RestoreWithoutPartyFile], true).await;
+    assert_eq!(found.unwrap_err(), "a retired key controls the party after RestoreWithoutPartyFile");
+}

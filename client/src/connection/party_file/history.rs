@@ -1,0 +1,112 @@
+//! What a party file's policy changes say about its keys. The wallet, the desk and the SDKs share these rules.
+
+use std::collections::BTreeSet;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::Party;
+use ledger::policy::{Policy, PolicyAction, PolicyChange, PublicKey, SignedPolicyChange};
+
+use super::{KeySource, PartyFile};
+use crate::connection::policy::is_operating_key;
+
+/// A change that was prepared or submitted, and is not known to have committed.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct UnfinishedChange {
+    /// The ledger's incarnation at the time. After a restore, the change may have committed and been reversed in the lost history.
+    pub incarnation: Option<[u8; 16]>,
+    /// The change.
+    pub change: PolicyChange,
+}
+
+/// The policies that a party's changes have put in force, starting with the equivalent of its founding key.
+fn policies(party: Party, changes: &[SignedPolicyChange]) -> Vec<Policy> {
+    let (mut policies, mut proposed) = (vec![Policy::single(party.into())], None);
+    for SignedPolicyChange { change, .. } in changes {
+        proposed = change.action.policy().or(proposed);
+        policies.extend(proposed.filter(|_| sets_policy(change)).cloned());
+    }
+    policies
+}
+
+const fn sets_policy(change: &PolicyChange) -> bool {
+    matches!(change.action, PolicyAction::Set(_) | PolicyAction::CompleteRecovery { .. })
+}
+
+/// The version of the policy that is in force after these changes.
+#[must_use]
+pub fn policy_version(changes: &[SignedPolicyChange]) -> u64 {
+    changes.iter().map(|signed| u64::from(sets_policy(&signed.change))).sum()
+}
+
+/// The keys that were once in force, and belong to neither the current policy nor a pending recovery.
+#[must_use]
+pub fn retired_keys(party: Party, changes: &[SignedPolicyChange]) -> BTreeSet<PublicKey> {
+    let policies = policies(party, changes);
+    let active = policies.last().into_iter().chain(changes.last().and_then(|last| last.change.action.policy()));
+    &policies.iter().flat_map(Policy::keys).collect::<BTreeSet<_>>() - &active.flat_map(Policy::keys).collect()
+}
+
+#[doc(hidden)]
+impl PartyFile {
+    /// The policy that is in force after the file's changes.
+    #[must_use]
+    pub fn last_policy(&self) -> Policy {
+        policies(self.party, &self.changes).pop().unwrap_or_else(|| Policy::single(self.party.into()))
+    }
+
+    /// Copies the ledger's changes. Only the file's own unfinished change counts as approved by the owner.
+    pub fn record(&mut self, committed: &[SignedPolicyChange]) {
+        let mut approved = self.approved_version();
+        for signed in committed.iter().skip(self.changes.len()) {
+            let before = self.last_policy().keys();
+            self.changes.push(signed.clone());
+            if self.unfinished.take_if(|own| own.change == signed.change).is_some() {
+                approved = policy_version(&self.changes);
+                // a discarded key returns only if the owner has named it
+                self.discarded = &self.discarded - &(&self.last_policy().keys() - &before);
+            }
+            self.unfinished.take_if(|own| own.change.previous == signed.change.previous && sets_policy(&signed.change));
+        }
+        self.approve(approved);
+    }
+
+    /// The version of the last policy that the owner has set or accepted.
+    #[must_use]
+    pub fn approved_version(&self) -> u64 {
+        self.approved_version.unwrap_or_else(|| policy_version(&self.changes))
+    }
+
+    /// Records that the owner accepts this version of the policy.
+    pub fn approve(&mut self, version: u64) {
+        self.approved_version = Some(version).filter(|version| *version < policy_version(&self.changes));
+    }
+
+    /// Keeps only the first changes, and remembers every key that the others added or retired.
+    pub fn discard_after(&mut self, retained: usize) {
+        let (all, approved) = (policies(self.party, &self.changes), self.approved_version());
+        let lost = self.changes.split_off(retained.min(self.changes.len()));
+        let later = &all[policies(self.party, &self.changes).len() - 1..];
+        let named = later.iter().chain(lost.iter().filter_map(|signed| signed.change.action.policy()));
+        let is_untouched = |key: &PublicKey| later.iter().all(|policy| policy.keys().contains(key));
+        self.discarded.extend(named.flat_map(Policy::keys).filter(|key| !is_untouched(key)));
+        self.unfinished = None;
+        self.approve(approved);
+    }
+
+    /// Whether a key only administers or recovers the party, so that a desk must not hold it. `current` is the ledger's policy,
+    /// which may be newer than the file.
+    #[must_use]
+    pub fn is_administrative(&self, source: &KeySource, key: &PublicKey, current: Option<&Policy>) -> bool {
+        let changes = self.unfinished.iter().map(|own| &own.change).chain(self.changes.last().map(|last| &last.change));
+        let history = policies(self.party, &self.changes);
+        let live: Vec<_> =
+            changes.filter_map(|change| change.action.policy()).chain(current.or(history.last())).collect();
+        let derives_secret = *key == self.party.into() && self.marker_secret.is_none();
+        if derives_secret || live.iter().any(|policy| is_operating_key(policy, key)) {
+            return false;
+        }
+        let newest = live.into_iter().chain(history.iter().rev()).find(|policy| policy.keys().contains(key));
+        // an abandoned request may have listed an admin key
+        newest.map_or(self.public_key_of(source).is_some(), |policy| !is_operating_key(policy, key))
+    }
+}

@@ -1,0 +1,100 @@
+//! Runs calls to a vendor's library on detached threads. A call cannot be cancelled, so one that hangs is abandoned.
+
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::{Fault, lock};
+
+/// The most threads that one silent token can occupy.
+const THREADS_MAX: usize = 32;
+/// The pause before a silent token is tried again, for each call that still hangs.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// The running calls to one token. Clones share the state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Calls(Arc<Mutex<CallState>>);
+
+#[derive(Debug, Default)]
+struct CallState {
+    deadlines: Vec<Instant>,
+    last_response: Option<Instant>,
+}
+
+impl CallState {
+    /// While the token is silent, most calls fail at once. A few pass, because a lost connection may never end its call.
+    fn admits(&self, now: Instant) -> bool {
+        let is_silent = self.deadlines.iter().any(|deadline| self.last_response < Some(*deadline) && *deadline <= now);
+        let pause: Duration = self.deadlines.iter().map(|_| RETRY_PAUSE).sum();
+        let is_due = self.deadlines.iter().all(|deadline| *deadline + pause <= now);
+        self.deadlines.len() < THREADS_MAX && (!is_silent || is_due)
+    }
+}
+
+impl Calls {
+    /// Starts `call`, and passes its result to `deliver`.
+    pub(crate) fn start<T>(
+        &self,
+        timeout: Duration,
+        call: impl FnOnce() -> T + Send + 'static,
+        deliver: impl FnOnce(T) + Send + 'static,
+    ) -> Result<(), Fault> {
+        let (mut state, shared, now) = (lock(&self.0), Arc::clone(&self.0), Instant::now());
+        if !state.admits(now) {
+            return Err(Fault::Silent);
+        }
+        let run = move || {
+            let result = call();
+            let mut state = lock(&shared);
+            if let Some(index) = state.deadlines.iter().position(|deadline| *deadline == now + timeout) {
+                state.deadlines.swap_remove(index);
+            }
+            state.last_response = Some(Instant::now());
+            drop(state);
+            deliver(result);
+        };
+        thread::Builder::new()
+            .name("pkcs11".to_owned())
+            .spawn(run)
+            .map_err(|error| Fault::Device(error.to_string()))?;
+        state.deadlines.push(now + timeout);
+        Ok(())
+    }
+
+    /// Blocks until `call` returns or its time is up.
+    pub(crate) fn run<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Fault> {
+        let (sender, receiver) = mpsc::channel();
+        self.start(timeout, call, move |result| drop(sender.send(result)))?;
+        receiver.recv_timeout(timeout).or(Err(Fault::Silent))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_token_is_retried_with_a_bounded_number_of_threads() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        for (deadlines, last_response, now, is_admitted) in [
+            (vec![10], 0, 9, true),
+            (vec![10], 0, 10, false),
+            (vec![10], 11, 12, true),
+            (vec![10], 0, 15, true),
+            (vec![10, 25], 0, 16, false),
+            (vec![10, 25], 0, 35, true),
+            (vec![10; THREADS_MAX], 11, 9_999, false),
+        ] {
+            let state = CallState {
+                deadlines: deadlines.into_iter().map(at).collect(),
+                last_response: Some(at(last_response)),
+            };
+            assert_eq!(state.admits(at(now)), is_admitted, "at {now}: {state:?}");
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Remembers rejected PINs across processes, in one file for each token.
+//!
+//! Each line names a PIN source, with a file's inode and modification time. Nothing is derived from the PIN, not even its length.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::PathBuf;
+use std::sync::{Mutex, OnceLock};
+
+use cryptoki::slot::TokenInfo;
+use ledger::identifier::tagged_hash;
+
+use crate::uri::PinSource;
+use crate::{Fault, lock};
+
+static FALLBACK_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+/// The rejections that could not be written, as file names and lines.
+static UNSAVED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
+
+/// Sets where rejected PINs are recorded if the user has no writable home directory, as in most containers.
+pub fn set_fallback_directory(directory: PathBuf) {
+    FALLBACK_DIRECTORY.get_or_init(|| directory);
+}
+
+/// A token's rejections. The file stays locked, so that concurrent processes see a rejection before they send the same PIN.
+pub(crate) struct Rejections {
+    name: String,
+    file: Option<(PathBuf, File)>,
+}
+
+impl Rejections {
+    pub(crate) fn lock(token: &TokenInfo) -> Self {
+        let identity = [token.manufacturer_id(), token.serial_number(), token.label()].join("\0");
+        let name = hex::encode(&tagged_hash(b"seriatim hsm pin", &[identity.as_bytes()])[..8]);
+        let user = fs::metadata("/proc/self").map(|process| process.uid()).ok();
+        let variable = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        let directories = [
+            variable("XDG_STATE_HOME").map(|state| state.join("seriatim/rejected-pins")),
+            variable("HOME").map(|home| home.join(".local/state/seriatim/rejected-pins")),
+            FALLBACK_DIRECTORY.get().map(|directory| directory.join("rejected-pins")),
+            user.map(|user| env::temp_dir().join(format!("seriatim-rejected-pins-{user}"))),
+        ];
+        let open = |directory: PathBuf| {
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok()?;
+            // another user may have created the temporary directory
+            directory.symlink_metadata().ok().filter(|found| user.is_none_or(|user| found.uid() == user))?;
+            let path = directory.join(&name);
+            let file = File::options().read(true).append(true).create(true).open(&path).ok()?;
+            file.lock().ok().map(|()| (path, file))
+        };
+        Self { file: directories.into_iter().flatten().find_map(open), name }
+    }
+
+    /// Fails if the token has rejected this version of a PIN source.
+    pub(crate) fn check(&mut self, version: &str) -> Result<(), Fault> {
+        if lock(&UNSAVED).contains(&(self.name.clone(), version.to_owned())) {
+            return Err(Fault::WrongPinEarlier(None));
+        }
+        let (Some((path, file)), mut text) = (&mut self.file, String::new()) else { return Ok(()) };
+        if file.read_to_string(&mut text).is_err() || text.lines().any(|line| line == version) {
+            return Err(Fault::WrongPinEarlier(Some(path.clone())));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add(self, version: String) {
+        let append = |(_, mut file): (_, File)| writeln!(file, "{version}").and_then(|()| file.sync_all()).is_ok();
+        if !self.file.is_some_and(append) {
+            lock(&UNSAVED).insert((self.name, version));
+        }
+    }
+
+    pub(crate) fn clear(self) -> io::Result<()> {
+        lock(&UNSAVED).retain(|(name, _)| *name != self.name);
+        self.file.map_or(Ok(()), |(_, file)| file.set_len(0))
+    }
+}
+
+/// A line that changes when a PIN file is saved again. A change of an environment variable cannot be detected.
+pub(crate) fn version_of(source: &PinSource) -> String {
+    match source {
+        PinSource::Environment(name) => format!("env {name:?}"),
+        PinSource::File(path) => {
+            let saved =
+                fs::metadata(path).map(|file| (file.ino(), file.mtime(), file.mtime_nsec())).unwrap_or_default();
+            format!("file {:?} {saved:?}", path.canonicalize().as_ref().unwrap_or(path))
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The sessions and logins of one token. The sessions are closed when the token's last key is dropped.
+
+use std::collections::BTreeMap;
+use std::process;
+use std::sync::{Arc, Mutex, Weak};
+
+use cryptoki::error::{Error, RvError};
+use cryptoki::session::{Session, SessionState, UserType};
+use cryptoki::slot::{Slot, TokenInfo};
+use cryptoki::types::AuthPin;
+use tokio::sync::Semaphore;
+
+use crate::calls::Calls;
+use crate::module::{CLOSE_TIMEOUT, Module, PooledSession};
+use crate::rejections::{Rejections, version_of};
+use crate::{Fault, Uri, lock};
+
+/// The most concurrent signatures and idle sessions for one token. Small HSMs allow only 16 sessions for all their clients.
+const SESSIONS_MAX: usize = 4;
+const OTHER_USER: Fault = Fault::Unusable(
+    "another key has logged in to this token with a different PIN, and a process has one login for each token: use the same \
+     PIN, or sign in separate processes",
+);
+
+/// Indexed by process id and the token's URI.
+static TOKENS: Mutex<BTreeMap<(u32, Uri), Weak<Token>>> = Mutex::new(BTreeMap::new());
+
+#[derive(Debug)]
+pub(crate) struct Token {
+    uri: Uri,
+    process: u32,
+    module: Arc<Module>,
+    pub(crate) calls: Calls,
+    pub(crate) permits: Arc<Semaphore>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Without a login.
+    Public,
+    ReadOnly,
+    ReadWrite,
+}
+
+/// Forgets the PINs that a token has rejected, which permits one more attempt with each.
+///
+/// # Errors
+/// If the token is not found, or the record cannot be changed.
+pub fn permit_login(uri: &Uri) -> Result<(), Fault> {
+    let token = Token::of(uri);
+    let clear = |_, found: &TokenInfo| Rejections::lock(found).clear().map_err(|error| Fault::NoPin(error.to_string()));
+    token.calls.clone().run(uri.timeout, move || token.with_slot(clear))?
+}
+
+impl Token {
+    pub(crate) fn of(key: &Uri) -> Arc<Self> {
+        let (uri, process, module) = (key.without_key(), process::id(), Module::at(&key.module));
+        let mut tokens = lock(&TOKENS);
+        let known = tokens.entry((process, uri.clone())).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
+            let token = Arc::new(Self { uri, process, module, calls: Calls::default(), permits });
+            *known = Arc::downgrade(&token);
+            token
+        })
+    }
+
+    /// Whether the token was opened before a fork.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.process != process::id()
+    }
+
+    /// Runs `call` in an idle session. If there is none or the call fails, uses a new session.
+    pub(crate) fn with_session<T>(
+        &self,
+        access: Access,
+        call: impl Fn(&mut PooledSession) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let run = |mut pooled| {
+            call(&mut pooled).inspect(|_| {
+                if access != Access::Public {
+                    self.release(pooled)
+                }
+            })
+        };
+        if access == Access::ReadOnly {
+            let _entered = self.module.enter();
+            let idle = lock(&self.module.idle).get_mut(&self.uri).and_then(Vec::pop);
+            if let Some(Ok(result)) = idle.map(run) {
+                return Ok(result);
+            }
+        }
+        self.with_slot(|slot, token| {
+            self.close_lost_sessions();
+            let library = self.module.library()?;
+            let session = if access == Access::ReadWrite {
+                library.open_rw_session(slot)
+            } else {
+                library.open_ro_session(slot)
+            }?;
+            if access != Access::Public {
+                self.log_in(&session, slot, token)?;
+            }
+            run(PooledSession { session, keys: BTreeMap::new() })
+        })
+    }
+
+    /// Finds the token, and runs `call`. After a failure, resets the module and tries once more.
+    pub(crate) fn with_slot<T>(&self, call: impl Fn(Slot, &TokenInfo) -> Result<T, Fault>) -> Result<T, Fault> {
+        // Some modules report a token that has disappeared as empty.
+        let is_lost = |fault: &Fault| fault.is_transient() || *fault == Fault::NoKey;
+        let attempt = || {
+            let _entered = self.module.enter();
+            let result = self.module.find_token(&self.uri).and_then(|(slot, token)| call(slot, &token));
+            match result.as_ref().is_err_and(is_lost) {
+                true => lock(&self.module.reachable).remove(&self.uri),
+                false => lock(&self.module.reachable).insert(self.uri.clone()),
+            };
+            result
+        };
+        match attempt() {
+            Err(fault) if is_lost(&fault) && self.module.reset() => attempt(),
+            result => result,
+        }
+    }
+
+    /// The module may reuse the handles of lost sessions, so closing them later could close a new session.
+    fn close_lost_sessions(&self) {
+        let idle = lock(&self.module.idle).remove(&self.uri).unwrap_or_default();
+        idle.into_iter().filter(|pooled| is_logged_in(&pooled.session)).for_each(|pooled| self.release(pooled));
+    }
+
+    fn release(&self, pooled: PooledSession) {
+        let mut idle = lock(&self.module.idle);
+        let sessions = idle.entry(self.uri.clone()).or_default();
+        if sessions.len() < SESSIONS_MAX {
+            sessions.push(pooled);
+        }
+    }
+
+    fn log_in(&self, session: &Session, slot: Slot, token: &TokenInfo) -> Result<(), Fault> {
+        let state = self.module.slot(slot);
+        let mut login = lock(&state.login);
+        if is_logged_in(session) {
+            return match (&*login, &self.uri.pin) {
+                (Some(first), Some(own)) if first != own && first.read()? != own.read()? => Err(OTHER_USER),
+                _ => Ok(()),
+            };
+        }
+        let mut rejections = Rejections::lock(token);
+        let (version, pin) = match &self.uri.pin {
+            Some(source) => (Some(version_of(source)), Some(AuthPin::from(source.read()?))),
+            None if token.protected_authentication_path() => (None, None),
+            None if !token.login_required() => return Ok(()),
+            None => {
+                return Err(Fault::NoPin("add &pin-source=file:/PATH or &pin-source=env:NAME to the URI".to_owned()));
+            }
+        };
+        version.as_deref().map_or(Ok(()), |version| rejections.check(version))?;
+        // Another process may have used an attempt while this one waited for the lock.
+        let token = self.module.token_info(slot)?;
+        if token.user_pin_locked() || token.user_pin_final_try() {
+            return Err(Fault::PinLocked);
+        }
+        let fault = match session.login(UserType::User, pin.as_ref()) {
+            Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => {
+                login.clone_from(&self.uri.pin);
+                return Ok(());
+            }
+            Err(error) => Fault::from(error),
+        };
+        // Some modules report a wrong PIN as a general error, but still count it.
+        let was_counted = |after: TokenInfo| {
+            after.user_pin_final_try() || (after.user_pin_count_low() && !token.user_pin_count_low())
+        };
+        if !matches!(fault, Fault::WrongPin | Fault::Refused(_)) && !self.module.token_info(slot).is_ok_and(was_counted)
+        {
+            return Err(fault);
+        }
+        if let Some(version) = version {
+            rejections.add(version);
+        }
+        Err(Fault::WrongPin)
+    }
+}
+
+impl Drop for Token {
+    fn drop(&mut self) {
+        if self.is_inherited() {
+            return;
+        }
+        lock(&self.module.reachable).remove(&self.uri);
+        let (module, uri) = (Arc::clone(&self.module), self.uri.clone());
+        drop(self.calls.run(CLOSE_TIMEOUT, move || {
+            let _entered = module.enter();
+            let sessions = lock(&module.idle).remove(&uri);
+            drop(sessions);
+        }));
+    }
+}
+
+fn is_logged_in(session: &Session) -> bool {
+    session
+        .get_session_info()
+        .is_ok_and(|info| matches!(info.session_state(), SessionState::RoUser | SessionState::RwUser))
+}
