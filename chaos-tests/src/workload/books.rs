@@ -77,6 +77,7 @@ impl Bookkeeping {
     /// Call this once the faults have ended. Returns why the mirror started again, each time that it did.
     pub(crate) async fn finish(mut self, findings: &mut CheckResults) -> Vec<ErrorKind> {
         self.firm.is_stopping.store(true, Ordering::Relaxed);
+        *lock(&self.firm.last_error) = "no call has failed since".to_owned();
         findings.count_checks(Property::Recovery, 1);
         if !matches!(timeout(RECOVERY_TIMEOUT, &mut self.task).await, Ok(Ok(()))) {
             let cause = lock(&self.firm.last_error);

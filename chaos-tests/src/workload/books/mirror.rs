@@ -97,11 +97,13 @@ impl Session {
                 "the sum of its outputs",
             )
         };
+        // A past balance reads all later batches, so a reader that is far behind could otherwise never catch up.
+        let mut interruptions = 0..2;
         'resume: loop {
             let mut events = self.ledger.events(&self.accounts, Some(after))?.until(end.clone());
             while let Some(event) = events.next().await? {
                 lock(mirror).apply(&event);
-                if dice.chance(100) {
+                if dice.chance(100) && interruptions.next().is_some() {
                     after = self.stored_cursor().await?;
                     let (party, total) = total_at(account, &after).await?;
                     lock(mirror).compare(party, total, "its past balance");
