@@ -16,7 +16,7 @@ require() { "${@:2}" >/dev/null 2>&1 || echo "$1"; }
 # missing NEED: prints what to install, or nothing if this machine has it. lab/architecture reads the labels.
 missing() {
     case "$1" in
-    curl | jq | nginx | node | npm | npx | openssl | prometheus | xmllint | xxd) require "$1" has_program "$1" ;;
+    curl | jq | nginx | node | npm | npx | openssl | prometheus | tmux | xmllint | xxd) require "$1" has_program "$1" ;;
     bitcoin-block) require "the Bitcoin block in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data bitcoin-block-574200.raw ;;
     cpu-cgroup) require "a writable cgroup CPU controller" may_limit_cpu ;;
     iso20022-schemas) require "iso20022 in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data iso20022 ;;

@@ -31,6 +31,7 @@ pub mod endpoints;
 pub mod typed;
 mod http;
 mod signals;
+mod governor_key;
 mod naming;
 mod text;
 pub mod evidence;

@@ -28,12 +28,17 @@ pub fn is_here() -> bool {
 /// If the laboratory is not installed; the message says how to get it.
 pub fn run_there() -> anyhow::Result<ExitCode> {
     let Some(laboratory) = find(LABORATORY) else {
-        bail!(
+        let message = format!(
             "this command needs the test harness binary {LABORATORY}, which is neither next to {PRODUCT} nor on \
              the PATH\n  \
              What to do: run `./install --harness` in a checkout of Seriatim, install the package {LABORATORY}, or \
              use the image target `harness`"
         );
+        if env::args_os().any(|argument| argument == "--help" || argument == "-h") {
+            println!("The full help is unavailable, because {message}");
+            return Ok(ExitCode::SUCCESS);
+        }
+        bail!(message);
     };
     let own = env::current_exe().context("locating this binary")?;
     let mut command = Command::new(&laboratory);

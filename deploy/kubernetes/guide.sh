@@ -42,5 +42,5 @@ storage_at() {
 # governors: creates ann.key, bob.key and cat.key, and prints their public keys.
 governors() {
     rm -f ann.key bob.key cat.key
-    for name in ann bob cat; do seriatim key $name.key; done | paste -sd, -
+    for name in ann bob cat; do seriatim key --governor $name.key; done | paste -sd, -
 }

@@ -38,6 +38,7 @@ mod file_approval;
 mod failures;
 mod parties;
 mod access;
+mod cluster;
 mod ledger;
 mod contention;
 mod batch;

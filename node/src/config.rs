@@ -427,12 +427,13 @@ fn table_options(cache: Option<usize>, threads: Option<i32>, rate: Option<i64>) 
 
 fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {
     let default = ScrubOptions::default();
+    const SCRUB_SECONDS_MAX: u64 = 1_000_000 * 31_557_600;
     let interval = match interval.map(str::trim) {
         None => default.interval,
         Some(text) if text.eq_ignore_ascii_case("off") => None,
-        Some(text) => Some(humantime::parse_duration(text).ok().filter(|it| it.as_secs() > 0).ok_or_else(|| {
+        Some(text) => Some(humantime::parse_duration(text).ok().filter(|it| (1..=SCRUB_SECONDS_MAX).contains(&it.as_secs())).ok_or_else(|| {
             ConfigFault::Settings(format!(
-                "--scrub-interval {text:?} is invalid: specify a duration of at least 1s, such as 6h, or off"
+                "--scrub-interval {text:?} is invalid: specify a duration of at least 1s and at most a million years, such as 6h, or off"
             ))
         })?),
     };

@@ -20,6 +20,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use rest::{DeclaredRoutes, HttpFailure, declared_only};
 use service::health::HealthMonitor;
+use service::http::index_router;
 use service::http::{log_level_router, metrics_response, with_probes_and_metrics};
 use utoipa::OpenApi;
 use validator::ValidatorService;
@@ -37,6 +38,12 @@ fn respond(view: impl serde::Serialize) -> JsonResult {
 
 /// The HTTP routes of a node.
 pub fn node_router(api: &Api) -> Router {
+    const LINKS: [(&str, &str); 4] = [
+        ("docs/", "API documentation"),
+        ("v1/status", "this node"),
+        ("v1/cluster", "members and validators"),
+        ("v1/proofs", "provers"),
+    ];
     let v1 = Router::new()
         .route("/submissions", post(submit::submit))
         .route("/status", get(reads::status))
@@ -64,6 +71,7 @@ pub fn node_router(api: &Api) -> Router {
         .merge(rest::described(NodeDocument::openapi))
         .merge(health::node_router(api))
         .merge(log_level_router())
+        .merge(index_router("node", &LINKS))
         .route("/metrics", get(node_metrics))
         .fallback(rest::no_such_path)
         .method_not_allowed_fallback(rest::no_such_method)
@@ -73,7 +81,9 @@ pub fn node_router(api: &Api) -> Router {
 /// The HTTP routes of a validator.
 pub fn validator_router(service: &ValidatorService, health: HealthMonitor) -> Router {
     let service = service.clone();
-    with_probes_and_metrics(log_level_router(), "validator", health, move || metrics::of_validator(&service))
+    with_probes_and_metrics(log_level_router().merge(index_router("validator", &[])), "validator", health, move || {
+        metrics::of_validator(&service)
+    })
 }
 
 async fn node_metrics(State(api): State<Api>) -> Response {

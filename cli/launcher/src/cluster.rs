@@ -162,13 +162,21 @@ impl LocalCluster {
     pub fn tls_flags(&self) -> Option<(String, String)> {
         let certificates = self.certificates.as_ref()?;
         let trust_only = Files { own: None, ..certificates.operator.files.clone() };
-        Some((tls_flags(&certificates.operator.files).join(" "), tls_flags(&trust_only).join(" ")))
+        Some((
+            seams::shell::words(&tls_flags(&certificates.operator.files)),
+            seams::shell::words(&tls_flags(&trust_only)),
+        ))
     }
 
     /// The gRPC addresses of the nodes, by number.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
+    }
+
+    /// The number and the process id of each running node.
+    pub fn node_process_ids(&self) -> impl Iterator<Item = (u64, u32)> {
+        (1..).zip(&self.nodes).filter_map(|(node, process)| Some((node, process.child.as_ref()?.id())))
     }
 
     /// The HTTP addresses of the nodes, by number.

@@ -6,7 +6,9 @@ mod log_level;
 mod reapply;
 mod scrub;
 mod status;
+mod watch;
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -25,6 +27,7 @@ use tokio::time::{Instant, sleep};
 
 use super::backups;
 use super::endpoints::{AdminConnection, Endpoints, NamedEndpoints, failed};
+use super::governor_key::{GovernorKey, GovernorKeys};
 use super::text::CommandOutput;
 use governors::{Preparation, SettingsEdit};
 use status::{members, status};
@@ -68,7 +71,12 @@ pub(crate) struct AdminArguments {
 #[derive(Debug, Subcommand)]
 enum AdminCommand {
     /// Show the state of all members, validators and provers
-    Status,
+    #[command(after_help = status::LEGEND)]
+    Status {
+        /// Show a live view until Ctrl-C. With --json, print one line every second
+        #[arg(long, short)]
+        watch: bool,
+    },
     /// List the members, with their addresses and keys
     Members,
     /// Initialise a new cluster. Run this once, against one of the initial members
@@ -255,8 +263,12 @@ enum AdminCommand {
     /// validators, provers, thresholds, retention periods, protocol version or governors. This cannot be undone.
     #[command(mut_arg("prepare", required))]
     AppointGovernors {
-        #[command(flatten)]
-        keys: KeyList,
+        /// Public keys, each printed by `seriatim key --governor FILE`
+        #[arg(value_name = "KEY", required_unless_present = "key_file", value_delimiter = ',')]
+        keys: Vec<GovernorKeys>,
+        /// Private key file from which to derive a public key; repeat for several
+        #[arg(long, value_name = "FILE")]
+        key_file: Vec<PathBuf>,
         /// Number of governors that must sign each change
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
         required: u16,
@@ -268,10 +280,10 @@ enum AdminCommand {
     ReplaceGovernor {
         /// Public key to remove
         #[arg(value_name = "OLD-KEY")]
-        old: Party,
-        /// Public key to add
+        old: GovernorKey,
+        /// Public key to add, printed by `seriatim key --governor FILE`
         #[arg(value_name = "NEW-KEY")]
-        new: Party,
+        new: GovernorKey,
         #[command(flatten)]
         preparation: Preparation,
     },
@@ -360,7 +372,8 @@ fn parse_retention(text: &str) -> Result<Retention, String> {
         return Ok(Retention(None));
     }
     // a unit is required: a bare number might be meant as days, and pruned history is gone
-    let time = humantime::parse_duration(text.trim());
+    let time =
+        humantime::parse_duration(text.trim()).map_err(|fault| fault.to_string()).and_then(super::typed::bounded);
     time.map(|time| Retention(Some(time)))
         .map_err(|why| format!("{why}: expected a duration such as 36h or 30days, or `everything`"))
 }
@@ -465,8 +478,9 @@ impl AdminCommand {
                 (preparation, Edit::AcknowledgeGap(batches.first..=batches.last))
             }
             Self::MakePrivate { preparation, .. } => (preparation, Edit::MakePrivate),
-            Self::AppointGovernors { keys, required, preparation } => {
-                let keys = keys.parties()?;
+            Self::AppointGovernors { keys, key_file, required, preparation } => {
+                let keys = keys.iter().flat_map(|list| &list.0).map(GovernorKey::party_with_warning).collect();
+                let keys = KeyList { keys, key_file: key_file.clone() }.parties()?;
                 let governors = Quorum::new(*required, keys.iter().copied());
                 if governors.keys.len() < keys.len() {
                     return Err(Problem::bad_request(
@@ -477,13 +491,13 @@ impl AdminCommand {
                 (preparation, Edit::AppointGovernors(governors))
             }
             Self::ReplaceGovernor { old, new, preparation } => {
-                (preparation, Edit::ReplaceGovernor { old: *old, new: *new })
+                (preparation, Edit::ReplaceGovernor { old: old.party, new: new.party_with_warning() })
             }
             Self::ApproveRestore { join, preparation } => {
                 (preparation, Edit::ApproveRestore(join.clone().unwrap_or_default()))
             }
             Self::VoidChanges { preparation } => (preparation, Edit::VoidChanges),
-            Self::Status
+            Self::Status { .. }
             | Self::Members
             | Self::Init { .. }
             | Self::TransferLeader(_)
@@ -510,6 +524,10 @@ impl AdminArguments {
 
 pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
     let AdminArguments { endpoints, json: as_json, command } = arguments;
+    if matches!(command, AdminCommand::Status { watch: true }) {
+        return Box::pin(watch::run(&endpoints.into(), as_json)).await;
+    }
+    let explains_terms = matches!(command, AdminCommand::Status { .. }) && !as_json && std::io::stdout().is_terminal();
     let executed = if let AdminCommand::Scrub(arguments) = &command {
         Box::pin(scrub::run(&endpoints.into(), arguments)).await.map_err(explained)
     } else if let AdminCommand::Reapply(arguments) = &command {
@@ -532,6 +550,9 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
         println!("{:#}", output.json);
     } else {
         println!("{}", output.text);
+    }
+    if explains_terms {
+        eprintln!("\n`seriatim status --help` explains these terms, and --watch shows a live view.");
     }
     Ok(exit_code)
 }
@@ -583,7 +604,7 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         AdminCommand::Submit(arguments) => {
             return Box::pin(governors::submit(endpoints, &arguments)).await.map_err(explained);
         }
-        AdminCommand::Status => return Ok(status(endpoints).await?),
+        AdminCommand::Status { .. } => return Ok(status(endpoints).await?),
         AdminCommand::Members => return Ok(members(endpoints).await?),
         AdminCommand::LogLevel(arguments) => return Ok(log_level::run(endpoints, arguments).await?),
         AdminCommand::Backup(arguments) => {

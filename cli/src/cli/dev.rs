@@ -20,6 +20,7 @@ use client::trust::{Trust, TrustFile};
 use launcher::{LocalCluster, LocalDesk, LocalOptions, Topology};
 use ledger::Party;
 use proto::ProblemKind;
+use seams::shell;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,13 +41,16 @@ const READY_PAUSE: Duration = Duration::from_millis(50);
 /// uses ports from 7401 upwards if they are free, and other commands connect to those ports by default. The last line
 /// of output is the URL of the desk's web UI. Press Ctrl-C to stop the cluster.
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Examples:\n seriatim dev\n seriatim dev --example with Alice, Bob and their assets\n seriatim dev
---nodes 5 --data-dir ./ledger keep the data between runs\n seriatim dev --tls with certificates for
-every role\n seriatim dev --private with a private ledger\n seriatim dev --governors with two
-governors, who sign every change\n seriatim dev --rtt 70ms across three emulated sites\n seriatim
-dev --pairs 32 with settlements running all the time"
-)]
+#[command(after_help = "\
+Examples:
+  seriatim dev
+  seriatim dev --example                      # with Alice, Bob and their assets
+  seriatim dev --nodes 5 --data-dir ./ledger  # keeps the data between runs
+  seriatim dev --tls                          # with certificates for every role
+  seriatim dev --private                      # with a private ledger
+  seriatim dev --governors                    # with two governors, who sign every change
+  seriatim dev --rtt 70ms                     # across three emulated sites
+  seriatim dev --pairs 32                     # with continuous settlements")]
 pub(crate) struct DevArguments {
     /// Number of voting nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
@@ -138,7 +142,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     }
     if arguments.example {
         tokio::select! {
-            added = example::add(&cluster, desk.as_ref()) => added.context("cannot create the example parties")?,
+            added = example::add(&cluster, desk.as_ref(), &trust) => added.context("cannot create the example parties")?,
             _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
         }
     }
@@ -157,6 +161,10 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         if arguments.example {
             println!("alice has USD and bob has BOND. Their keys are saved in {}", example::KEYS);
         }
+        let kills: Vec<_> =
+            cluster.node_process_ids().map(|(node, id)| format!("`kill -9 {id}` for node {node}")).collect();
+        println!("to see a failover, run `seriatim status --watch` and kill the leader: {}", kills.join(", "));
+        println!("each node serves its API documentation at /docs/");
         print_endpoint_advice(&cluster);
         print_verification(&cluster, &trust, auditor);
         if let Some(desk) = &desk {
@@ -323,9 +331,7 @@ pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustF
 
 /// `auditor` has the flags of an auditor's certificate, if the ledger is private.
 pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile, auditor: Option<String>) {
-    let path = file.path().display().to_string();
-    let is_plain = path.chars().all(|sign| sign.is_alphanumeric() || "/._-".contains(sign));
-    let path = if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) };
+    let path = shell::path(file.path());
     println!(
         "trust file with fingerprint {}. To use it with `verify`: export SERIATIM_TRUST={path}",
         file.trust().fingerprint()

@@ -113,6 +113,7 @@ async fn examine_with_key(
                 state: &state,
                 certificates: &certificates,
                 planned_voters: directory.map_or(0, |directory| directory.deployment.node_ids.len()),
+                deployment: directory.map(|directory| &directory.deployment),
                 repository: &repository,
                 offline_key: offline_key.as_deref(),
                 now: SystemTime::now(),

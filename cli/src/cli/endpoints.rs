@@ -368,3 +368,12 @@ mod tests {
         }
     }
 }
+
+/// Rewords a broken connection for a request that changes nothing, and so has no outcome that could be unknown.
+pub(crate) fn failed_read(problem: Problem) -> Problem {
+    if problem.kind != ProblemKind::OutcomeUnknown {
+        return problem;
+    }
+    let advice = "Check that the endpoint is a node's gRPC port, such as 7400, and not its HTTP port";
+    Problem::new(ProblemKind::Unreachable, format!("{}. {advice}", problem.message))
+}

@@ -33,9 +33,10 @@ pub(crate) struct HealthArguments {
     /// The health probe to query
     #[arg(value_enum, default_value_t = HealthProbe::Ready)]
     probe: HealthProbe,
-    /// Address at which the process serves HTTP; a wildcard address means this machine
-    #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS", default_value = "127.0.0.1:7480")]
-    http: SocketAddr,
+    /// Address at which the process serves HTTP; a wildcard address means this machine [default: 127.0.0.1:7480, or else
+    /// the first node of `seriatim dev`]
+    #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
+    http: Option<SocketAddr>,
     /// Repeat the check until it succeeds, for at most this long; useful after a restart
     #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = super::typed::duration, default_value = "0s")]
     within: Duration,
@@ -61,12 +62,16 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
         HealthProbe::Startup => "/health/startup",
         HealthProbe::Ready => "/health/ready",
     };
-    let address = reachable(arguments.http).to_string();
+
     let identity = arguments.tls.trust_only()?;
     // the process is on this machine, so the host names in its certificate do not matter
     let trust = identity.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
     let deadline = Instant::now() + arguments.within;
     loop {
+        let address = match arguments.http {
+            Some(address) => reachable(address).to_string(),
+            None => default_address(trust).await.to_owned(),
+        };
         let asked = timeout(ANSWER_TIMEOUT, get(trust, &address, path)).await;
         let answer = asked.with_context(|| format!("{address} did not respond")).flatten();
         let is_healthy = answer.as_ref().is_ok_and(|(status, _)| status.is_success());
@@ -78,6 +83,17 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
         println!("{}", String::from_utf8_lossy(&message));
         return Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
+}
+
+/// Only a ledger named `dev` counts as the fallback, so that a neighbour cannot pass the check of a node that is down.
+async fn default_address(trust: ServerTrust<'_>) -> &'static str {
+    let (usual, development) = ("127.0.0.1:7480", "127.0.0.1:7481");
+    let is_development = async {
+        tokio::net::TcpStream::connect(usual).await.err()?;
+        let (_, body) = get(trust, development, "/v1/cluster").await.ok()?;
+        Some(String::from_utf8_lossy(&body).contains(&ledger::ClusterId::of_name("dev").to_string()))
+    };
+    if timeout(ANSWER_TIMEOUT, is_development).await == Ok(Some(true)) { development } else { usual }
 }
 
 /// The address at which this machine reaches a process that listens at `listen`.

@@ -13,6 +13,7 @@
 
 mod options;
 mod deployment;
+mod edits;
 mod secrets;
 mod storage;
 mod offline;
@@ -49,7 +50,7 @@ pub(super) use deployment::{Deployment, DeploymentDirectory};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  # each governor sends you the public key that `seriatim key FILE` prints
+  # each governor sends you the public key that `seriatim key --governor FILE` prints
   seriatim init secrets/venue --platform helm --nodes 5 --governors KEY,KEY,KEY \\
       --backups s3://BUCKET/venue --backup-env s3.env
   # once the cluster runs, and again once the governors have signed
@@ -99,7 +100,7 @@ pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
     let written = if rebuild && Deployment::read(&directory)?.is_none() {
         let mut found = rebuild::from_offline(&directory, &options, now)?;
         let warnings = if cluster_lost { Vec::new() } else { rebuild::adopt_cluster(&mut found, endpoints).await? };
-        let mut written = write_over(&directory, Some(found.deployment), &options, now)?;
+        let mut written = write_over(&directory, Some((found.deployment.clone(), found.deployment)), &options, now)?;
         written.warnings.extend(warnings);
         written
     } else {
@@ -119,7 +120,7 @@ struct Written {
 }
 
 fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::Result<Written> {
-    let earlier = Deployment::read(path)?;
+    let earlier = edits::read(path)?;
     anyhow::ensure!(
         earlier.is_some()
             || !path.join(deployment::OFFLINE_BACKUP_KEY).exists()
@@ -131,17 +132,22 @@ fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::R
     write_over(path, earlier, options, now)
 }
 
+/// `found` is the deployment that was last applied, and the same with the edits of its file.
 fn write_over(
     path: &Path,
-    earlier: Option<Deployment>,
+    found: Option<(Deployment, Deployment)>,
     options: &DeploymentOptions,
     now: SystemTime,
 ) -> anyhow::Result<Written> {
-    let is_new = earlier.is_none();
-    let deployment = options.apply(earlier.clone(), now)?;
+    let (is_new, (earlier, edited)) = (found.is_none(), found.unzip());
+    let deployment = options.apply(edited, now)?;
+    let known = earlier.as_ref().map(Deployment::governor_keys).transpose()?.unwrap_or_default();
+    for key in deployment.governor_keys()?.iter().filter(|key| known.iter().all(|it| it.party != key.party)) {
+        key.party_with_warning();
+    }
     let storage = Storage::read(path, options.backup_env.as_deref(), &deployment)?;
     let mut directory = DeploymentDirectory::create(path, deployment, is_new)?;
-    settings_file::check_ledger_name(&directory)?;
+
     secrets::ensure_keys(&directory, earlier.as_ref())?;
     offline::check_backup_key(&mut directory, earlier.as_ref())?;
     let issued = secrets::ensure_certificates(&directory, is_new, now)?;

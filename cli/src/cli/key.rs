@@ -23,6 +23,7 @@ An existing key is never overwritten.
 
 Examples:
   seriatim admin add-validator $(seriatim key validator.key)
+  seriatim key --governor ann.key
   seriatim key --policy officer.key
   seriatim key --show alice.party
   seriatim key --algorithm p256 'pkcs11:token=bank;object=spend?module-path=/opt/hsm.so&pin-source=env:HSM_PIN'")]
@@ -33,6 +34,9 @@ pub(crate) struct KeyArguments {
     /// Create a key for a party's signing policy, unless the key exists
     #[arg(long)]
     policy: bool,
+    /// Print the key for its appointment as a governor: with a checksum, and a proof that you hold it
+    #[arg(long, conflicts_with_all = ["policy", "algorithm", "show", "party_file", "retry_pin"])]
+    governor: bool,
     /// Generate the key inside the HSM with this algorithm, unless the key exists
     #[arg(long, value_enum)]
     algorithm: Option<Algorithm>,
@@ -67,11 +71,31 @@ pub(crate) async fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
         "--retry-pin needs the key's PKCS#11 URI, which its party file lists"
     );
     let is_party = is_party_file(path) || path.extension().is_some_and(|name| name == "party") && !path.exists();
-    let (text, json) = if is_party { listed_keys(arguments)? } else { single_key(arguments).await? };
+    let (text, json) = if arguments.governor {
+        governor_key(arguments)?
+    } else if is_party {
+        listed_keys(arguments)?
+    } else {
+        single_key(arguments).await?
+    };
     // Releases up to 0.3.0 ignored --json for a plain key file, so scripts may expect the bare key.
     let is_plain = text.parse::<Party>().is_ok() && arguments.party_file.is_none();
     println!("{}", if arguments.json && !is_plain { json.to_string() } else { text });
     Ok(ExitCode::SUCCESS)
+}
+
+fn governor_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
+    let path = &arguments.file;
+    ensure!(
+        !path.to_str().is_some_and(pkcs11::Uri::has_scheme),
+        "a governor's key cannot be in an HSM: name a key file"
+    );
+    file_key(arguments, &KeySource::File(path.clone()))?;
+    let key = super::governor_key::GovernorKey::of(&Key::load(path)?);
+    Ok((
+        key.to_string(),
+        json!({ "source": path, "governor": key.to_string(), "party": key.party.to_string() }),
+    ))
 }
 
 fn listed_keys(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {

@@ -10,6 +10,7 @@ use checker::collect::{self, Testimony};
 use checker::{Chunk, Replay, Verdict};
 use clap::{Args, Subcommand};
 use client::{Client, Numbered};
+use futures::TryStreamExt;
 use json::verdict_name;
 use ledger::ClusterId;
 use ledger::batch::BatchRecord;
@@ -42,6 +43,7 @@ pub(crate) enum ProofCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
+  seriatim proof show
   seriatim proof show 17 --endpoint a:7400
   # draws the dependency graph, including conflicts between transactions
   seriatim proof show 17 --svg 17.svg
@@ -53,9 +55,9 @@ creates), write after write (both consume the same output), write after read (co
 that another references). A transaction also reads the signing policy of each signer, and a policy
 change writes it.")]
 pub(crate) struct ShowArguments {
-    /// Number of the batch
+    /// Number of the batch [default: the latest batch with transactions]
     #[arg(value_name = "BATCH", value_parser = clap::value_parser!(u64).range(1..))]
-    batch: u64,
+    batch: Option<u64>,
     #[command(flatten)]
     endpoints: Endpoints,
     /// The ledger's name [default: the name that the nodes report]
@@ -102,11 +104,15 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
     let client = expected.into_iter().fold(builder, client::ClientBuilder::ledger).connect()?;
     let cluster = client.cluster().await?.identity.cluster;
     let start = start_replay(arguments.replay_copy.as_deref(), cluster)?;
-    let (record, replay) = replayed_before(&client, start, arguments.batch).await?;
-    let attestations = client.attestations_of(arguments.batch).await?;
+    let batch = match arguments.batch {
+        Some(batch) => batch,
+        None => latest_with_transactions(&client).await?,
+    };
+    let (record, replay) = replayed_before(&client, start, batch).await?;
+    let attestations = client.attestations_of(batch).await?;
     let shown = prove(record, replay, attestations)?;
     if let Some(file) = &arguments.svg {
-        output::write(file, &drawing::svg(&format!("Batch {}", arguments.batch), &shown.graph))?;
+        output::write(file, &drawing::svg(&format!("Batch {}", batch), &shown.graph))?;
         eprintln!("Wrote {}", file.display());
     }
     if let Some(directory) = &arguments.smt_lib {
@@ -118,6 +124,32 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
         print(&shown);
     }
     Ok(if shown.verdict.is_proved() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Searches for the first batch whose head has the ledger's current size.
+async fn latest_with_transactions(client: &Client) -> anyhow::Result<u64> {
+    let newest = client.position(client::Consistency::Linearizable).await?;
+    anyhow::ensure!(
+        newest.size.get() > 0,
+        "the ledger has no transactions yet: submit one, or specify a batch from 1 to {}",
+        newest.batch
+    );
+    let (mut first, mut last) = (1, newest.batch);
+    while first < last {
+        let middle = first.midpoint(last);
+        match async { client.evidence(middle).await?.try_next().await }.await {
+            Ok(record) => {
+                if record.context("the node closed the stream: try again")?.head.size == newest.size {
+                    last = middle
+                } else {
+                    first = middle + 1
+                }
+            }
+            Err(pruned) if pruned.kind == proto::ProblemKind::PositionUnavailable => first = middle + 1,
+            Err(problem) => return Err(problem.into()),
+        }
+    }
+    Ok(last)
 }
 
 async fn replayed_before(client: &Client, mut replay: Replay, batch: u64) -> anyhow::Result<(BatchRecord, Replay)> {

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use ::node::backup::{Backup, BackupFault, RestoreSummary, Successor, restore};
 use clap::Args;
 use seams::Address;
+use seams::shell;
 use serde_json::json;
 
 use super::backups::{RecoveryArguments, failed, time_of};
@@ -91,8 +92,10 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
         "node {node} of ledger \"{cluster}\" is in {data}: {size} transactions, batch {batch}, head {hash}\n  \
          {live} unspent outputs, which match the head's digest\n\
          start only this node, with the same id, ledger name, address and directory:\n  \
-         seriatim node --id {node} --cluster {cluster} --data-dir {data} --advertise {address} --listen \
+         seriatim node --id {node} --cluster {} --data-dir {} --advertise {address} --listen \
          ADDRESS:PORT",
+        shell::word(backup.manifest().cluster()),
+        shell::path(&successor.data_dir),
         node = successor.node,
         cluster = backup.manifest().cluster(),
         data = successor.data_dir.display(),

@@ -10,9 +10,17 @@ use std::time::Duration;
 pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if let Ok(seconds) = text.parse() {
-        return Ok(Duration::from_secs(seconds));
+        return bounded(Duration::from_secs(seconds));
     }
-    humantime::parse_duration(text).map_err(|fault| format!("{fault}: expected a duration such as 90s, 2min or 1h"))
+    humantime::parse_duration(text)
+        .map_err(|fault| format!("{fault}: expected a duration such as 90s, 2min or 1h, of at most a million years"))
+        .and_then(bounded)
+}
+
+/// Refuses a duration that clocks and 64 bits of milliseconds cannot hold.
+pub(super) fn bounded(time: Duration) -> Result<Duration, String> {
+    const YEAR: Duration = Duration::from_secs(31_557_600);
+    if time <= YEAR * 1_000_000 { Ok(time) } else { Err("the duration must be at most a million years".to_owned()) }
 }
 
 /// How long a proposal stays open: as at a desk, or a number of seconds.
@@ -21,7 +29,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// If the text is not a duration, or could be misread.
 pub fn expiry(text: &str) -> Result<Duration, String> {
     let seconds = text.trim().parse().map(Duration::from_secs);
-    seconds.or_else(|_no_number| desk_engine::expiry_duration(text).map_err(|why| format!("the duration {why}")))
+    seconds
+        .or_else(|_no_number| desk_engine::expiry_duration(text).map_err(|why| format!("the duration {why}")))
+        .and_then(bounded)
 }
 
 /// Parses a duration in whole seconds that is within `range`.

@@ -130,7 +130,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
             warning: std::sync::OnceLock::new(),
             skips_prompts: yes,
             warns_of_minor_units: !minor_units,
-            confirms_minor_units: !(json || yes) && stdin().is_terminal() && stderr().is_terminal(),
+            may_prompt: !(json || yes) && stdin().is_terminal() && stderr().is_terminal(),
         })
     };
     let reader = async || Box::pin(open_for_lookup(connect()?, files())).await;

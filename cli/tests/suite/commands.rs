@@ -22,3 +22,5 @@ mod support_bundle;
 mod swaps;
 mod verdicts;
 mod wallet_keys;
+mod pasting;
+mod watch;

@@ -114,6 +114,15 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
+    /// The node's health, and its view of the validators and backups.
+    #[doc(hidden)]
+    fn get_overview(
+        &self,
+        _request: wire::GetClusterRequest,
+    ) -> BoxFuture<'static, Result<wire::NodeOverview, Problem>> {
+        unsupported()
+    }
+
     /// The sums of an owner's outputs.
     #[doc(hidden)]
     fn get_balances(&self, _request: wire::GetBalancesRequest) -> BoxFuture<'static, Result<wire::Balances, Problem>> {

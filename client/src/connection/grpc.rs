@@ -200,6 +200,7 @@ impl LedgerApi for GrpcNode {
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
     unary!(get_asset_status, GetAssetRequest, AssetStatus);
     unary!(get_balances, GetBalancesRequest, Balances);
+    unary!(get_overview, GetClusterRequest, NodeOverview);
     unary!(find_position, FindPositionRequest, LogPosition);
     unary!(get_references, GetReferencesRequest, ReferenceStatuses);
     unary!(get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);

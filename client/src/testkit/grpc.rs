@@ -89,6 +89,7 @@ impl<N: LedgerApi> Ledger for NodeService<N> {
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
         get_balances(GetBalancesRequest) -> wire::Balances;
+        get_overview(GetClusterRequest) -> wire::NodeOverview;
         find_position(FindPositionRequest) -> wire::LogPosition;
         get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
         watch_changes(WatchEventsRequest) -> Self::WatchChangesStream, messages;

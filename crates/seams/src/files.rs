@@ -146,7 +146,7 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
 /// # Errors
 /// If the file cannot be read, or is no such text. The error quotes nothing of it.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    let bytes = fs::read(path)?;
+    let bytes = read_limited(path)?;
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| match rest.as_chunks() {
         (pairs, []) => String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok(),
         _ => None,
@@ -159,6 +159,24 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     text.ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8 or UTF-16 text: save it as UTF-8")
     })
+}
+
+/// Reads a file that people write, such as settings, keys or names. A device or a huge file is refused at once.
+///
+/// # Errors
+/// If the file cannot be read, or is larger than 32 MiB.
+pub fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
+    /// Room for an address book of 300,000 parties.
+    const BYTES_MAX: u64 = 32 << 20;
+    let (mut file, mut bytes) = (fs::File::open(path)?.take(BYTES_MAX + 1), Vec::new());
+    file.read_to_end(&mut bytes)?;
+    if file.limit() == 0 {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            "the file is larger than the limit of 32 MiB: check that it is the right file",
+        ));
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]

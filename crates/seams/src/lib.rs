@@ -12,6 +12,7 @@ pub mod compute;
 pub mod entropy;
 pub mod files;
 pub mod scratch;
+pub mod shell;
 pub mod meters;
 mod opaque;
 pub mod priority;

@@ -36,6 +36,22 @@ pub fn with_probes_and_metrics<M: Metrics>(
         .method_not_allowed_fallback(rest::no_such_method)
 }
 
+/// The route `/`, which links to the probes, the metrics and these paths, each with its description.
+pub fn index_router<S: Clone + Send + Sync + 'static>(role: &str, links: &[(&str, &str)]) -> Router<S> {
+    let shared =
+        [("health/ready", "readiness"), ("health/conditions", "health conditions"), ("metrics", "Prometheus metrics")];
+    let items: String = links
+        .iter()
+        .chain(&shared)
+        .map(|(path, what)| format!("<li><a href=\"{path}\">/{path}</a>: {what}\n"))
+        .collect();
+    let page = format!(
+        "<!doctype html><html lang=\"en\"><title>Seriatim {role}</title>\n<h1>Seriatim {role}</h1>\n<ul>\n{items}</ul>\n\
+         <p>To watch the cluster, run <code>seriatim status --watch</code>, or open a desk's web UI.\n"
+    );
+    Router::new().route("/", get(axum::response::Html(page)))
+}
+
 /// The routes `/health/ready` and `/health/conditions`.
 pub fn readiness_router<S: Clone + Send + Sync + 'static>(health: HealthMonitor) -> Router<S> {
     Router::new().route("/health/ready", get(ready)).route("/health/conditions", get(conditions)).with_state(health)

@@ -1,6 +1,5 @@
 //! Certificates and keys from files, checked against each other, and the TLS configurations built from them.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +69,8 @@ impl FileContents {
 
 /// Text around the PEM sections may be in any encoding.
 fn read(path: &Path) -> Result<Vec<u8>, TlsFault> {
-    let bytes = seams::files::read_text(path).map(String::into_bytes).or_else(|_no_text| fs::read(path));
+    let bytes =
+        seams::files::read_text(path).map(String::into_bytes).or_else(|_no_text| seams::files::read_limited(path));
     bytes.map_err(|source| TlsFault::File { path: path.to_owned(), source })
 }
 

@@ -28,7 +28,8 @@ pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
 async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
     let (desk, client) = (&visit.desk, visit.desk.engine.client());
     let sight = visit.sight();
-    let (cluster, probes, proofs, races) = tokio::join!(
+    let (operations, cluster, probes, proofs, races) = tokio::join!(
+        Box::pin(super::cluster::sections(&visit)),
         with_part_timeout(client.fetch_cluster()),
         client.probe_nodes(),
         with_part_timeout(client.proof_status(Consistency::Local)),
@@ -61,6 +62,7 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
                 @match &proofs { Ok(proofs) => (provers(proofs, newest, !sight.is_confined())), Err(why) => (missing(why)) }
             }
         }
+        (operations)
         section #races .card data-live {
             h2 { "Conflicts" }
             @match &races { Ok(races) => (heat_map(desk, races)), Err(why) => (missing(why)) }

@@ -119,6 +119,20 @@ impl Api {
         Ok(wire::ClusterStatus { node: own.node, members: join_all(members).await })
     }
 
+    /// What any client may know about the cluster's health. It omits the repository and the backup process's messages.
+    pub(crate) fn overview(&self) -> Result<wire::NodeOverview, Problem> {
+        let backup = self.backup_report();
+        Ok(wire::NodeOverview {
+            cluster: Some(self.cluster()?),
+            conditions: self.health_details().conditions,
+            backup_batch: backup.as_ref().map(|report| report.batch),
+            is_backup_failing: backup.is_some_and(|it| {
+                it.age_ms > millis(BACKUP_REPORT_AGE_MAX)
+                    || it.health.is_some_and(|health| !health.conditions.is_empty())
+            }),
+        })
+    }
+
     /// This node's health, in a form that programs can evaluate.
     pub(super) fn health_details(&self) -> wire::HealthDetails {
         health_details(&self.health_monitor().report(), self.channels().identity())

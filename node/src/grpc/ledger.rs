@@ -394,6 +394,13 @@ impl Ledger for LedgerService {
         Ok(Response::new(wire::GetPolicyStatementResponse { statement }))
     }
 
+    async fn get_overview(
+        &self,
+        _request: Request<wire::GetClusterRequest>,
+    ) -> Result<Response<wire::NodeOverview>, Status> {
+        Ok(Response::new(self.api.overview()?))
+    }
+
     async fn get_cluster(
         &self,
         _request: Request<wire::GetClusterRequest>,

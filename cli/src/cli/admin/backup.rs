@@ -135,6 +135,6 @@ fn summary(manifest: &BackupManifest, arguments: &BackupArguments) -> String {
         head.hash(),
         manifest.snapshot().files().len(),
         manifest.snapshot().total_bytes(),
-        arguments.directory.display(),
+        seams::shell::path(&arguments.directory),
     )
 }

@@ -14,8 +14,20 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 
 use super::governors::{certificate_warning, governance_report};
-use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, ask_one};
+use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, ask_one, failed_read};
 use crate::cli::text::{CommandOutput, columns, size};
+
+/// Scripts parse the status, so its terms cannot change.
+pub(super) const LEGEND: &str = "\
+Terms in the output:
+  APPLIED       the last Raft log entry that the node has applied
+  LIVE          the number of unspent outputs
+  LOG, LEDGER   the disk space of the Raft log and of the ledger's state
+  guards        protection against unknown peers and rolled-back disks
+  incarnation   identifies the cluster, and changes when a backup is restored
+  scrub         the background check of files against their checksums
+  epoch         the number of configuration changes
+  keys          validator keys include the nodes' own, which the table omits";
 
 pub(super) async fn own_status(mut admin: AdminConnection) -> Result<tonic::Response<wire::NodeStatus>, tonic::Status> {
     admin.get_status(wire::GetStatusRequest {}).await
@@ -23,7 +35,7 @@ pub(super) async fn own_status(mut admin: AdminConnection) -> Result<tonic::Resp
 
 /// A node's status. Waits briefly for a cluster that is forming, whose members and protocol version are about to change.
 async fn status_once_formed(endpoints: &Endpoints) -> Result<wire::NodeStatus, Problem> {
-    let status = endpoints.ask(own_status).await?;
+    let status = endpoints.ask(own_status).await.map_err(failed_read)?;
     if is_repairing(&status) || (status.applied_index > 0 && status.health != Health::Forming.to_string()) {
         return Ok(status);
     }

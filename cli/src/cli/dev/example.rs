@@ -1,17 +1,25 @@
 //! Alice and Bob of the manual. The desk adds them, as it does for the button on its page.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use client::AddressBook;
+use client::party_file::PartyFile;
+use client::trust::TrustFile;
 use desk::{DeskFault, KeyFolder, KeyService};
 use http_body_util::Full;
 use hyper::{Request, StatusCode, header};
 use launcher::{LocalCluster, LocalDesk};
+use ledger::{AssetType, ClusterId};
 
 use crate::cli::http::{ServerTrust, send};
 
 /// Where `seriatim desk` looks for keys by default.
 pub(super) const KEYS: &str = "data/desk/keys";
+/// A copy of the trust file, which outlives a temporary ledger.
+const TRUST: &str = "data/dev-trust.toml";
+/// Each party, and the symbol that it issues.
+const PARTIES: [(&str, &str); 2] = [("alice", "USD"), ("bob", "BOND")];
 
 /// Creates the missing keys for a new desk, and returns their directory. A desk reads keys only when it starts, so it could not use
 /// those that a second `seriatim dev` in the same directory creates later.
@@ -19,7 +27,8 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
     let keys = KeyFolder(std::path::absolute(KEYS)?);
     // an existing desk must notice that a key is lost
     if !cluster.desk_directory().exists() {
-        for name in ["alice", "bob"] {
+        for (name, _) in PARTIES {
+            set_aside_party_file(&keys.0.join(format!("{name}.party")))?;
             match keys.create(name) {
                 Ok(_) | Err(DeskFault::InUse(_)) => {}
                 Err(fault) => return Err(fault).context("cannot create the example parties"),
@@ -29,8 +38,43 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
     Ok(keys.0)
 }
 
+/// A new ledger has none of the policy changes that were made on the previous one, so the founding key is valid again.
+fn set_aside_party_file(path: &Path) -> anyhow::Result<()> {
+    let Ok(file) = PartyFile::load(path) else { return Ok(()) };
+    anyhow::ensure!(
+        file.ledger.is_none_or(|ledger| ledger == ClusterId::of_name("dev")),
+        "{} belongs to another ledger: run the example in another directory",
+        path.display()
+    );
+    if let Some(last) = file.changes.last() {
+        let aside = path.with_extension(format!("party-{:.8}", last.change.hash().to_string()));
+        std::fs::rename(path, &aside).with_context(|| format!("moving {}", path.display()))?;
+        eprintln!("{} belongs to an earlier ledger, and is now {}", path.display(), aside.display());
+    }
+    Ok(())
+}
+
+/// Writes the example's names where the wallet looks for them. The user's other entries stay.
+fn write_address_book() -> anyhow::Result<()> {
+    let (path, mut book) = (Path::new(KEYS).join(AddressBook::FILE), AddressBook::default());
+    for (name, symbol) in PARTIES {
+        let issuer = PartyFile::open(&Path::new(KEYS).join(format!("{name}.key")))?.party;
+        book.name_party(name, issuer)?;
+        book.name_asset(AssetType { issuer, symbol: symbol.parse()? })?;
+    }
+    // an entry is refused only if the example's key was replaced
+    let earlier = AddressBook::load(&path)?;
+    earlier.parties().for_each(|(name, party)| drop(book.name_party(name, party)));
+    earlier.assets().for_each(|asset| drop(book.name_asset(asset)));
+    Ok(book.save(&path)?)
+}
+
 /// Safe to repeat.
-pub(super) async fn add(cluster: &LocalCluster, desk: Option<&LocalDesk>) -> anyhow::Result<()> {
+pub(super) async fn add(
+    cluster: &LocalCluster,
+    desk: Option<&LocalDesk>,
+    trust_file: &TrustFile,
+) -> anyhow::Result<()> {
     let (desk, access) = (desk.context("the desk is not running")?, cluster.access());
     let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
     let token = seams::files::read_text(&desk.token_file)?;
@@ -41,5 +85,6 @@ pub(super) async fn add(cluster: &LocalCluster, desk: Option<&LocalDesk>) -> any
         "the desk returned {status}. To see the cause, start without --example and press \"Start with Alice and \
          Bob\" in the web UI"
     );
-    Ok(())
+    std::fs::copy(trust_file.path(), TRUST).with_context(|| format!("writing {TRUST}"))?;
+    write_address_book()
 }

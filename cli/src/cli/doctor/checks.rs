@@ -1,6 +1,7 @@
 //! The checks of `seriatim doctor`. Each is a function of the evidence, and uses no network.
 
 mod backups;
+mod deployment;
 mod provers;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,8 @@ pub(in crate::cli) enum Check {
     OfflineKey,
     /// Every running prover could resume after the loss of its disk
     ProverRecovery,
+    /// The ledger has the settings and node ids in deployment.toml
+    Deployment,
 }
 
 pub(super) struct Evidence<'a> {
@@ -51,6 +54,7 @@ pub(super) struct Evidence<'a> {
     pub(super) certificates: &'a [(String, Option<SystemTime>)],
     /// The number of voters in the deployment's description; 0 without one.
     pub(super) planned_voters: usize,
+    pub(super) deployment: Option<&'a crate::cli::init::Deployment>,
     pub(super) repository: &'a RepositoryReading,
     /// The offline copy of the backup key, if it is at hand.
     pub(super) offline_key: Option<&'a Path>,
@@ -106,6 +110,7 @@ impl Check {
             Self::Archive => backups::archive(evidence),
             Self::OfflineKey => backups::offline_key(evidence),
             Self::ProverRecovery => provers::recovery(evidence.state),
+            Self::Deployment => deployment::compare(evidence),
         };
         self.add_conditions(evidence.state, &mut outcome);
         outcome

@@ -6,7 +6,7 @@ use ledger::governance::GovernanceStatus;
 use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 
-use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection};
+use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, failed_read};
 
 #[derive(Debug, Clone)]
 pub(in crate::cli) struct ClusterState {
@@ -27,7 +27,7 @@ impl ClusterState {
         let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
         let cluster = endpoints.ask(ask).await.map_err(|problem| match problem.kind == ProblemKind::Unsupported {
             true => Problem::new(ProblemKind::Unsupported, "the nodes must run release 0.4.0 or later"),
-            false => problem,
+            false => failed_read(problem),
         })?;
         let member = |found: wire::MemberStatus| {
             let member = found.member.unwrap_or_default();

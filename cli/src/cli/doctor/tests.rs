@@ -101,6 +101,7 @@ fn evidence(state: &ClusterState) -> Evidence<'_> {
         certificates: &[],
         planned_voters: 3,
         repository: &RepositoryReading::Inaccessible,
+        deployment: None,
         offline_key: None,
         now,
     }

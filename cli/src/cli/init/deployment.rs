@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,9 +19,10 @@ use super::storage::Storage;
 use crate::cli::backups::log_retention;
 use crate::cli::doctor::Check;
 use crate::cli::endpoints::Endpoints;
+use crate::cli::governor_key::GovernorKey;
+use crate::cli::typed;
 
 pub(super) const DEPLOYMENT_FILE: &str = "deployment.toml";
-const HEADER: &str = "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
 /// The version of the file's format.
 pub(super) const FORMAT: u32 = 1;
 /// The value of `backups` that stands for the backup process's own volume. A suffix selects another repository there.
@@ -75,7 +75,7 @@ pub(in crate::cli) struct Deployment {
     pub(super) tls: bool,
     pub(super) governors: Vec<String>,
     pub(super) governors_required: u16,
-    pub(super) certificates_required: u16,
+    pub(in crate::cli) certificates_required: u16,
     pub(super) prover: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) second_prover: bool,
@@ -87,7 +87,7 @@ pub(in crate::cli) struct Deployment {
     /// Whether the backup key changed together with the repository.
     #[serde(default, rename = "previous-key", skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_previous_key: bool,
-    pub(super) private: bool,
+    pub(in crate::cli) private: bool,
     pub(super) keep_history: String,
     /// Until when the nodes may form the cluster; `None` once a node was replaced.
     pub(super) initialize_until: Option<String>,
@@ -103,25 +103,29 @@ pub(in crate::cli) struct Deployment {
 impl Deployment {
     /// `None` if the directory holds no deployment.
     pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {
-        let path = directory.join(DEPLOYMENT_FILE);
-        let text = match seams::files::read_text(&path) {
-            Err(fault) if fault.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.with_context(|| format!("reading {}", path.display()))?,
-        };
-        let invalid = || format!("{} is invalid: correct it, or use the release that wrote it", path.display());
-        let deployment: Self = toml::from_str(&text).with_context(invalid)?;
-        deployment.validate().with_context(invalid)?;
-        Ok(Some(deployment))
+        Ok(super::edits::read(directory)?.map(|(_, edited)| edited))
     }
 
     pub(super) fn validate(&self) -> anyhow::Result<()> {
         ensure!(self.format == FORMAT, "this release does not support format {}", self.format);
-        for (option, label) in [("--name", &self.ledger), ("--namespace", &self.namespace)] {
+        // the ledger's name ends with a suffix of 13 characters
+        for (option, label, length) in [("--name", &self.ledger, 50), ("--namespace", &self.namespace, 63)] {
             ensure!(
                 is_label(label),
-                "{option} must start with a letter, and have only a-z, 0-9 and hyphens, at most 63"
+                "{option} must start with a letter, not end with a hyphen, and have only a-z, 0-9 and hyphens, at most {length}"
             );
         }
+        for endpoint in &self.endpoints {
+            ensure!(
+                has_only(endpoint, "-_./:[]") && typed::address(endpoint).is_ok(),
+                "{endpoint:?} in `endpoints` is not an address: write HOST:PORT"
+            );
+        }
+        let is_time = |time: &String| humantime::parse_rfc3339(time).is_ok();
+        ensure!(
+            self.initialize_until.iter().all(is_time),
+            "initialize-until must be a UTC time such as \"2027-03-31T12:00:00Z\""
+        );
         self.validate_nodes()?;
         self.validate_backups()?;
         self.governors()?;
@@ -156,6 +160,10 @@ impl Deployment {
         for name in hosts.iter().chain(&self.extra_names) {
             let is_valid = has_only(name, "-.") && name.starts_with(|first: char| first.is_ascii_alphanumeric());
             ensure!(is_valid, "{name:?} is not a host name or an IPv4 address: specify it without a user or port");
+            ensure!(
+                name.len() <= 253 && name.split('.').all(|label| label.len() <= 63),
+                "a host name has at most 253 characters, and 63 between dots: correct {name:.40}…"
+            );
         }
         Ok(())
     }
@@ -193,12 +201,16 @@ impl Deployment {
         Ok(())
     }
 
+    pub(super) fn governor_keys(&self) -> anyhow::Result<Vec<GovernorKey>> {
+        self.governors.iter().map(|key| key.parse().map_err(anyhow::Error::msg)).collect()
+    }
+
     /// `None` if the operator has declined governors.
-    pub(super) fn governors(&self) -> anyhow::Result<Option<Quorum>> {
+    pub(in crate::cli) fn governors(&self) -> anyhow::Result<Option<Quorum>> {
         if self.governors.is_empty() {
             return Ok(None);
         }
-        let keys: Vec<Party> = self.governors.iter().map(|key| key.parse()).collect::<Result<_, _>>()?;
+        let keys: Vec<Party> = self.governor_keys()?.iter().map(|key| key.party).collect();
         let (count, required) = (keys.len(), usize::from(self.governors_required));
         ensure!(is_distinct(&keys), "--governors lists a key twice, but every governor needs a different key");
         ensure!(required >= 2, "--required must be at least 2, or one stolen governor key can move anybody's funds");
@@ -212,15 +224,16 @@ impl Deployment {
     }
 
     /// `None` if history is never pruned.
-    pub(super) fn keep_history(&self) -> anyhow::Result<Option<Duration>> {
+    pub(in crate::cli) fn keep_history(&self) -> anyhow::Result<Option<Duration>> {
         if self.keep_history == EVERYTHING {
             return Ok(None);
         }
         // `12m` could be meant as months, and pruned history is gone
         let time =
             humantime::parse_duration(&self.keep_history).ok().filter(|_| !self.keep_history.ends_with(['m', 'M']));
-        let time = time.filter(|time| *time >= Duration::from_millis(KEEP_HISTORY_MS_MIN));
-        time.context("--keep-history must be a duration such as 12h or 30days, or `everything`").map(Some)
+        let shortest = Duration::from_millis(KEEP_HISTORY_MS_MIN);
+        let time = time.filter(|time| *time >= shortest && typed::bounded(*time).is_ok());
+        time.with_context(|| format!("--keep-history must be a duration such as 12h or 30days, from {shortest:?} to a million years, or `everything`")).map(Some)
     }
 
     /// The host names of the nodes within the cluster.
@@ -376,7 +389,11 @@ fn has_only(text: &str, punctuation: &str) -> bool {
 /// Whether Compose and Kubernetes accept the text as a name.
 fn is_label(text: &str) -> bool {
     let is_lower_case = !text.contains(|it: char| it.is_ascii_uppercase());
-    has_only(text, "-") && is_lower_case && text.starts_with(char::is_alphabetic) && text.len() <= 63
+    has_only(text, "-")
+        && is_lower_case
+        && text.starts_with(char::is_alphabetic)
+        && !text.ends_with('-')
+        && text.len() <= 63
 }
 
 fn is_distinct<T: Ord>(items: &[T]) -> bool {
@@ -422,10 +439,6 @@ impl DeploymentDirectory {
     pub(super) fn protect(&self) -> anyhow::Result<()> {
         fs::set_permissions(&self.root, fs::Permissions::from_mode(0o700))?;
         self.write(".gitignore", "*\n")
-    }
-
-    pub(super) fn save(&self) -> anyhow::Result<()> {
-        self.write(DEPLOYMENT_FILE, &format!("{HEADER}{}", toml::to_string(&self.deployment)?))
     }
 
     /// The absolute path of a file, or of the directory itself for an empty name.

@@ -51,8 +51,7 @@ pub(super) async fn run(
         }
     }
     if !directory.deployment.is_formed {
-        directory.deployment.is_formed = true;
-        directory.save()?;
+        directory.mark_formed()?;
     }
     let Appointment::Unsigned { missing, fingerprint } = appointment else {
         return doctor::examine(&endpoints, Some(&directory), &[], timeout.min(CHECK_TIMEOUT), as_json).await;

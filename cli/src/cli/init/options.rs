@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use ledger::Party;
 
 use super::deployment::{Deployment, FORMAT, Platform};
+use crate::cli::governor_key::GovernorKeys;
 
 /// How long after `init` the nodes may form their cluster. Afterwards, nodes with empty disks cannot create a second ledger.
 const FORMATION_PERIOD: Duration = Duration::from_secs(48 * 3_600);
@@ -24,11 +24,11 @@ pub(super) struct DeploymentOptions {
     #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
     hosts: Vec<String>,
     /// Start of the ledger's name, to which a random suffix is added [default: venue]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, alias = "cluster", value_name = "NAME")]
     name: Option<String>,
-    /// Public keys of at least three governors, each printed by `seriatim key FILE` on the governor's own machine
-    #[arg(long, value_name = "KEY,…", value_delimiter = ',', value_parser = governor)]
-    governors: Vec<Party>,
+    /// Public keys of at least three governors, each printed by `seriatim key --governor FILE` on the governor's own machine
+    #[arg(long, value_name = "KEY,…", value_delimiter = ',')]
+    governors: Vec<GovernorKeys>,
     /// Number of governors that must sign each change [default: 2]
     #[arg(long, value_name = "COUNT", conflicts_with = "no_governors")]
     required: Option<u16>,
@@ -87,12 +87,6 @@ pub(super) struct DeploymentOptions {
 
 const DECLINE: &str = "Decline a protection";
 
-fn governor(text: &str) -> Result<Party, String> {
-    text.trim().parse().map_err(|fault| {
-        format!("{fault}. Use the output of `seriatim key FILE`, not the name or the content of the file")
-    })
-}
-
 impl DeploymentOptions {
     /// The deployment that results from these options. Options that are not given keep their earlier values.
     pub(super) fn apply(&self, earlier: Option<Deployment>, now: SystemTime) -> anyhow::Result<Deployment> {
@@ -102,7 +96,7 @@ impl DeploymentOptions {
         };
         self.apply_nodes(&mut deployment)?;
         if self.no_governors || !self.governors.is_empty() {
-            deployment.governors = self.governors.iter().map(Party::to_string).collect();
+            deployment.governors = self.governors.iter().flat_map(|list| &list.0).map(ToString::to_string).collect();
         }
         self.apply_backups(&mut deployment);
         deployment.governors_required = self.required.unwrap_or(deployment.governors_required);
@@ -126,6 +120,47 @@ impl DeploymentOptions {
             deployment.initialize_until = Some(humantime::format_rfc3339_seconds(now + FORMATION_PERIOD).to_string());
         }
         deployment.validate()?;
+        Ok(deployment)
+    }
+
+    /// Applies the edits of `deployment.toml` with the checks and consequences of the equivalent options.
+    pub(super) fn apply_edits(applied: &Deployment, edited: Deployment) -> anyhow::Result<Deployment> {
+        let is_formed = applied.is_formed;
+        for (field, differs) in [
+            ("ledger", edited.ledger != applied.ledger),
+            ("platform", edited.platform != applied.platform),
+            ("tls", edited.tls != applied.tls),
+            ("formed", is_formed && !edited.is_formed),
+            ("founders", is_formed && edited.founders != applied.founders),
+            (
+                "initialize-until",
+                is_formed && edited.initialize_until.is_some() && edited.initialize_until != applied.initialize_until,
+            ),
+        ] {
+            ensure!(
+                !differs,
+                "`{field}` cannot change for the ledger {}: undo that edit, or specify a new directory for a new ledger",
+                applied.ledger
+            );
+        }
+        let mut options = Self {
+            nodes: u8::try_from(edited.node_ids.len()).ok(),
+            no_backups: edited.backups.is_none(),
+            backups: edited.backups.clone(),
+            continue_from: (edited.continue_from != applied.continue_from)
+                .then(|| edited.continue_from.clone().unwrap_or("none".to_owned())),
+            ..Self::default()
+        };
+        let mut deployment =
+            Deployment { node_ids: applied.node_ids.clone(), backups: applied.backups.clone(), ..edited.clone() };
+        // the edit stands for --nodes if that gives the same ids, and otherwise for --node-ids
+        let mut resized = deployment.clone();
+        options.apply_nodes(&mut resized)?;
+        if resized.node_ids != edited.node_ids {
+            options.node_ids = edited.node_ids;
+        }
+        options.apply_nodes(&mut deployment)?;
+        options.apply_backups(&mut deployment);
         Ok(deployment)
     }
 
@@ -158,7 +193,7 @@ impl DeploymentOptions {
         let platform = self.platform.context("a new deployment needs --platform compose, helm or package")?;
         ensure!(
             self.no_governors || !self.governors.is_empty(),
-            "specify --governors KEY,KEY,KEY. Each governor runs `seriatim key FILE` on their own machine, and sends \
+            "specify --governors KEY,KEY,KEY. Each governor runs `seriatim key --governor FILE` on their own machine, and sends \
              you the public key. To accept that one stolen key can move anybody's funds, pass --no-governors"
         );
         ensure!(

@@ -52,7 +52,7 @@ pub(super) fn from_offline(
             directory.path(file).exists(),
             "offline/ has no copy of {0}: copy the deployed key there from its host, volume or secret. If it is lost, run \
              `seriatim key {0}`, and register the new key (docs/runbooks/key-rotation.md)",
-            directory.path(file).display()
+            directory.quoted(file)
         );
     }
     // only keys that no process uses are still missing

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use client::Key;
+use seams::shell;
 use tls::{Authority, Identity, OwnFiles, Role};
 
 use super::deployment::{
@@ -26,7 +27,7 @@ pub(super) fn ensure_keys(directory: &DeploymentDirectory, earlier: Option<&Depl
             ensure!(
                 earlier.is_none_or(|earlier| name == SECOND_PROVER_KEY && !earlier.second_prover),
                 "{0} is missing: restore it from offline/. To replace the key on purpose, run `seriatim key {0}` first",
-                path.display()
+                shell::path(&path)
             );
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
             Key::generate(&seams::OsEntropy).save(&path)?;

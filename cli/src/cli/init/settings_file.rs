@@ -63,19 +63,6 @@ pub(super) fn quoted(value: &str) -> String {
     if is_plain { value.to_owned() } else { format!("'{value}'") }
 }
 
-/// Refuses a ledger name that was edited in `deployment.toml`. Deploying it would start a second, empty ledger.
-pub(super) fn check_ledger_name(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    let written = if directory.path(OPERATOR_ENV).exists() { directory.read(OPERATOR_ENV)? } else { String::new() };
-    let earlier = written.lines().find_map(|line| line.strip_prefix("export SERIATIM_LEDGER="));
-    if let Some(earlier) = earlier.filter(|earlier| *earlier != directory.deployment.ledger) {
-        anyhow::bail!(
-            "the ledger's name cannot change: set `ledger` in deployment.toml back to \"{earlier}\", or specify a new \
-             directory for a new ledger"
-        );
-    }
-    Ok(())
-}
-
 /// Writes the variables with which the operator's commands reach the cluster.
 pub(super) fn write_operator_env(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let deployment = &directory.deployment;

@@ -139,7 +139,7 @@ fn a_directory_with_other_files_or_another_ledger_is_left_alone() {
     assert!(operator.files() == files);
     let renamed = operator.read("deployment.toml").replace("ledger = \"venue", "ledger = \"other");
     fs::write(operator.path("deployment.toml"), renamed).unwrap();
-    assert!(operator.refusal("").contains("name cannot change"));
+    assert!(operator.refusal("").contains("`ledger` cannot change"));
 }
 
 #[test]
@@ -273,4 +273,41 @@ fn hosts_join_and_leave_without_moving_the_prover_or_forming_a_cluster() {
 
     operator.init("--hosts a,f,c,d,e --node-ids 1,6,3,4,5");
     assert!(operator.path("hosts/f/units").exists() && !operator.path("hosts/b/units").exists());
+}
+
+#[test]
+fn edits_get_the_checks_of_options_and_keep_their_comments() {
+    let operator = Operator::new();
+    operator.init("--platform compose --governors A,B,C --backups volume").directory.mark_formed().unwrap();
+    let applied = operator.read("deployment.toml").replace("\ninitialize-until", "\n# until Friday\ninitialize-until");
+    let edit = |old: &str, new: &str| fs::write(operator.path("deployment.toml"), applied.replace(old, new)).unwrap();
+    for (old, new, expected) in [
+        ("tls = true", "tls = false", "`tls` cannot change"),
+        ("\"compose\"", "\"helm\"", "`platform` cannot change"),
+        ("formed = true", "formed = false", "`formed` cannot change"),
+        ("[1, 2, 3]", "[2, 1, 3]", "never be reused"),
+        ("[1, 2, 3]", "[]", "does not remove any"),
+        ("endpoints = []", "endpoints = [\"a'b:1\"]", "not an address"),
+        ("\"seriatim\"", "\"ns-\"", "not end with a hyphen"),
+    ] {
+        edit(old, new);
+        assert!(operator.refusal("").contains(expected), "{new}: {}", operator.refusal(""));
+    }
+    edit("private = false", "private = true");
+    assert!(operator.init("").warnings.concat().contains("the running ledger has not changed"));
+    edit("[1, 2, 3]", "[1, 4, 3] # disk failed");
+    operator.init("--keep-history 2days");
+    let saved = operator.read("deployment.toml");
+    assert!(
+        ["[1, 4, 3] # disk failed", "# until Friday", "2days"].iter().all(|text| saved.contains(text)),
+        "{saved}"
+    );
+    assert!(operator.read("compose.env").contains("SERIATIM_GOVERNED=true"));
+    fs::write(operator.path("deployment.toml"), saved.replace("\"volume\"", "\"volume-2\"")).unwrap();
+    assert_eq!(operator.init("").directory.deployment.continue_from.as_deref(), Some("volume"));
+
+    // as release 0.4.0 left it
+    fs::remove_file(operator.path("secrets/applied.toml")).unwrap();
+    edit("tls = true", "tls = false");
+    assert!(operator.refusal("").contains("`tls` cannot change"));
 }

@@ -33,7 +33,12 @@ pub(super) fn router(
     status: Router,
 ) -> Router {
     let routes = log_level_router().route("/v1/replay-copy", get(replay_copy)).with_state((copies, ledger));
-    with_probes_and_metrics(routes.merge(status), "prover", health, metrics)
+    with_probes_and_metrics(
+        routes.merge(status).merge(service::http::index_router("prover", &[("v1/prover", "progress")])),
+        "prover",
+        health,
+        metrics,
+    )
 }
 
 /// The route with which provers recognise themselves and each other.

@@ -50,7 +50,14 @@ Interrupting a command does not cancel a transaction that it has submitted. Use 
 you can safely run the command again.")]
 pub(crate) struct WalletArguments {
     /// The party's key file or party file. After a rotation, NAME.key stands for the keys that NAME.party lists
-    #[arg(long, env = "SERIATIM_KEY", value_name = "FILE", default_value = "wallet.key", global = true)]
+    #[arg(
+        long,
+        alias = "key-file",
+        env = "SERIATIM_KEY",
+        value_name = "FILE",
+        default_value = "wallet.key",
+        global = true
+    )]
     pub(super) key: PathBuf,
     /// An additional key for this command: a key file or a PKCS#11 URI. Can be repeated
     #[arg(long, value_name = "KEY", global = true)]
@@ -72,7 +79,7 @@ pub(crate) struct WalletArguments {
     /// State that amounts without a decimal point are in minor units, so that the wallet neither warns nor asks
     #[arg(long, global = true)]
     pub(super) minor_units: bool,
-    /// Do not ask for confirmation to sign a request, reapply policy changes or use an amount in minor units
+    /// Do not ask for confirmation to sign a request, reapply policy changes, or use minor units or an unissued asset
     #[arg(long, global = true)]
     pub(super) yes: bool,
     #[command(subcommand)]

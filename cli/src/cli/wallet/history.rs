@@ -147,7 +147,14 @@ impl HistoryEntry {
             .iter()
             .map(|(party, reference)| format!("  {}", naming.reference(party, reference)))
             .collect();
-        format!("{} at {}, {}{moved}{references_text}", record.transaction, record.sequence, time(record.log_time))
+        let note =
+            if net.values().all(|quantity| *quantity == 0) { "  (only locks, releases or regroups funds)" } else { "" };
+        format!(
+            "{} at {}, {}{moved}{references_text}{note}",
+            record.transaction,
+            record.sequence,
+            time(record.log_time)
+        )
     }
 
     fn movement(&self, asset: &AssetType, quantity: i128, naming: &Naming) -> String {

@@ -11,6 +11,7 @@ use client::party_file::{KeySource, PartyFile, PartyFileFault, UnfinishedChange,
 use client::{Client, Consistency, Key, KeySigner, PolicySigner, PolicyStatus, Signer};
 use ledger::policy::{Policy, PolicyChange, PolicyRecord, PublicKey, SignedPolicyChange};
 use ledger::{Party, Signature};
+use seams::shell;
 use tokio::task::spawn_blocking;
 
 use super::policy::warn_of_recovery;
@@ -421,7 +422,7 @@ pub(super) fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, Par
 }
 
 fn load_founding_key(file: &Path) -> anyhow::Result<Key> {
-    Key::load(file).with_context(|| match file.display() {
+    Key::load(file).with_context(|| match shell::path(file) {
         // a URI may contain a PIN
         _ if uri_of(file).is_some() => "--key cannot be used".to_owned(),
         name if file.exists() => format!("the key in {name} cannot be used"),

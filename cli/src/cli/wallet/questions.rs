@@ -4,13 +4,13 @@ use std::io::{self, Write};
 
 use anyhow::bail;
 use desk_engine::FileQuestion;
+use seams::shell;
 
 /// With the option that gives each answer, as a shell takes it.
 pub(super) fn question_text(question: &FileQuestion) -> String {
     let option = question.option.replace('_', "-");
     let readings = (1..).zip(&question.readings).map(|(number, it)| {
-        let is_plain = it.answer.chars().all(|character| character.is_alphanumeric() || "_:,-".contains(character));
-        let answer = if is_plain { it.answer.clone() } else { format!("'{}'", it.answer.replace('\'', r"'\''")) };
+        let answer = shell::word(&it.answer);
         format!("\n  {number}) {}  (--{option} {})", printable(&it.meaning), printable(&answer))
     });
     format!("{}:{}", printable(&question.subject()), readings.collect::<String>())

@@ -20,6 +20,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::policy::{ReadCredential, SignedPolicyChange};
 use ledger::{Body, Contract, Intent, Party, Rejection, UnsignedPass};
 use proto::Problem;
+use seams::shell;
 use tokio::task::spawn_blocking;
 
 use super::keyring::KeyFiles;
@@ -83,7 +84,7 @@ pub(super) async fn sign(
     ensure!(
         !keys.is_empty(),
         "no available key can sign this request{unavailable}: check --key against `seriatim wallet request show {}`",
-        file.display()
+        shell::path(file)
     );
     if !is_confirmed {
         eprintln!("{}\n", request.describe(&review, file).text);

@@ -43,8 +43,8 @@ pub(super) struct WalletSession {
     pub(super) warning: OnceLock<String>,
     /// Whether to warn if a number without a decimal point counts minor units of an asset with decimals.
     pub(super) warns_of_minor_units: bool,
-    /// Whether that warning also asks for confirmation.
-    pub(super) confirms_minor_units: bool,
+    /// Whether a user at a terminal can be asked to confirm a doubtful input.
+    pub(super) may_prompt: bool,
 }
 
 impl WalletSession {
@@ -119,7 +119,10 @@ impl WalletSession {
                 let own = proposal.terms.legs.iter().filter(|leg| leg.payer == account.party());
                 let needed: Vec<AssetType> = own.map(|leg| leg.asset).collect();
                 let settled = account.settle(&proposal).await;
-                self.print_outcome(&settled.map_err(|fault| explain_shortage(&account, &needed, fault))?, None)
+                let outcome = settled.map_err(|fault| explain_shortage(&account, &needed, fault))?;
+                let code = self.print_outcome(&outcome, None)?;
+                self.print_legs("settled", &outcome, &proposal.terms).await;
+                Ok(code)
             }
             WalletCommand::Reject { terms } => {
                 let (account, proposal) = (self.account().await?, self.proposal(&terms).await?);
@@ -189,7 +192,7 @@ impl WalletSession {
                 "warning: {quantity} {symbol} is read as minor units, which is {exact} {symbol}. At a desk, the same number \
                  means {whole} {symbol}. Write {exact} or {whole}, or pass --minor-units"
             );
-            if self.confirms_minor_units && !spawn_blocking(move || confirm(&format!("{exact} {symbol}"))).await?? {
+            if self.may_prompt && !spawn_blocking(move || confirm(&format!("{exact} {symbol}"))).await?? {
                 bail!(
                     "nothing was submitted: write the amount with a decimal point, or confirm minor units with --minor-units"
                 );
@@ -294,6 +297,7 @@ impl WalletSession {
         if wanted.0.issuer == account.party() {
             eprintln!("{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER", wanted.0);
         }
+        self.confirm_issued(&wanted.0).await?;
         let leg = |payer, receiver, (asset, quantity)| Leg { payer, receiver, asset, quantity };
         let legs = vec![leg(account.party(), with, paid), leg(with, account.party(), wanted)];
         let terms = match &given.reference {
@@ -312,7 +316,35 @@ impl WalletSession {
         if !self.json && outcome.is_committed() {
             println!("terms {}", terms.id());
         }
-        self.print_outcome(&outcome, Some(&terms))
+        let code = self.print_outcome(&outcome, Some(&terms))?;
+        self.print_legs("proposed", &outcome, &terms).await;
+        Ok(code)
+    }
+
+    /// Lists the legs of a committed transaction on standard error, because scripts parse the standard output.
+    async fn print_legs(&self, verb: &str, outcome: &Outcome, terms: &Terms) {
+        if let (Outcome::Committed { record, .. }, false) = (outcome, self.json)
+            && let Ok(naming) = Naming::of(&self.client, &self.book, terms.legs.iter().map(|leg| leg.asset)).await
+        {
+            let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", naming.leg(leg))).collect();
+            eprintln!("{verb} at log position {}:{legs}", record.sequence);
+        }
+    }
+
+    /// Warns about an asset that was never issued, and asks for confirmation in a terminal. Scripts may propose before the issue.
+    pub(super) async fn confirm_issued(&self, asset: &AssetType) -> anyhow::Result<()> {
+        let status = match self.client.asset_status(asset, Consistency::Linearizable).await {
+            Err(problem) if problem.kind == proto::ProblemKind::Unsupported => return Ok(()),
+            status => status?,
+        };
+        if status.description.is_none() && status.undescribed_use == client::UndescribedUse::Unused {
+            let name = format!("{}@{}", asset.symbol, self.book.party_text(&asset.issuer));
+            eprintln!("warning: {name} has never been issued, so the counterparty cannot deliver it yet");
+            if self.may_prompt && !spawn_blocking(move || confirm(&name)).await?? {
+                bail!("nothing was submitted: correct the asset, which is written as SYMBOL@ISSUER");
+            }
+        }
+        Ok(())
     }
 
     /// Prints the party's changes, from the first batch that is kept to the newest one.

@@ -19,6 +19,7 @@ use client::{
 };
 use ledger::policy::{Authorization, AuthorizationFault, KeySignatures};
 use ledger::{Leg, Rejection, SettlementReference, Terms};
+use seams::shell;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
@@ -71,6 +72,7 @@ impl WalletSession {
                 own.receives.asset
             );
         }
+        self.confirm_issued(&own.receives.asset).await?;
         let validity = validity_ms(expires_in, &context)?;
         let earlier = is_taken(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
         let legs = vec![own.pays, own.receives];
@@ -210,7 +212,7 @@ impl WalletSession {
             bail!(
                 "only the party that made the offer can submit it: check that --key is the right file. To see \
                  the swap's status, run `seriatim wallet outcome {}`",
-                file.display()
+                shell::path(file)
             );
         }
         let prepared = offer.verify(&self.client.context().await?, acceptance)?;
@@ -400,7 +402,7 @@ impl WalletSession {
                 "{word}: send {file} back to the other party, who can settle it with `seriatim wallet submit` \
                  until {valid_until}"
             );
-            println!("to check whether the swap has settled, run `seriatim wallet outcome {file}`");
+            println!("to check whether the swap has settled, run `seriatim wallet outcome {}`", shell::path(&file));
         } else {
             println!("{word}: send {file} to the other party, who accepts it with `seriatim wallet countersign`");
             println!(

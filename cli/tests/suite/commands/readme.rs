@@ -120,12 +120,24 @@ fn the_quickstart_works_as_it_is_typed() {
     let mut second = Terminal::open(directory.path(), &environment);
     let mut printed = String::new();
     for line in of("accept $TERMS") {
-        printed = second.done(line);
-        if line.contains("bob balance") {
-            assert!(printed.contains(" 1000.50  USD@") && printed.contains(" 999995  BOND@"), "{printed}");
-        }
+        printed += &second.done(&format!("{{ {line}\n}} 2>&1"));
     }
-    assert!(printed.contains("206"), "{printed}");
+    for expected in [
+        "alice pays bob 1000.50 of USD",
+        "settled at log position",
+        "explain 206",
+        " 1000.50  USD ",
+        " 999995  BOND ",
+        "Z3 proved",
+    ] {
+        assert!(printed.contains(expected), "{expected}: {printed}");
+    }
+    assert!(
+        second
+            .done("bob propose alice 1.00 USD 1 GOLD@alice 2>&1 | tee typo")
+            .contains("GOLD@alice has never been issued")
+    );
+    second.done("bob withdraw $(awk '/^terms/ { print $2 }' typo)");
     // the desk of the manual acts for the same Alice and Bob
     let ready = "coproc seriatim desk --http-listen 127.0.0.1:0 --ready-json --attached; read -r READY <&${COPROC[0]}";
     second.done(ready);

@@ -42,7 +42,7 @@ pub(super) struct WalletShell {
 }
 
 impl WalletShell {
-    fn at(endpoint: impl ToString) -> Self {
+    pub(super) fn at(endpoint: impl ToString) -> Self {
         let binaries = Path::new(env!("CARGO_BIN_EXE_seriatim")).parent().unwrap();
         let path = format!("{}:{}", binaries.display(), env::var("PATH").unwrap());
         let variables = vec![("PATH", path), ("SERIATIM_ENDPOINTS", endpoint.to_string())];
@@ -65,7 +65,7 @@ impl WalletShell {
         command
     }
 
-    fn run(&self, script: &str) -> (bool, String) {
+    pub(super) fn run(&self, script: &str) -> (bool, String) {
         let output = block_in_place(|| self.command(script).output().unwrap());
         (output.status.success(), text(&output) + &errors(&output))
     }

@@ -141,7 +141,8 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
         assert_eq!(errors(&site.command("init", &["--finish"]).await).contains("period differs"), period == "1h");
     }
     let _provers = ['a', 'c'].map(|host| site.spawn_prover(host));
-    site.wait_until_failing("stolen-key backup archive offline-key prover-recovery").await;
+    site.wait_until_failing("stolen-key backup archive offline-key prover-recovery deployment").await;
+    succeeded(run(&["init", &site.directory, "--keep-history", "30days"]).await);
 
     // signatures for other governors are neither submitted nor discarded
     site.sign("x").await;

@@ -114,7 +114,7 @@ async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change()
 
 async fn appoint(stage: &mut Stage, validator_key: &str) {
     for (name, placeholder) in [("ann", "ANN-KEY"), ("bob", "BOB-KEY"), ("cat", "CAT-KEY")] {
-        let key = stage.run_ok(&format!("seriatim key {name}.key")).await;
+        let key = stage.run_ok(&format!("seriatim key --governor {name}.key")).await;
         stage.replacements.push((placeholder, key.trim().to_owned()));
     }
     refused(stage, "keep-history 1day --prepare early.txt", "this ledger has no governors").await;
@@ -236,7 +236,7 @@ async fn replace_a_node(stage: &mut Stage) -> Running {
 }
 
 async fn replace_a_governor(stage: &mut Stage) {
-    let key = stage.run_ok("seriatim key dan.key").await;
+    let key = stage.run_ok("seriatim key --governor dan.key").await;
     stage.replacements.push(("DAN-KEY", key.trim().to_owned()));
     stage.run_ok("seriatim admin replace-governor CAT-KEY DAN-KEY --prepare rotate.txt --endpoint a:7400").await;
     sign(stage, "rotate.txt", &["ann", "cat"]).await;

@@ -51,6 +51,18 @@ impl Client {
         join_all(probes).await.into_iter().map(|probe| probe.unwrap_or_else(|_elapsed| silent())).collect()
     }
 
+    /// The overviews of the nodes that respond within a second.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn node_overviews(&self) -> Vec<wire::NodeOverview> {
+        let table = &*self.shared.endpoint_table;
+        let calls = table.nodes()[self.shared.endpoints.clone()]
+            .iter()
+            .map(|node| timeout(PROBE_TIMEOUT, node.get_overview(wire::GetClusterRequest {})));
+        let responses = join_all(calls).await.into_iter().flatten().flatten();
+        responses.filter(|overview| overview.cluster.as_ref().is_some_and(|it| table.check(it).is_ok())).collect()
+    }
+
     /// For each endpoint, in their order: this client's ledger if the node serves it, or why the endpoint cannot be used. For
     /// programs that make calls of their own. Waits a second for the other nodes once one has answered, and ten at most for that,
     /// not counting the first lookup of a host name.

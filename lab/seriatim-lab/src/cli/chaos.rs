@@ -47,9 +47,8 @@ pub(crate) async fn run(command: ChaosCommand) -> anyhow::Result<ExitCode> {
 
 fn report(arguments: &ChaosReportArguments) -> anyhow::Result<ExitCode> {
     let file = arguments.directory.join("report.json");
-    let text = std::fs::read_to_string(&file).with_context(|| {
-        format!("reading {}: `seriatim chaos run --out {}` writes it", file.display(), arguments.directory.display())
-    })?;
+    let text = std::fs::read_to_string(&file)
+        .with_context(|| format!("reading {}: `seriatim chaos run --out DIRECTORY` writes it", file.display()))?;
     let report: LiveReport =
         serde_json::from_str(&text).with_context(|| format!("{} is not a fault test report", file.display()))?;
     let out = arguments.out.clone().unwrap_or_else(|| arguments.directory.join("report.html"));

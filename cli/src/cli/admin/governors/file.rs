@@ -12,6 +12,7 @@ use ledger::ClusterId;
 use ledger::governance::{ChangeFault, Quorum, SignedChange};
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind};
+use seams::shell;
 use serde_json::json;
 
 use super::{risks, words};
@@ -115,8 +116,8 @@ impl ChangeFile {
 
     pub(super) fn next_command(&self, path: &Path) -> String {
         match words::missing_signatures(&self.signed).as_slice() {
-            [] => format!("seriatim admin submit {}", path.display()),
-            _ => format!("seriatim admin sign {} --key-file GOVERNOR.key", path.display()),
+            [] => format!("seriatim admin submit {}", shell::path(path)),
+            _ => format!("seriatim admin sign {} --key-file GOVERNOR.key", shell::path(path)),
         }
     }
 

@@ -40,7 +40,7 @@ impl Operator {
     fn rebuild(&self, line: &str) -> anyhow::Result<Written> {
         let options = CommandLine::parse_from(format!("init {line}").split_whitespace()).options;
         let found = rebuild::from_offline(&self.path(""), &options, SystemTime::now())?;
-        write_over(&self.path(""), Some(found.deployment), &options, SystemTime::now())
+        write_over(&self.path(""), Some((found.deployment.clone(), found.deployment)), &options, SystemTime::now())
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use client::party_file::KeySource;
 use ledger::policy::{Policy, PolicyChange, PublicKey, Quorum, Recovery};
+use seams::shell;
 
 use super::super::keyring::HeldKey;
 use super::arguments::RoleOptions;
@@ -88,7 +89,10 @@ pub(super) async fn resolve_key(text: &str, held: &mut Vec<HeldKey>) -> anyhow::
     }
     let source = text.parse()?;
     if matches!(&source, KeySource::File(path) if !path.exists()) {
-        bail!("there is no key file {source}: correct the name, or create it with `seriatim key --policy {source}`");
+        bail!(
+            "there is no key file {source}: correct the name, or create it with `seriatim key --policy {}`",
+            shell::path(text)
+        );
     }
     let key = HeldKey::open(source).await?;
     held.push(key.clone());

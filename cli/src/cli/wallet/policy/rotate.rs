@@ -1,6 +1,5 @@
 //! `wallet rotate`: replaces one key in every role.
 
-use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -86,7 +85,7 @@ impl WalletSession {
     /// Asks first in a terminal, because the name may be a typing error for an existing key.
     async fn create_named_key(&self, path: &str) -> anyhow::Result<HeldKey> {
         eprintln!("warning: {path} does not exist, so a new key is generated there");
-        if !(self.skips_prompts || self.json) && stdin().is_terminal() && stderr().is_terminal() {
+        if self.may_prompt {
             ensure!(spawn_blocking(|| confirm("a new key")).await??, "nothing was changed: correct --new-key");
         }
         // a concurrent run may have created the file

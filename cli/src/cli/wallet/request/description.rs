@@ -11,6 +11,7 @@ use ledger::{
     Allocation, AssetType, Body, Command, Contract, Intent, Leg, LogTime, Movements, Note, Party, Quantity, Terms,
     TermsAction, Unlock,
 };
+use seams::shell;
 use serde_json::json;
 
 use super::super::history::time;
@@ -101,8 +102,8 @@ impl SigningRequest {
     fn next_command(&self, path: &Path) -> String {
         let output = if matches!(self.operation, RequestedOperation::Countersign(..)) { " -o ACCEPTANCE" } else { "" };
         match self.missing().is_empty() {
-            true => format!("seriatim wallet request submit {}{output}", path.display()),
-            false => format!("seriatim wallet request sign {} --key KEY", path.display()),
+            true => format!("seriatim wallet request submit {}{output}", shell::path(path)),
+            false => format!("seriatim wallet request sign {} --key KEY", shell::path(path)),
         }
     }
 

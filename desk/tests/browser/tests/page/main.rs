@@ -129,6 +129,15 @@ async fn the_blotter_follows_by_itself_while_the_leader_dies_and_all_restarts() 
     browser.follow("Ledger").await;
     let row = browser.until("#nodes tr:has(.badge.settled)", "leader").await;
     let leader = row[..1].to_owned();
+    for (section, text) in [
+        ("#validators", "Each bundle needs 1 certificate"),
+        ("#backups", "No backup process"),
+        ("#governors", "no governors"),
+        ("#conditions", "No responding node reports a problem"),
+        ("#batches tbody tr", "proved"),
+    ] {
+        browser.until(section, text).await;
+    }
     browser.kill_node(&leader);
     browser.until(&format!("[data-node='{leader}']"), "not responding").await;
     browser.until("#nodes .badge.settled", "leader").await;

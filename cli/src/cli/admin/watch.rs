@@ -1,0 +1,132 @@
+//! `seriatim status --watch`: polls every member, and redraws the cluster's state. Only the first request can fail the command.
+
+mod frame;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use client::Access;
+use futures::future::join_all;
+use ledger::{ClusterId, Head};
+use proto::wire;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+
+use super::status::own_status;
+use crate::cli::endpoints::{AdminConnection, Endpoints, ask_one, failed, failed_read};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A paused node delays each frame by this long.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than a node waits for the other members' statuses.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(6);
+const RATES_MAX: usize = 40;
+const EVENTS_MAX: usize = 4;
+
+#[derive(Default)]
+struct ClusterView {
+    ledger: Option<ClusterId>,
+    members: Vec<wire::Member>,
+    /// The members that responded to the last poll.
+    statuses: BTreeMap<u64, wire::NodeStatus>,
+    /// The members that have ever responded directly. The others may be on an internal network.
+    direct: BTreeSet<u64>,
+    /// The ledger's size at the last poll with a response.
+    size: Option<(Instant, u64)>,
+    /// Transactions per second, oldest first.
+    rates: VecDeque<u64>,
+    events: VecDeque<String>,
+}
+
+pub(super) async fn run(endpoints: &Endpoints, as_json: bool) -> anyhow::Result<ExitCode> {
+    let first = endpoints.ask(own_status).await.map_err(|problem| failed(&failed_read(problem), as_json))?;
+    let mut view = ClusterView {
+        ledger: head_of(&first).map(|head| head.cluster),
+        members: first.members,
+        ..ClusterView::default()
+    };
+    let (access, terminal, mut ticks) = (endpoints.access()?, console::Term::stdout(), interval(POLL_INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let statuses = view.poll(&access).await;
+        view.update(statuses);
+        match terminal.size_checked() {
+            _ if as_json => println!("{}", view.json()),
+            Some((rows, columns)) => println!("{}", frame::fitted(&view.text(), rows.into(), columns.into())),
+            None => println!("{}\n", view.text()),
+        }
+    }
+}
+
+fn head_of(status: &wire::NodeStatus) -> Option<Head> {
+    proto::convert::canonical("head", &status.head).ok()
+}
+
+impl ClusterView {
+    async fn poll(&mut self, access: &Access) -> BTreeMap<u64, wire::NodeStatus> {
+        let addresses: BTreeSet<_> = access.addresses.iter().chain(self.members.iter().map(|it| &it.address)).collect();
+        let ask = async |address: &String| {
+            Some((address.clone(), timeout(RESPONSE_TIMEOUT, ask_one(access, address, own_status)).await.ok()?.ok()?))
+        };
+        let (mut statuses, mut relay) = (BTreeMap::new(), None);
+        for (address, status) in join_all(addresses.into_iter().map(ask)).await.into_iter().flatten() {
+            if head_of(&status).is_none_or(|head| *self.ledger.get_or_insert(head.cluster) == head.cluster) {
+                // behind a load balancer, the next response may come from another node
+                self.direct.extend(self.members.iter().filter(|it| it.address == address).map(|it| it.node));
+                statuses.insert(status.node, status);
+                relay = Some(address);
+            }
+        }
+        let is_hidden =
+            |member: &wire::Member| !statuses.contains_key(&member.node) && !self.direct.contains(&member.node);
+        let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
+        if let Some(address) = relay.filter(|_| self.members.iter().any(is_hidden))
+            && let Ok(Ok(relayed)) = timeout(RELAY_TIMEOUT, ask_one(access, &address, ask)).await
+        {
+            statuses.extend(relayed.members.into_iter().filter_map(|it| it.status).map(|it| (it.node, it)));
+        }
+        statuses
+    }
+
+    fn update(&mut self, statuses: BTreeMap<u64, wire::NodeStatus>) {
+        let (leader, before) = (self.leader(), std::mem::replace(&mut self.statuses, statuses));
+        let lost = before
+            .keys()
+            .filter(|node| !self.statuses.contains_key(node))
+            .map(|node| format!("node {node} stopped responding"));
+        let back = self
+            .statuses
+            .keys()
+            .filter(|node| !before.contains_key(node))
+            .map(|node| format!("node {node} is responding"));
+        let elected =
+            self.leader().filter(|node| Some(*node) != leader).map(|node| format!("node {node} became the leader"));
+        if self.size.is_some() {
+            let now = humantime::format_rfc3339_seconds(SystemTime::now());
+            self.events.extend(lost.chain(back).chain(elected).map(|event| format!("{now} {event}")));
+            self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
+        }
+        let Some((members, head)) = self.newest().and_then(|it| Some((it.members.clone(), head_of(it)?))) else {
+            return;
+        };
+        self.members = members;
+        if let Some((then, size)) = self.size.replace((Instant::now(), head.size.get())) {
+            let millis = u64::try_from(then.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
+            self.rates.push_back((head.size.get().saturating_sub(size) * 1_000 + millis / 2) / millis);
+            self.rates.drain(..self.rates.len().saturating_sub(RATES_MAX));
+        }
+    }
+
+    fn newest(&self) -> Option<&wire::NodeStatus> {
+        self.statuses.values().max_by_key(|status| (status.applied_index, status.node == status.leader))
+    }
+
+    /// A node counts as the leader only if a majority of the voters follows it.
+    fn leader(&self) -> Option<u64> {
+        let voters = || self.members.iter().filter(|member| member.voter);
+        let following =
+            |leader| voters().filter(|it| self.statuses.get(&it.node).is_some_and(|it| it.leader == leader)).count();
+        self.statuses.keys().copied().find(|node| 2 * following(*node) > voters().count())
+    }
+}

@@ -1,0 +1,47 @@
+//! Compares the running ledger with `deployment.toml`. Other checks report protections and voters that are missing altogether.
+
+use std::time::Duration;
+
+use super::{Evidence, Outcome};
+
+pub(super) fn compare(evidence: &Evidence<'_>) -> Outcome {
+    let Some(planned) = evidence.deployment else {
+        return Outcome::new("not compared, because no directory was specified");
+    };
+    let (settings, mut outcome) =
+        (&evidence.state.governance.settings, Outcome::new("compared the ledger with deployment.toml"));
+    let history = settings.keep_history_ms.map(Duration::from_millis);
+    let is_planned_history = planned.keep_history().is_ok_and(|it| it == history);
+    let are_planned_governors = planned.governors().is_ok_and(|it| it.as_ref() == Some(&settings.governors));
+    for (differs, field, command) in [
+        (planned.private && !settings.is_private, "private", "make-private"),
+        (history.is_some() && !is_planned_history, "keep-history", "keep-history TIME"),
+        (
+            settings.has_governors() && !are_planned_governors,
+            "governors",
+            "appoint-governors KEYS --required COUNT",
+        ),
+        (
+            settings.has_governors() && settings.validators.required.min(2) != planned.certificates_required,
+            "certificates-required",
+            "require-certificates COUNT",
+        ),
+    ] {
+        if differs {
+            outcome.add(
+                format!("the running ledger differs from `{field}` in deployment.toml"),
+                format!("run `seriatim admin {command}`, with --prepare if the ledger has governors. If the ledger is right, correct the file"),
+            );
+        }
+    }
+    if settings.is_private && !planned.private {
+        outcome.add("the ledger is private, which cannot be undone", "run `seriatim init DIRECTORY --private`");
+    }
+    for member in evidence.state.members.iter().filter(|it| it.is_voter && !planned.node_ids.contains(&it.node)) {
+        outcome.add(
+            format!("node {} is a voter, but is not in deployment.toml", member.node),
+            "remove the node, or pass all ids to `seriatim init DIRECTORY --node-ids IDS`",
+        );
+    }
+    outcome
+}

@@ -1,0 +1,101 @@
+//! A governor's public key as it is sent to the operator: its checksummed address, a dot, and its own signature.
+//!
+//! The signature proves possession, so a mistyped key or a key file's content cannot be appointed. The bare keys of earlier
+//! releases are accepted with a warning.
+
+use std::fmt;
+use std::str::FromStr;
+
+use client::Key;
+use ledger::policy::PublicKey;
+use ledger::{Party, Signature};
+
+/// Its first 16 bytes differ from those of every message that the ledger accepts.
+const MESSAGE: &[u8; 48] = b"seriatim possess: this governor holds the secret";
+const ADVICE: &str = "Use the whole output of `seriatim key --governor FILE`, not the name or the content of the file";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct GovernorKey {
+    pub(super) party: Party,
+    proof: Option<Signature>,
+}
+
+/// Keys that are separated by commas, semicolons or white space.
+#[derive(Debug, Clone)]
+pub(super) struct GovernorKeys(pub(super) Vec<GovernorKey>);
+
+impl GovernorKey {
+    pub(super) fn of(key: &Key) -> Self {
+        Self { party: key.party(), proof: Some(key.signing_key().sign(MESSAGE)) }
+    }
+
+    /// The key of a new governor. Warns if it has no proof.
+    pub(super) fn party_with_warning(&self) -> Party {
+        if self.proof.is_none() {
+            eprintln!(
+                "warning: nothing proves that a governor holds {}, so it may be mistyped. Use the output of `seriatim key \
+                 --governor FILE`, or have that governor sign the appointment too",
+                self.party
+            );
+        }
+        self.party
+    }
+}
+
+impl FromStr for GovernorKey {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (key, proof) = text.trim().split_once('.').map_or((text.trim(), None), |(key, proof)| (key, Some(proof)));
+        let party: Party = key.parse().map_err(|fault| format!("{fault}. {ADVICE}"))?;
+        let verify = |digits| {
+            let signature = hex::decode(digits).ok().and_then(|bytes| bytes.try_into().ok()).map(Signature::from_bytes);
+            let valid = signature.filter(|signature| PublicKey::from(party).verifies(MESSAGE, signature));
+            valid.ok_or_else(|| format!("the signature after {key} is mistyped or incomplete. {ADVICE}"))
+        };
+        Ok(Self { party, proof: proof.map(verify).transpose()? })
+    }
+}
+
+impl FromStr for GovernorKeys {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // a single key may be written in groups
+        text.parse().map(|key| Self(vec![key])).or_else(|fault| {
+            let items = text.split(|it: char| it.is_whitespace() || ",;".contains(it)).filter(|item| !item.is_empty());
+            let keys: Vec<_> = items.map(str::parse).collect::<Result<_, _>>()?;
+            if keys.is_empty() { Err(fault) } else { Ok(Self(keys)) }
+        })
+    }
+}
+
+impl fmt::Display for GovernorKey {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.proof {
+            Some(proof) => write!(formatter, "{}.{}", self.party.address(), hex::encode(proof.as_bytes())),
+            None => write!(formatter, "{}", self.party),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_typing_error_and_another_keys_proof_are_refused() {
+        let [key, other] = [1, 2].map(|seed| GovernorKey::of(&Key::from_seed([seed; 32])));
+        let text = key.to_string();
+        assert_eq!(format!("{text}\r\n{other}; ").parse().map(|GovernorKeys(keys)| keys), Ok(vec![key, other]));
+        for (place, character) in text.char_indices() {
+            for typed in ["", if character == '8' { "3" } else { "8" }] {
+                assert!(
+                    format!("{}{typed}{}", &text[..place], &text[place + 1..]).parse::<GovernorKey>().is_err(),
+                    "{place}"
+                );
+            }
+        }
+        assert!(GovernorKey { proof: other.proof, ..key }.to_string().parse::<GovernorKey>().is_err());
+    }
+}

@@ -1,0 +1,95 @@
+//! `deployment.toml` as a file that operators edit. `secrets/applied.toml` records what `init` last applied, so that an edit can
+//! be checked like an option.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::Context;
+use toml_edit::DocumentMut;
+
+use super::deployment::{DEPLOYMENT_FILE, Deployment, DeploymentDirectory, Platform};
+use super::options::DeploymentOptions;
+
+const APPLIED_FILE: &str = "secrets/applied.toml";
+const HEADER: &str = "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
+
+/// The deployment that was last applied, and the same with the operator's edits. `None` if the directory holds no deployment.
+pub(super) fn read(directory: &Path) -> anyhow::Result<Option<(Deployment, Deployment)>> {
+    let Some(edited) = parse(&directory.join(DEPLOYMENT_FILE))? else { return Ok(None) };
+    let applied = parse(&directory.join(APPLIED_FILE))?.unwrap_or_else(|| inferred(directory, &edited));
+    let checked = DeploymentOptions::apply_edits(&applied, edited).and_then(|it| it.validate().map(|()| it));
+    Ok(Some((applied, checked.with_context(|| invalid(&directory.join(DEPLOYMENT_FILE)))?)))
+}
+
+fn invalid(path: &Path) -> String {
+    format!("{} is invalid: correct it, or use the release that wrote it", path.display())
+}
+
+fn parse(path: &Path) -> anyhow::Result<Option<Deployment>> {
+    match seams::files::read_text(path) {
+        Err(fault) if fault.kind() == ErrorKind::NotFound => Ok(None),
+        text => toml::from_str(&text.with_context(|| format!("reading {}", path.display()))?)
+            .map(Some)
+            .with_context(|| invalid(path)),
+    }
+}
+
+/// Release 0.4.0 kept no record, but its generated files show the settings that can never change.
+fn inferred(directory: &Path, edited: &Deployment) -> Deployment {
+    let Ok(variables) = seams::files::read_text(&directory.join("operator.env")) else { return edited.clone() };
+    let ledger = variables.lines().find_map(|line| line.strip_prefix("export SERIATIM_LEDGER="));
+    let files = [(Platform::Compose, "compose.env"), (Platform::Helm, "values.yaml"), (Platform::Package, "hosts")];
+    let platforms = files.into_iter().filter(|(_, file)| directory.join(file).exists()).map(|(platform, _)| platform);
+    Deployment {
+        ledger: ledger.unwrap_or(&edited.ledger).to_owned(),
+        platform: platforms.max_by_key(|platform| *platform == edited.platform).unwrap_or(edited.platform),
+        tls: variables.contains("export SERIATIM_TLS_CA="),
+        ..edited.clone()
+    }
+}
+
+impl DeploymentDirectory {
+    pub(super) fn save(&self) -> anyhow::Result<()> {
+        self.save_with(&self.deployment)
+    }
+
+    /// Records that the cluster exists. Edits that `init` has not applied yet remain edits.
+    pub(super) fn mark_formed(&mut self) -> anyhow::Result<()> {
+        self.deployment.is_formed = true;
+        let applied = read(&self.path(""))?.map_or_else(|| self.deployment.clone(), |(applied, _)| applied);
+        let Deployment { founders, initialize_until, .. } = self.deployment.clone();
+        self.save_with(&Deployment { is_formed: true, founders, initialize_until, ..applied })
+    }
+
+    fn save_with(&self, applied: &Deployment) -> anyhow::Result<()> {
+        let new = toml::to_string(&self.deployment)?;
+        let text = if self.path(DEPLOYMENT_FILE).exists() {
+            merged(&self.read(DEPLOYMENT_FILE)?, &new)?
+        } else {
+            format!("{HEADER}{new}")
+        };
+        self.write(DEPLOYMENT_FILE, &text)?;
+        self.write(APPLIED_FILE, &toml::to_string(applied)?)
+    }
+}
+
+/// The old text with the new values. Unchanged values keep their spelling, and every comment survives.
+fn merged(old: &str, new: &str) -> anyhow::Result<String> {
+    let (before, after): (toml::Table, toml::Table) = (old.parse()?, new.parse()?);
+    let (mut file, values): (DocumentMut, DocumentMut) = (old.parse()?, new.parse()?);
+    file.retain(|name, item| after.contains_key(name) || item.as_bool() == Some(false));
+    for (name, item) in values.iter().filter(|(name, _)| before.get(*name) != after.get(*name)) {
+        let decor = file.get(name).and_then(|old| Some(old.as_value()?.decor().clone()));
+        file[name] = item.clone();
+        if let Some((value, decor)) = file[name].as_value_mut().zip(decor) {
+            *value.decor_mut() = decor;
+        }
+    }
+    let text = file.to_string().replace("\r\n", "\n");
+    // No valid value contains `#`. The comments of a removed field or a replaced list move to the end.
+    let comments = old.lines().filter_map(|line| Some(&line[line.find('#')?..]));
+    let moved: String =
+        comments.filter(|comment| !text.contains(comment)).map(|comment| format!("{comment}\n")).collect();
+    let text = format!("{}\n{moved}", text.trim_end());
+    Ok(if old.contains("\r\n") { text.replace('\n', "\r\n") } else { text })
+}
