@@ -335,7 +335,10 @@ fn monitor(
         move |report| current().check_health(report, UNIX_EPOCH.elapsed().unwrap_or_default())
     });
     drop(tokio::spawn(health.clone().log_changes()));
-    Ok((health.clone(), with_probes_and_metrics(Router::new(), "backups", health, current)))
+    Ok((
+        health.clone(),
+        with_probes_and_metrics(service::http::index_router("backups", &[]), "backups", health, current),
+    ))
 }
 
 /// The log time of a head, as `--until` takes it.

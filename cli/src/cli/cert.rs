@@ -41,7 +41,7 @@ Examples:
   seriatim cert issue desk --subject desk-7 --name desk-7.example --authority ./authority \\
       --out ./desk-7
   seriatim node --id 1 --tls-ca authority/ca.crt --tls-certificate node-1/node-1.crt \\
-      --tls-key node-1/node-1.key …
+      --tls-key node-1/node-1.key
 
 See docs/operating/security.md for the permissions of each role.")]
 pub(crate) struct IssueArguments {

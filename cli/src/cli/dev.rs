@@ -257,6 +257,14 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     if cluster.prover_keys().is_empty() {
         return Ok(());
     }
+    let (nodes, mut stopped) = (cluster.endpoints(), 0);
+    for address in &nodes {
+        stopped += usize::from(is_refused(address).await);
+    }
+    anyhow::ensure!(
+        2 * stopped < nodes.len(),
+        "the proofs were not verified, because no majority of the nodes is running"
+    );
     let mut report = Report::default();
     let client = cluster.client()?;
     let start = replay_start(cluster, &client).await?;

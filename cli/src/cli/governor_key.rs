@@ -33,8 +33,8 @@ impl GovernorKey {
     pub(super) fn party_with_warning(&self) -> Party {
         if self.proof.is_none() {
             eprintln!(
-                "warning: nothing proves that a governor holds {}, so it may be mistyped. Use the output of `seriatim key \
-                 --governor FILE`, or have that governor sign the appointment too",
+                "warning: nothing proves that a governor holds {}, so it may be mistyped, or be a key file's secret content. \
+                 Use the output of `seriatim key --governor FILE`, or have that governor sign the appointment too",
                 self.party
             );
         }

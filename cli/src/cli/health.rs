@@ -34,7 +34,7 @@ pub(crate) struct HealthArguments {
     #[arg(value_enum, default_value_t = HealthProbe::Ready)]
     probe: HealthProbe,
     /// Address at which the process serves HTTP; a wildcard address means this machine [default: 127.0.0.1:7480, or else
-    /// the first node of `seriatim dev`]
+    /// a node of `seriatim dev`]
     #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     /// Repeat the check until it succeeds, for at most this long; useful after a restart
@@ -87,13 +87,18 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
 
 /// Only a ledger named `dev` counts as the fallback, so that a neighbour cannot pass the check of a node that is down.
 async fn default_address(trust: ServerTrust<'_>) -> &'static str {
-    let (usual, development) = ("127.0.0.1:7480", "127.0.0.1:7481");
-    let is_development = async {
+    let usual = "127.0.0.1:7480";
+    let is_development = async |development| {
         tokio::net::TcpStream::connect(usual).await.err()?;
         let (_, body) = get(trust, development, "/v1/cluster").await.ok()?;
         Some(String::from_utf8_lossy(&body).contains(&ledger::ClusterId::of_name("dev").to_string()))
     };
-    if timeout(ANSWER_TIMEOUT, is_development).await == Ok(Some(true)) { development } else { usual }
+    for address in ["127.0.0.1:7481", "127.0.0.1:7482", "127.0.0.1:7483"] {
+        if timeout(ANSWER_TIMEOUT, is_development(address)).await == Ok(Some(true)) {
+            return address;
+        }
+    }
+    usual
 }
 
 /// The address at which this machine reaches a process that listens at `listen`.

@@ -99,7 +99,11 @@ pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
     let now = SystemTime::now();
     let written = if rebuild && Deployment::read(&directory)?.is_none() {
         let mut found = rebuild::from_offline(&directory, &options, now)?;
-        let warnings = if cluster_lost { Vec::new() } else { rebuild::adopt_cluster(&mut found, endpoints).await? };
+        let warnings = if cluster_lost {
+            vec!["no node has the ledger: restore a backup first, as described under \"Restore\" in your platform's guide".to_owned()]
+        } else {
+            rebuild::adopt_cluster(&mut found, endpoints).await?
+        };
         let mut written = write_over(&directory, Some((found.deployment.clone(), found.deployment)), &options, now)?;
         written.warnings.extend(warnings);
         written

@@ -155,11 +155,23 @@ async fn latest_with_transactions(client: &Client) -> anyhow::Result<u64> {
 async fn replayed_before(client: &Client, mut replay: Replay, batch: u64) -> anyhow::Result<(BatchRecord, Replay)> {
     let newest = client.position(client::Consistency::Linearizable).await?.batch;
     let first = replay.frontier().batch + 1;
+    anyhow::ensure!(
+        first <= newest,
+        "the checkpoint already includes the newest batch: repeat this command after the next transaction"
+    );
     if !(first..=newest).contains(&batch) {
         bail!("batch {batch} cannot be shown: choose one from {first} to {newest}");
     }
     let progress = progress::proofs();
-    let earlier = client.replay_up_to(batch - 1, &mut replay, |record| progress(record.head.batch, batch)).await?;
+    let earlier = client.replay_up_to(batch - 1, &mut replay, |record| progress(record.head.batch, batch)).await;
+    if let Err(client::AuditFault::Problem(pruned @ proto::Problem { earliest_batch: Some(_), .. })) = &earlier {
+        bail!(
+            "{pruned}, so the replay cannot start at batch {first}. Download a recent \
+             checkpoint with `curl -o checkpoint http://PROVER:7680/v1/replay-copy`, and pass `--replay-copy checkpoint` to \
+             show any later batch. To verify earlier batches, see `seriatim verify ledger --help`"
+        );
+    }
+    let earlier = earlier?;
     let (record, lies) = client.compared_next_batch(&replay).await?;
     progress(batch, batch);
     earlier.iter().chain(&lies).for_each(|lie| eprintln!("warning: {lie}"));

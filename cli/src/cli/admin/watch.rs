@@ -26,6 +26,7 @@ const EVENTS_MAX: usize = 4;
 #[derive(Default)]
 struct ClusterView {
     ledger: Option<ClusterId>,
+    incarnation: Option<Vec<u8>>,
     members: Vec<wire::Member>,
     /// The members that responded to the last poll.
     statuses: BTreeMap<u64, wire::NodeStatus>,
@@ -102,9 +103,13 @@ impl ClusterView {
             .map(|node| format!("node {node} is responding"));
         let elected =
             self.leader().filter(|node| Some(*node) != leader).map(|node| format!("node {node} became the leader"));
+        let incarnation = self.newest().map(|status| status.incarnation.to_vec()).filter(|it| !it.is_empty());
+        let is_restored =
+            incarnation.is_some_and(|new| self.incarnation.replace(new.clone()).is_some_and(|old| old != new));
+        let restored = is_restored.then(|| "the ledger was restored or recreated".to_owned());
         if self.size.is_some() {
             let now = humantime::format_rfc3339_seconds(SystemTime::now());
-            self.events.extend(lost.chain(back).chain(elected).map(|event| format!("{now} {event}")));
+            self.events.extend(lost.chain(back).chain(elected).chain(restored).map(|event| format!("{now} {event}")));
             self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
         }
         let Some((members, head)) = self.newest().and_then(|it| Some((it.members.clone(), head_of(it)?))) else {

@@ -233,7 +233,7 @@ impl Deployment {
             humantime::parse_duration(&self.keep_history).ok().filter(|_| !self.keep_history.ends_with(['m', 'M']));
         let shortest = Duration::from_millis(KEEP_HISTORY_MS_MIN);
         let time = time.filter(|time| *time >= shortest && typed::bounded(*time).is_ok());
-        time.with_context(|| format!("--keep-history must be a duration such as 12h or 30days, from {shortest:?} to a million years, or `everything`")).map(Some)
+        time.with_context(|| format!("--keep-history must be a duration such as 12h or 30days (not `m`: write min or month), from {shortest:?} to a million years, or `everything`")).map(Some)
     }
 
     /// The host names of the nodes within the cluster.

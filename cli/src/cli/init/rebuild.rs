@@ -51,7 +51,8 @@ pub(super) fn from_offline(
         ensure!(
             directory.path(file).exists(),
             "offline/ has no copy of {0}: copy the deployed key there from its host, volume or secret. If it is lost, run \
-             `seriatim key {0}`, and register the new key (docs/runbooks/key-rotation.md)",
+             `seriatim key {1}`, and register the new key (docs/runbooks/key-rotation.md)",
+            directory.path(file).display(),
             directory.quoted(file)
         );
     }

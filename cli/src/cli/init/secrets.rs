@@ -26,7 +26,8 @@ pub(super) fn ensure_keys(directory: &DeploymentDirectory, earlier: Option<&Depl
         if !path.exists() {
             ensure!(
                 earlier.is_none_or(|earlier| name == SECOND_PROVER_KEY && !earlier.second_prover),
-                "{0} is missing: restore it from offline/. To replace the key on purpose, run `seriatim key {0}` first",
+                "{0} is missing: restore it from offline/. To replace the key on purpose, run `seriatim key {1}` first",
+                path.display(),
                 shell::path(&path)
             );
             path.parent().map_or(Ok(()), fs::create_dir_all)?;

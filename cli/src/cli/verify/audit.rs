@@ -43,11 +43,13 @@ use summary::{RecordFindings, Summary};
 #[command(after_help = "\
 Examples:
   seriatim verify ledger --trust trust.toml --endpoint a:7400
-  seriatim verify ledger … --archive /backups/venue --key-file backup.key --progress-file audit
-  seriatim verify ledger … --from 100 --to 200
+  seriatim verify ledger --trust trust.toml --archive /backups/venue --key-file backup.key \\
+      --progress-file audit
+  seriatim verify ledger --trust trust.toml --from 100 --to 200
   # saves a checkpoint for the next run
-  seriatim verify ledger … --save-replay today.copy
-  seriatim verify ledger … --replay-copy today.copy --resume --save-replay tomorrow.copy
+  seriatim verify ledger --trust trust.toml --save-replay today.copy
+  seriatim verify ledger --trust trust.toml --replay-copy today.copy --resume \\
+      --save-replay tomorrow.copy
 
 By default, the replay starts at the first batch. If the ledger has pruned it, add --archive (see
 docs/runbooks/archive.md). Without an archive, start from a checkpoint, either your own or any

@@ -258,8 +258,8 @@ impl Keyring {
                 id.version
             ),
             _ => bail!(
-                "none of the party's current keys is available{unavailable}: pass one with --sign-with. If the keys \
-                 are lost, see `seriatim wallet policy recover --help`"
+                "none of the party's current keys is available{unavailable}: pass one with --sign-with, or collect \
+                 signatures with --prepare. If the keys are lost, see `seriatim wallet policy recover --help`"
             ),
         }
     }

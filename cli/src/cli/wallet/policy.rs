@@ -398,7 +398,9 @@ async fn submit(client: &Client, signed: &SignedPolicyChange) -> anyhow::Result<
         Ok(ChangeOutcome::Applied(status)) => return Ok(status),
         Ok(ChangeOutcome::Refused(refusal)) => return Err(refusal.into()),
         // a cluster that is held after a restore has accepted nothing yet
-        Err(problem) if problem.kind == ProblemKind::NotInitialized => return Err(problem.into()),
+        Err(problem) if problem.kind == ProblemKind::NotInitialized => {
+            bail!("nothing was changed: {}", problem.message)
+        }
         Err(problem) => problem.with_unknown_outcome(),
         Ok(other) => Problem::new(ProblemKind::OutcomeUnknown, format!("{other:?}")),
     };

@@ -144,7 +144,7 @@ async fn a_silent_token_affects_only_its_own_key() {
     };
     until(&issue("bob"), "\"settled\"");
     until("curl -s $DESK/health/conditions", r#"token \"bank\": the token is not responding"#);
-    until(&issue("alice"), "the token is not responding");
+    until(&format!("{} | grep Unreachable", issue("alice")), "resumes when the token works again");
     shell.expect("rm silent");
     until(&issue("alice"), "\"settled\"");
     until("curl -s $DESK/health/conditions | grep -c hsm_unavailable", "0");

@@ -380,7 +380,7 @@ async fn officers_see_amounts_differences_and_stale_requests_and_admins_can_canc
         w alice policy set --spend $(cat ann.pub) --spend-threshold 1 --prepare alone => spend: 1 of 1 (was 2 of 3)
         sign alone boss > shown && grep remove shown => (cat)
         grep -c 'keep.*(ann)\|admin: 1 of 1 (unchanged)' shown => 2
-        w alice request cancel alone !> 1 of the admin keys
+        w alice request cancel alone --sign-with ann.key !> 1 of the admin keys
         w alice request cancel policy --sign-with boss.key !> has already committed
         w alice request cancel alone --prepare cancel && sign cancel boss && w alice request submit cancel => policy version 2
         w alice request cancel alone => can no longer commit

@@ -5,11 +5,12 @@ use super::wallet_keys::WalletShell;
 /// `shows SESSION PATTERN` waits until the terminal has a matching line, and leaves its content in the file `screen`.
 const SCRIPT: &str = r#"
 set -e
+unset SERIATIM_ENDPOINTS
 t() { tmux -S socket "$@"; }
 trap 't kill-server' EXIT
 shows() { for try in $(seq 900); do t capture-pane -pJ -t $1 > screen; grep -qE "$2" screen && return; sleep 0.2; done; cat screen; false; }
 start() {
-    t new-session -d -s $1 -x 250 -y 60 "seriatim dev --example --validators 1 $2; echo ended with \$?; sleep 600"
+    t new-session -d -s $1 -x 250 -y 60 "seriatim dev --example $2; echo ended with \$?; sleep 600"
     shows $1 'try: seriatim verify'
     cp screen started
     export SERIATIM_ENDPOINTS=$(awk '/^node . .*gRPC/ { print $4 }' started | paste -sd, -)
@@ -25,7 +26,7 @@ w data/desk/keys/alice rotate
 shows view "Ledger +($(seq -s '|' $((before + 1)) $((before + 20)))) transactions"
 test $(grep -c ^NODE screen) = 1
 t send-keys -t first C-c; shows first 'ended with 0'; shows view 'Leader +NONE'
-start second '--nodes 1 --provers 0'
+start second '--nodes 1 --validators 0 --provers 0'
 w data/desk/keys/alice transfer bob 1.00 USD
 t send-keys -t second C-c; shows second 'ended with 0'
 "#;

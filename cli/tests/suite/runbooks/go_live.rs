@@ -133,7 +133,7 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     assert_eq!(site.failing(&[]).await, None);
 
     let [_a, _b, c] = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
-    site.wait_until_failing("stolen-key backup attestation retention offline-key").await;
+    site.wait_until_failing("stolen-key backup attestation retention offline-key deployment").await;
     assert_eq!(site.signatures_missing().await, 2);
     // the second period is shorter, so it is not applied
     for period in ["30days", "1h"] {

@@ -41,7 +41,8 @@ impl ClusterView {
     }
 
     pub(super) fn text(&self) -> String {
-        let leader = self.leader().map_or("NONE".to_owned(), |node| format!("node {node}"));
+        let leader =
+            self.leader().map_or("NONE: without a majority, nothing commits".to_owned(), |node| format!("node {node}"));
         let (mut above, mut below) = (section("Leader", vec![leader], ""), String::new());
         if let Some((newest, head)) = self.newest().and_then(|status| Some((status, head_of(status)?))) {
             let validators =

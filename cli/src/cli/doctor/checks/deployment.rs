@@ -29,7 +29,7 @@ pub(super) fn compare(evidence: &Evidence<'_>) -> Outcome {
     ] {
         if differs {
             outcome.add(
-                format!("the running ledger differs from `{field}` in deployment.toml"),
+                format!("the running ledger differs from `{field}` in deployment.toml (see `seriatim status`)"),
                 format!("run `seriatim admin {command}`, with --prepare if the ledger has governors. If the ledger is right, correct the file"),
             );
         }

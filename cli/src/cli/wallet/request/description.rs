@@ -36,7 +36,9 @@ impl SigningRequest {
         if let RequestedOperation::Policy(change) = &self.operation {
             let action = action_text(&change.action);
             let roles = change.action.policy().map(|new| difference(&self.policy(), new, |key| review.key(key)));
-            lines.push(action.lines().take(1).chain(roles.as_deref()).collect());
+            let cancels = change.action == ledger::policy::PolicyAction::Set(self.policy());
+            let title = if cancels { "cancel all open requests, by setting the same policy again" } else { &action };
+            lines.push(title.lines().take(1).chain(roles.as_deref()).collect());
             effects.push(action);
             warnings = risks(&self.policy(), change);
         }
@@ -96,7 +98,13 @@ impl SigningRequest {
             let keys: String = missing.of.iter().map(|key| format!("    {}\n", review.key(key))).collect();
             format!("Still to sign: {} of these {} keys\n{keys}", missing.count, missing.role)
         });
-        format!("{}Next: {}", signed.chain(missing).collect::<String>(), self.next_command(path))
+        let is_void = review.is_outdated == Some(true) || self.bodies().iter().any(|body| deadline(body) < review.now);
+        let next = if is_void {
+            "have it prepared again, unless it has committed".to_owned()
+        } else {
+            self.next_command(path)
+        };
+        format!("{}Next: {next}", signed.chain(missing).collect::<String>())
     }
 
     fn next_command(&self, path: &Path) -> String {

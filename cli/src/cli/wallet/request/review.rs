@@ -63,11 +63,15 @@ impl ReviewArguments {
             (review.is_outdated, review.has_verified_decimals, review.now) = (Some(is_outdated), true, client.now());
         } else if let Some(path) = self.trust.as_ref().filter(|_| !request.descriptions.is_empty()) {
             let file = TrustFile::open(path)?;
+            ensure!(
+                file.trust().cluster() == cluster,
+                "{} is for another ledger than the request: correct --trust",
+                path.display()
+            );
             let nodes = &file.trust().keys().nodes;
             let (trusted, required) = (Vec::from_iter(nodes.keys.iter().copied()), usize::from(nodes.required.max(1)));
             ensure!(
-                file.trust().cluster() == cluster
-                    && request.descriptions.iter().all(|it| it.signers_among(&trusted) >= required),
+                request.descriptions.iter().all(|it| it.signers_among(&trusted) >= required),
                 "the nodes in {} have not signed the request's asset descriptions: update that file, or have the request prepared again",
                 path.display()
             );

@@ -24,6 +24,9 @@ use crate::base::error::EngineError;
 /// How long a refresh waits for a key service. One that hangs must not hide a pending recovery.
 const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Ends the obstacle of a party whose HSM is unavailable. Unlike a missing key, that is a reason to retry.
+const RESUMES_WITH_TOKEN: &str = ". The desk resumes when the token works again";
+
 impl Names {
     /// Reloads the party files, and blocks or unblocks parties. Returns the policies of all followed parties. Call it regularly.
     ///
@@ -145,7 +148,7 @@ impl Names {
         } else if count < usize::from(threshold)
             && let Some(fault) = keys.token_faults(&self.client).pop_first()
         {
-            Some(fault)
+            Some(format!("{fault}{RESUMES_WITH_TOKEN}"))
         } else if count < usize::from(threshold) {
             Some(format!(
                 "the desk holds {count} of its current spend keys, but needs {threshold}. Copy its current party file and \
@@ -233,7 +236,13 @@ impl Names {
     }
 
     pub(crate) fn expect_unblocked(&self, party: &Party) -> Result<(), EngineError> {
-        self.why_blocked(party).map_or(Ok(()), |why| Err(EngineError::NoKey(why)))
+        match self.why_blocked(party) {
+            None => Ok(()),
+            Some(why) if why.ends_with(RESUMES_WITH_TOKEN) => {
+                Err(Problem::new(proto::ProblemKind::Unreachable, why).into())
+            }
+            Some(why) => Err(EngineError::NoKey(why)),
+        }
     }
 
     pub(crate) fn is_any_blocked(&self, parties: &[Party]) -> bool {
