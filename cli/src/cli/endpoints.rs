@@ -349,6 +349,15 @@ pub(crate) fn failed(problem: &Problem, as_json: bool) -> anyhow::Error {
     anyhow!("{problem}\n  What to do: {advice}")
 }
 
+/// Rewords a broken connection for a request that changes nothing, and so has no outcome that could be unknown.
+pub(crate) fn failed_read(problem: Problem) -> Problem {
+    if problem.kind != ProblemKind::OutcomeUnknown {
+        return problem;
+    }
+    let advice = "Check that the endpoint is a node's gRPC port, such as 7400, and not its HTTP port";
+    Problem::new(ProblemKind::Unreachable, format!("{}. {advice}", problem.message))
+}
+
 #[cfg(test)]
 mod tests {
     use proto::ProblemKind::{CertificateRefused, NoLeader, Starting, Timeout, Unreachable};
@@ -367,13 +376,4 @@ mod tests {
             assert_eq!(startup_time_limit(&kinds.map(|kind| Problem::new(kind, ""))), expected, "{kinds:?}");
         }
     }
-}
-
-/// Rewords a broken connection for a request that changes nothing, and so has no outcome that could be unknown.
-pub(crate) fn failed_read(problem: Problem) -> Problem {
-    if problem.kind != ProblemKind::OutcomeUnknown {
-        return problem;
-    }
-    let advice = "Check that the endpoint is a node's gRPC port, such as 7400, and not its HTTP port";
-    Problem::new(ProblemKind::Unreachable, format!("{}. {advice}", problem.message))
 }
