@@ -56,6 +56,7 @@ impl KeySource {
     }
 
     /// Whether the key is in an HSM.
+    #[doc(hidden)]
     #[must_use]
     pub const fn is_in_hsm(&self) -> bool {
         matches!(self, Self::Pkcs11(_))
