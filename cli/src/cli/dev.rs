@@ -33,6 +33,8 @@ use super::{fresh_run, progress, view};
 
 /// How long the desk or a prover may take to catch up with an existing ledger.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the final verification waits for a leader: enough for several elections.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(20);
 const READY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Run a local cluster for development
@@ -257,16 +259,11 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     if cluster.prover_keys().is_empty() {
         return Ok(());
     }
-    let (nodes, mut stopped) = (cluster.endpoints(), 0);
-    for address in &nodes {
-        stopped += usize::from(is_refused(address).await);
-    }
-    anyhow::ensure!(
-        2 * stopped < nodes.len(),
-        "the proofs were not verified, because no majority of the nodes is running"
-    );
+
     let mut report = Report::default();
     let client = cluster.client()?;
+    let read = tokio::time::timeout(MAJORITY_TIMEOUT, client.position(client::Consistency::Linearizable)).await;
+    read.context("the proofs were not verified, because no majority of the nodes responds")??;
     let start = replay_start(cluster, &client).await?;
     if let Some(start) = &start {
         let first = start.frontier().batch + 1;
