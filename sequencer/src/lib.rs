@@ -57,6 +57,7 @@ pub use sequencer::{ProposeResult, Sequencer, SequencerDependencies, SequencerMe
 pub use status::{Leader, Leadership, Members, RaftRole, Status};
 pub use succession::{SuccessionFault, bootstrap_after};
 pub use transfer_window::TransferWindow;
+pub use transfers::SnapshotProgress;
 
 /// Permanent id of a node. An id is never reused, not even for the same node after it has lost its disk.
 pub type NodeId = u64;

@@ -33,7 +33,7 @@ use crate::options::SequencerOptions;
 use crate::snapshot_transfer::{self, Receiver};
 use crate::state_machine::{Raft, StateMachine};
 use crate::status::{Leader, Leadership, RaftRole, Status, StatusReader};
-use crate::transfers::Transfers;
+use crate::transfers::{SnapshotProgress, Transfers};
 
 /// A silent leader counts as lost after this many election timeouts: long enough for an election, and for a machine
 /// that is overloaded now and then.
@@ -318,6 +318,12 @@ impl Sequencer {
     /// for 30 seconds.
     pub fn retain_log_for(&self, member: NodeId, index: u64, bytes: u64) {
         drop(self.0.transfers.begin(member, index, bytes));
+    }
+
+    /// The state of the snapshot transfer to a member. It counts as stalled after `patience` without progress.
+    #[must_use]
+    pub fn snapshot_progress(&self, member: NodeId, patience: Duration) -> SnapshotProgress {
+        self.0.transfers.progress(member, patience)
     }
 
     /// Makes sure that this node applies again, as soon as it restarts and without a leader, what it has applied so far. A fault

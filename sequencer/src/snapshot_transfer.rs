@@ -57,7 +57,10 @@ pub(crate) async fn send(
     loop {
         match send_pieces(peer, vote, &source).await {
             Ok(vote) => return Ok(SnapshotResponse::new(vote)),
-            Err(CallError::Refused { code: DEFERRED, .. }) => tokio::time::sleep(DEFERRED_PAUSE).await,
+            Err(CallError::Refused { code: DEFERRED, .. }) => {
+                peer.transfers.advance(peer.id, false);
+                tokio::time::sleep(DEFERRED_PAUSE).await;
+            }
             Err(error @ CallError::Refused { code: CORRUPT, .. }) => {
                 tracing::warn!(node = peer.id, %error, "a peer rejected this node's snapshot; taking a new one");
                 source.discard();
@@ -89,6 +92,7 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
                     seconds = began.elapsed().as_secs_f64(),
                     "sent a snapshot; the peer is installing it"
                 );
+                peer.transfers.advance(peer.id, true);
                 ask(peer, &TransferRequest::Finish { transfer, vote }).await?
             }
             TransferAnswer::At { file, offset } => send_from(peer, source, (file, offset), is_pipelined).await?,
@@ -131,6 +135,7 @@ async fn send_from(
             return Ok(answer);
         }
         window.answered(length, latency);
+        peer.transfers.advance(peer.id, false);
     }
 }
 

@@ -27,6 +27,22 @@ struct Transfer {
     bytes: u64,
     /// The end of the transfer, successful or not. `None` while it is running.
     ended: Option<Instant>,
+    /// When the receiver last accepted a piece, or reported that it is fetching the state elsewhere.
+    advanced: Option<Instant>,
+    /// Whether the receiver has all pieces.
+    is_installing: bool,
+}
+
+/// Whether a follower needs a snapshot from this leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum SnapshotProgress {
+    /// No transfer is running.
+    #[default]
+    NotNeeded,
+    /// The follower is receiving or installing a snapshot.
+    Advancing,
+    /// A transfer is running without recent progress.
+    Stalled,
 }
 
 /// A running transfer. Dropping this marks its end.
@@ -47,8 +63,26 @@ impl Drop for TransferGuard {
 impl Transfers {
     /// Registers a transfer of a snapshot that ends with entry `index` and has this many bytes.
     pub(crate) fn begin(&self, to: NodeId, index: u64, bytes: u64) -> TransferGuard {
-        self.lock().insert(to, Transfer { index, bytes, ended: None });
+        self.lock().insert(to, Transfer { index, bytes, ended: None, advanced: None, is_installing: false });
         TransferGuard { transfers: self.clone(), to }
+    }
+
+    /// Records that the receiver has made progress.
+    pub(crate) fn advance(&self, to: NodeId, is_installing: bool) {
+        if let Some(transfer) = self.lock().get_mut(&to) {
+            (transfer.advanced, transfer.is_installing) = (Some(Instant::now()), is_installing);
+        }
+    }
+
+    /// A transfer is stalled after `patience` without progress. The installation has its own timeout.
+    pub(crate) fn progress(&self, to: NodeId, patience: Duration) -> SnapshotProgress {
+        match self.lock().get(&to).filter(|transfer| transfer.ended.is_none()) {
+            None => SnapshotProgress::NotNeeded,
+            Some(it) if it.is_installing || it.advanced.is_some_and(|at| at.elapsed() < patience) => {
+                SnapshotProgress::Advancing
+            }
+            Some(_) => SnapshotProgress::Stalled,
+        }
     }
 
     /// The index through which the log may be purged. Without transfers, that is `through`. `replicated` is the last

@@ -42,6 +42,10 @@ pub(super) struct FollowerObservation {
     pub(super) disconnected: Duration,
     /// The last entry that the voter has stored.
     pub(super) replicated: Option<u64>,
+    /// Whether the voter needs a snapshot. It then lacks committed entries, and cannot win an election.
+    pub(super) needs_snapshot: bool,
+    /// Whether the voter lacks committed entries, and is receiving them or a snapshot.
+    pub(super) is_catching_up: bool,
 }
 
 /// The task of a trial: to store this much data on each peer within this time.
@@ -104,6 +108,9 @@ pub(super) enum LeaderAction {
 }
 
 pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
+    if observed.awaits_catch_up() {
+        return LeaderAction::Stay;
+    }
     let (general, longest) = (observed.general_wait(), observed.longest_wait());
     let Some(trial) = &observed.trial else {
         // Data that is moving gets the time to arrive. A trial would compete with it for the links.
@@ -122,7 +129,8 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
     };
     let is_unchecked = is_planted(Flaw::SharedFaultDeposesLeader);
     let passed = |node: NodeId| trial.served_by(node) * 2 > observed.voters || is_unchecked;
-    let others = || trial.0.iter().filter(|(node, _)| **node != observed.leader && passed(**node));
+    let can_win = |node: &NodeId| observed.followers.get(node).is_none_or(|it| !it.needs_snapshot);
+    let others = || trial.0.iter().filter(|(node, _)| **node != observed.leader && passed(**node) && can_win(node));
     let rank = |node: NodeId| observed.preferred.iter().position(|it| *it == node).unwrap_or(usize::MAX);
     let Some((&successor, result)) = others().min_by_key(|&(&node, result)| {
         let replicated = observed.followers.get(&node).and_then(|it| it.replicated);
@@ -155,6 +163,13 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
 }
 
 impl LeaderObservations {
+    /// Whether every majority includes a voter that is catching up. Another leader would have to wait for that voter too, and
+    /// would restart its snapshot transfer.
+    fn awaits_catch_up(&self) -> bool {
+        let ready = self.followers.values().filter(|it| !it.is_catching_up).count();
+        ready < self.followers.len() && (ready + 1) * 2 <= self.voters
+    }
+
     /// The longest wait that the leader itself has, or that leaves it without a majority.
     fn general_wait(&self) -> Duration {
         let mut waits: Vec<_> = self.followers.values().map(|it| it.undelivered.time.max(it.disconnected)).collect();
@@ -196,7 +211,7 @@ mod tests {
             let time = SECOND * word.trim_end_matches('~').parse().unwrap();
             let (time, disconnected) =
                 if word.ends_with('~') { (Duration::ZERO, time) } else { (time, Duration::ZERO) };
-            FollowerObservation { undelivered: Wait { time, bytes: 0 }, disconnected, replicated: None }
+            FollowerObservation { undelivered: Wait { time, bytes: 0 }, disconnected, ..Default::default() }
         };
         let result = |word: &str| TrialResult {
             stored_by: word.chars().filter_map(|it| it.to_digit(10)).map(NodeId::from).collect(),
@@ -253,6 +268,23 @@ mod tests {
         }
         let committing = LeaderObservations { without_commit: SECOND, ..observed("0 99 0", "123 123 123") };
         assert_eq!(decide(&committing), Stay);
+    }
+
+    #[test]
+    fn a_voter_that_needs_a_snapshot_is_awaited_but_never_chosen() {
+        for (waits, results, is_catching_up, expected) in [
+            ("99 - 0", "13 - 13", true, Stay),
+            ("99 - 0", "13 - 13", false, Stay),
+            ("99 0 0", "123 123 123", true, GiveWay(2)),
+            ("99 0 0 - -", "12 123 123 - -", true, Stay),
+            ("99 0 0 - -", "12 123 123 - -", false, GiveWay(2)),
+        ] {
+            let mut observed = observed(waits, results);
+            observed
+                .followers
+                .insert(3, FollowerObservation { needs_snapshot: true, is_catching_up, ..Default::default() });
+            assert_eq!(decide(&observed), expected, "{waits}, {is_catching_up}");
+        }
     }
 
     #[test]

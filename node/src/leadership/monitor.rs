@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use flaws::{Flaw, is_planted};
 use futures::future::join_all;
-use sequencer::{Backlog, NodeId, RaftRole, Status};
+use sequencer::{Backlog, NodeId, RaftRole, SnapshotProgress, Status};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -104,7 +105,7 @@ async fn poll_followers(replica: &Replica, reports: &WaitReports) {
 
 /// Never returns.
 async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::Sender<LeaderObservations>) {
-    let mut log = LogProgress::default();
+    let (mut log, mut catch_ups) = (LogProgress::default(), BTreeMap::<NodeId, CatchUp>::new());
     loop {
         sleep(SAMPLE_INTERVAL).await;
         let status = replica.sequencer().status();
@@ -116,7 +117,21 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
         let follower = |(node, report): (&NodeId, &WaitReport)| {
             let (disconnected, replicated) =
                 (in_term(report.disconnected_ms), status.replicated.get(node).copied().flatten());
-            (*node, FollowerObservation { undelivered: undelivered(report), disconnected, replicated })
+            let snapshot = replica.sequencer().snapshot_progress(*node, patience(replica));
+            let advanced_at = catch_ups.entry(*node).or_default().sample(&log, replicated, snapshot);
+            let is_unchecked = is_planted(Flaw::SharedFaultDeposesLeader);
+            let needs_snapshot = snapshot != SnapshotProgress::NotNeeded && !is_unchecked;
+            let is_catching_up = advanced_at.is_some_and(|at| log.now < at + patience(replica)) && !is_unchecked;
+            (
+                *node,
+                FollowerObservation {
+                    undelivered: undelivered(report),
+                    disconnected,
+                    replicated,
+                    needs_snapshot,
+                    is_catching_up,
+                },
+            )
         };
         let report = WaitReport::of(replica, status.id);
         // a leader that commits promptly is busy, but not congested
@@ -133,6 +148,26 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
             followers: reports.borrow().iter().map(follower).collect(),
             trial: None,
         });
+    }
+}
+
+/// The progress of a follower towards the committed entries.
+#[derive(Debug, Default)]
+struct CatchUp {
+    replicated: Option<u64>,
+    advanced_at: Option<Duration>,
+}
+
+impl CatchUp {
+    /// Returns when the follower last made progress, unless it has caught up.
+    fn sample(&mut self, log: &LogProgress, replicated: Option<u64>, snapshot: SnapshotProgress) -> Option<Duration> {
+        let has_advanced = std::mem::replace(&mut self.replicated, replicated) < replicated;
+        if snapshot == SnapshotProgress::Advancing || (has_advanced && replicated < log.committed) {
+            self.advanced_at = Some(log.now);
+        } else if replicated >= log.committed && log.committed_at == log.now {
+            self.advanced_at = None;
+        }
+        self.advanced_at
     }
 }
 

@@ -19,6 +19,7 @@ scenarios! {
     a_large_entry_crosses_slow_links_once,
         TimeoutIgnoresProgress => "does not commit", BundleProposedAgain => "copies";
     a_snapshot_crosses_a_slow_link, TimeoutIgnoresProgress => "does not catch up";
+    a_leader_stays_while_the_majority_waits_for_a_snapshot, SharedFaultDeposesLeader => "election";
     slow_disks_elect_a_leader_and_fast_ones_do_so_quickly_again, ElectionsWithoutBackoff => "no leader";
     disks_that_are_all_slow_commit_without_an_election, SharedFaultDeposesLeader => "election";
     short_pauses_do_not_depose_the_leader, PauseSilencesLeader => "election";
@@ -118,6 +119,23 @@ async fn a_snapshot_crosses_a_slow_link(seed: u64) -> Verdict {
     scenario.cluster.start(follower).await;
     let head = |id| scenario.replica(id).state().head();
     scenario.eventually("the follower does not catch up", || head(follower) == head(leader)).await
+}
+
+async fn a_leader_stays_while_the_majority_waits_for_a_snapshot(seed: u64) -> Verdict {
+    let scenario = Scenario::purged(seed, |_| {}).await;
+    let [leader, other, follower] = scenario.roles;
+    scenario.cluster.crash(follower);
+    for _ in 0..4 {
+        scenario.submit_at(leader, |market| market.wide_issue(128), 5_000).await.unwrap();
+    }
+    scenario.purge_logs().await;
+    scenario.limit_bandwidth(7_000);
+    scenario.cluster.start(follower).await;
+    sleep(SECOND).await;
+    scenario.cluster.crash(other);
+    let term = scenario.term();
+    let is_committed = scenario.propose(leader, SECOND * 120).await;
+    scenario.has_no_election_since(term).and(require(is_committed, "the entry is not committed"))
 }
 
 async fn slow_disks_elect_a_leader_and_fast_ones_do_so_quickly_again(seed: u64) -> Verdict {
