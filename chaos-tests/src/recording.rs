@@ -20,6 +20,12 @@ pub(crate) trait SubmissionJournal: Debug + Send + Sync + 'static {
     /// Records a submission, perhaps not for the first time.
     fn sent(&self, members: &[Bytes]);
 
+    /// As [`Self::sent`], but returns false if the run has ended. The submission must then not be sent.
+    fn admit(&self, members: &[Bytes]) -> bool {
+        self.sent(members);
+        true
+    }
+
     /// Records a node's answer to one.
     fn answered(&self, answers: &[Answer]);
 }
@@ -33,8 +39,8 @@ pub(crate) struct RecordingNode {
 
 type ApiFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
-fn sent(journal: &Arc<dyn SubmissionJournal>, request: &wire::SubmitRequest) {
-    request.submissions.iter().for_each(|submission| journal.sent(&submission.transactions));
+fn admit(journal: &Arc<dyn SubmissionJournal>, request: &wire::SubmitRequest) -> bool {
+    request.submissions.iter().all(|submission| journal.admit(&submission.transactions))
 }
 
 fn answered(journal: &Arc<dyn SubmissionJournal>, response: &Result<wire::SubmitResponse, Problem>) {
@@ -56,7 +62,9 @@ macro_rules! forward {
 
 impl LedgerApi for RecordingNode {
     fn submit(&self, request: wire::SubmitRequest) -> ApiFuture<wire::SubmitResponse> {
-        sent(&self.journal, &request);
+        if !admit(&self.journal, &request) {
+            return std::future::pending().boxed();
+        }
         let (journal, response) = (Arc::clone(&self.journal), self.node.submit(request));
         response.inspect(move |response| answered(&journal, response)).boxed()
     }
@@ -69,8 +77,7 @@ impl LedgerApi for RecordingNode {
             let writer = Arc::clone(&journal);
             drop(tokio::spawn(async move {
                 while let Some(request) = requests.recv().await {
-                    sent(&writer, &request);
-                    if onwards.send(request).await.is_err() {
+                    if admit(&writer, &request) && onwards.send(request).await.is_err() {
                         break;
                     }
                 }

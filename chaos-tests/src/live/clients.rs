@@ -95,6 +95,8 @@ pub(super) struct ClientContext {
     /// The transactions in the journal.
     submitted: Mutex<BTreeSet<TransactionId>>,
     ignores_answers: AtomicBool,
+    /// Whether the background submissions of strategies are blocked.
+    is_closed: Mutex<bool>,
     /// Submissions whose client gave up before the answer.
     abandoned: Mutex<Vec<(Ticket, Vec<SignedTransaction>)>>,
     /// Submissions by strategies, by their first member: a retry belongs to the same call.
@@ -112,6 +114,14 @@ impl SubmissionJournal for ClientContext {
         if let Some(first) = members.first() {
             lock(&self.by_strategies).entry(first.id()).or_insert_with(|| self.begin(STRATEGIES, &members));
         }
+    }
+
+    fn admit(&self, members: &[Bytes]) -> bool {
+        let is_closed = lock(&self.is_closed);
+        if !*is_closed {
+            self.sent(members);
+        }
+        !*is_closed
     }
 
     /// Records a node's answer to a strategy.
@@ -146,6 +156,7 @@ impl ClientContext {
             kinds: workloads.iter().flat_map(|workload| workload.kinds()).copied().collect(),
             journal: Mutex::default(),
             submitted: Mutex::default(),
+            is_closed: Mutex::default(),
             ignores_answers: AtomicBool::new(false),
             abandoned: Mutex::default(),
             by_strategies: Mutex::default(),
@@ -304,6 +315,8 @@ impl ClientContext {
     /// Retries submissions with unknown outcomes, with the same bytes, until all are known or the time is up. Skips expired
     /// submissions if the ledger `is_pruned`, because it may no longer know their outcomes.
     pub(super) async fn resolve_unknown(self: &Arc<Self>, client: &Client, is_pruned: bool) {
+        // a later submission would never get an outcome
+        *lock(&self.is_closed) = true;
         let has_expired = |bytes: &Bytes| {
             ReceivedTransaction::decode(bytes)
                 .is_ok_and(|received| received.transaction().body.valid_until <= client.now())

@@ -313,8 +313,6 @@ async fn under_faults(
     };
     let tracks = watcher.stop();
     findings.extend(context.findings());
-    // Strategies still submit in the background, so the journal has to record submissions until the log has been read.
-    context.ignore_answers();
     progress("reading every node's log");
     let copies = read_copies(cluster, &mut findings).await.unwrap_or_else(|error| {
         findings.violation(Property::Recovery, format!("{error:#}"));
