@@ -10,6 +10,9 @@ const PARTIAL: &str = ".partial";
 /// The same suffix in release 0.1.0.
 const PARTIAL_LEGACY: &str = ".unfinished";
 
+/// A large file is synced after each step of this size. Syncing it all at once would stall other syncs on the same disk.
+pub const SYNC_STEP_BYTES: usize = 1 << 20;
+
 /// Replaces a file, or creates it. The content is durable when this returns. Everybody whom the process's umask permits may read it.
 ///
 /// # Errors
@@ -23,7 +26,11 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 /// # Errors
 /// As [`replace`].
 pub fn replace_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    replace_by(path, mode, |file| file.write_all(content))
+    replace_by(path, mode, |file| {
+        let (steps, rest) = content.as_chunks::<SYNC_STEP_BYTES>();
+        steps.iter().try_for_each(|step| file.write_all(step).and_then(|()| file.sync_data()))?;
+        file.write_all(rest)
+    })
 }
 
 /// As [`replace_with_mode`], for content that is written piece by piece.

@@ -16,6 +16,7 @@ use std::{
 use rustix::fs::OFlags;
 
 use crate::fault::{StorageFault, readable};
+use crate::pacing::PacedDeletion;
 
 /// How long to wait for the lock. A process that was killed, or replaced in its container, may still be ending.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,6 +35,7 @@ pub(crate) struct Directory {
     format: &'static str,
     identity: Vec<u8>,
     fresh: bool,
+    _deletion: PacedDeletion,
     _lock: File,
 }
 
@@ -52,7 +54,14 @@ impl Directory {
             refuse_foreign(path, format)?;
         }
         check_identity(path, identity, fresh)?;
-        Ok(Self { path: path.to_path_buf(), format, identity: identity.to_vec(), fresh, _lock: lock })
+        Ok(Self {
+            path: path.to_path_buf(),
+            format,
+            identity: identity.to_vec(),
+            fresh,
+            _deletion: PacedDeletion::below(path),
+            _lock: lock,
+        })
     }
 
     /// Marks a new directory as complete. From then on, a missing file is a fault.

@@ -14,7 +14,7 @@ use crate::{
     ScrubItem, StorageFault,
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
 };
-pub(crate) use rocks::filtered_blocks;
+pub(crate) use rocks::{Expiries, filtered_blocks};
 
 /// Snapshots that a store keeps: the newest for new readers, and the previous one for readers that are still being
 /// served from it.

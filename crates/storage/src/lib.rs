@@ -15,6 +15,7 @@ mod directory;
 pub mod fault;
 pub mod kv;
 pub mod log;
+mod pacing;
 pub mod record;
 mod scratch_table;
 mod scrub;

@@ -9,20 +9,20 @@ use std::{fmt, fs, io};
 
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    Cache, CompactionDecision, DB, DBCompactionStyle, DBCompressionType, IngestExternalFileOptions, IteratorMode,
-    Options, SstFileWriter,
+    Cache, DB, DBCompactionStyle, DBCompressionType, IngestExternalFileOptions, IteratorMode, Options, SstFileWriter,
 };
-use seams::priority::Priority;
+use seams::files::SYNC_STEP_BYTES;
 use seams::scratch::ScratchDirectory;
 
-use crate::kv::{RowExpiry, filtered_blocks};
+use crate::kv::{Expiries, KvOptions, RowExpiry, Table, filtered_blocks};
+use crate::pacing::{self, CompactionPace, PacedDeletion};
 
 /// The memory that indexes, filters and blocks get: this much, and more for each row. Once the filters do not fit, every look-up
 /// reads the disk several times.
 const CACHE_BYTES_MIN: usize = 16 << 20;
 const CACHE_BYTES_MAX: usize = 512 << 20;
-/// The filter's bits for each row.
-const FILTER_BITS: u8 = 10;
+/// The filter's bits for each row. Merged files bypass the page cache, so each false positive reads the disk.
+const FILTER_BITS: u8 = 14;
 /// Sorted runs at which merging begins. A look-up asks the filter of each.
 const SORTED_RUNS: i32 = 6;
 
@@ -34,8 +34,9 @@ pub struct ScratchTable {
     parent: PathBuf,
     options: Options,
     cache: Cache,
+    pace: CompactionPace,
     /// Created for the first rows, so that an empty table needs no disk. The database closes before its directory is removed.
-    opened: OnceLock<(DB, ScratchDirectory)>,
+    opened: OnceLock<(DB, PacedDeletion, ScratchDirectory)>,
 }
 
 impl ScratchTable {
@@ -46,8 +47,10 @@ impl ScratchTable {
     /// The saved table is missing or damaged.
     pub fn open(parent: &Path, saved: Option<&Path>, expiry: RowExpiry) -> io::Result<Self> {
         let cache = Cache::new_lru_cache(CACHE_BYTES_MIN);
-        let table =
-            Self { parent: parent.to_owned(), options: options(expiry, &cache), cache, opened: OnceLock::new() };
+        let expiries = Expiries::default();
+        expiries.set(Table::Transactions, expiry);
+        let options = options(&expiries, &cache);
+        let table = Self { parent: parent.to_owned(), options, cache, pace: expiries.pace, opened: OnceLock::new() };
         if saved.is_some() {
             table.fit_cache(table.database(saved)?).map_err(io::Error::other)?;
         }
@@ -102,21 +105,38 @@ impl ScratchTable {
         }
         let mut options = self.options.clone();
         options.create_if_missing(saved.is_none());
+        pacing::limit_writes(
+            &mut options,
+            &directory.path().join("incoming"),
+            KvOptions::default().write_bytes_per_second,
+        );
         let database = DB::open(&options, directory.path()).map_err(io::Error::other)?;
-        Ok(&self.opened.get_or_init(|| (database, directory)).0)
+        Ok(&self.opened.get_or_init(|| (database, PacedDeletion::below(directory.path()), directory)).0)
     }
 
     /// Adds sorted rows as one table file, which costs less than passing them through a memtable.
-    fn ingest(&self, database: &DB, rows: &[(&[u8], &[u8])]) -> Result<(), rocksdb::Error> {
+    fn ingest(&self, database: &DB, rows: &[(&[u8], &[u8])]) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let path = database.path().join("incoming");
         let mut file = SstFileWriter::create(&self.options);
         file.open(&path)?;
-        rows.iter().try_for_each(|(key, value)| file.put(key, value))?;
+        // this writer ignores the database's rate limit, and writes through the page cache
+        let (written, mut bytes) = (fs::File::open(&path)?, 0);
+        for (key, value) in rows {
+            file.put(key, value)?;
+            let steps_before = bytes / SYNC_STEP_BYTES;
+            bytes += key.len() + value.len();
+            if bytes / SYNC_STEP_BYTES > steps_before {
+                written.sync_data()?;
+            }
+        }
         file.finish()?;
         let mut moved = IngestExternalFileOptions::default();
         moved.set_move_files(true);
         database.ingest_external_file_opts(&moved, vec![path])?;
-        self.fit_cache(database)
+        // merged runs leave level 0, so the files there are the debt
+        let runs = database.property_int_value(rocksdb::properties::num_files_at_level(0))?;
+        self.pace.ingested(database.path(), bytes, runs.unwrap_or_default());
+        Ok(self.fit_cache(database)?)
     }
 
     fn fit_cache(&self, database: &DB) -> Result<(), rocksdb::Error> {
@@ -132,7 +152,7 @@ fn cache_bytes(rows: u64) -> usize {
     filter_bytes.saturating_add(filter_bytes / 5 + CACHE_BYTES_MIN).min(CACHE_BYTES_MAX)
 }
 
-fn options(expiry: RowExpiry, cache: &Cache) -> Options {
+fn options(expiries: &Expiries, cache: &Cache) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&filtered_blocks(cache, FILTER_BITS.into()));
     options.set_compaction_style(DBCompactionStyle::Universal);
@@ -143,12 +163,7 @@ fn options(expiry: RowExpiry, cache: &Cache) -> Options {
     options.set_max_open_files(512);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(8 << 20);
-    options.set_compaction_filter("forgotten", move |_level, key, value| {
-        // the filter is the only code that runs on the threads of merges
-        thread_local!(static LOWERED: () = Priority::Background.apply_to_thread());
-        LOWERED.with(|()| ());
-        if expiry.includes(key, value) { CompactionDecision::Remove } else { CompactionDecision::Keep }
-    });
+    expiries.filter(Table::Transactions, &mut options);
     options
 }
 

@@ -11,7 +11,6 @@ mod merges;
 mod restore;
 mod scrub;
 mod snapshots;
-mod trash;
 mod volume;
 
 use std::{
@@ -31,13 +30,15 @@ use rocksdb::{
     Direction, FlushOptions, IteratorMode, Options, PrefixRange, ReadOptions, WriteBatch,
 };
 
+pub(crate) use self::expiry::Expiries;
 pub use self::volume::RocksVolume;
-use self::{detached::RocksDetached, expiry::Expiries, restore::Restore, snapshots::Snapshots};
+use self::{detached::RocksDetached, restore::Restore, snapshots::Snapshots};
 use super::{DetachedContent, DetachedTables, KvChanges, KvStore, RowExpiry, Table, WriteOptions, WrittenPart};
 use crate::{
     ScrubItem, StorageFault,
     directory::{self, Directory},
     fault::{Poison, readable},
+    pacing,
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
 };
 
@@ -45,10 +46,6 @@ const FORMAT: &str = "seriatim-kv 2\n";
 const POINTER: &str = "CURRENT_LEDGER";
 const GENERATION: &str = "ledger-";
 const SNAPSHOTS: &str = "snapshots";
-/// Refill period of the rate limiter, in microseconds.
-const RATE_LIMIT_REFILL_US: i64 = 10_000;
-/// Compaction goes first once in this many times, so that it is never starved.
-const RATE_LIMIT_FAIRNESS: i32 = 10;
 
 /// A large write goes to RocksDB in parts of this many bytes. It then needs memory for only one part, and can pause
 /// between them.
@@ -208,6 +205,7 @@ impl KvStore for RocksKv {
         assert!(!content.torn.swap(true, Ordering::Relaxed), "writes never overlap, or they would not be atomic");
         let mut changes = RocksChanges::new(&content, part_bytes, &write_options);
         emit(&mut changes);
+        content.expiries.pace.ingested(&content.path, changes.written_bytes, content.surplus_runs());
         let outcome = changes.finish();
         // RocksDB flushes nothing after it has found corruption, so that database can be closed for a repair
         content.torn.store(outcome.as_ref().is_err_and(|fault| !fault.is_corruption()), Ordering::Relaxed);
@@ -419,12 +417,7 @@ impl Generation {
         database.set_atomic_flush(true);
         database.set_db_write_buffer_size(options.write_buffers_total_bytes);
         database.set_max_background_jobs(options.background_jobs);
-        database.set_ratelimiter(options.write_bytes_per_second, RATE_LIMIT_REFILL_US, RATE_LIMIT_FAIRNESS);
-        if directory::supports_direct_io(&path) {
-            database.set_use_direct_io_for_flush_and_compaction(true);
-        } else {
-            database.set_bytes_per_sync(1 << 20); // spreads write-back instead of one long sync at the end
-        }
+        pacing::limit_writes(&mut database, &path, options.write_bytes_per_second);
         database.set_keep_log_file_num(4);
         database.set_max_log_file_size(8 << 20);
         let cache = Cache::new_lru_cache(options.block_cache_bytes);

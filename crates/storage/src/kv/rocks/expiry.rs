@@ -10,19 +10,28 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, CompactionDecision, Opt
 use seams::priority::Priority;
 
 use super::{Generation, RocksKv, merges};
+use crate::pacing::{CompactionPace, PacedCompaction};
 use crate::{RowExpiry, StorageFault, Table};
 
 /// Files of a table that are removed at once, because the caller waits for it. A flush adds one.
 const FILES_MAX: usize = 16;
 const NAME: &CStr = c"expired";
 
-/// The expiry of each table, shared with the threads that merge.
+/// The expiry of each table and the pace, shared with the threads that merge.
 #[derive(Clone, Default)]
-pub(super) struct Expiries(Arc<RwLock<BTreeMap<Table, Arc<RowExpiry>>>>);
+pub(crate) struct Expiries {
+    by_table: Arc<RwLock<BTreeMap<Table, Arc<RowExpiry>>>>,
+    pub(crate) pace: CompactionPace,
+}
 
 impl Expiries {
-    /// Makes the merges of a table drop its expired rows.
-    pub(super) fn filter(&self, table: Table, options: &mut Options) {
+    /// Returns the table's previous expiry.
+    pub(crate) fn set(&self, table: Table, expiry: RowExpiry) -> Option<Arc<RowExpiry>> {
+        self.by_table.write().unwrap_or_else(PoisonError::into_inner).insert(table, Arc::new(expiry))
+    }
+
+    /// Makes the compactions of a table drop its expired rows, and keep to the pace.
+    pub(crate) fn filter(&self, table: Table, options: &mut Options) {
         options.set_compaction_filter_factory(Merges { table, expiries: self.clone() });
     }
 }
@@ -40,7 +49,8 @@ impl CompactionFilterFactory for Merges {
         if !context.is_manual_compaction {
             Priority::Background.apply_to_thread();
         }
-        Merge(self.expiries.0.read().unwrap_or_else(PoisonError::into_inner).get(&self.table).cloned())
+        let expiry = self.expiries.by_table.read().unwrap_or_else(PoisonError::into_inner).get(&self.table).cloned();
+        Merge { expiry, paced: (!context.is_manual_compaction).then(|| self.expiries.pace.begin()) }
     }
 
     fn name(&self) -> &CStr {
@@ -49,11 +59,17 @@ impl CompactionFilterFactory for Merges {
 }
 
 /// One merge, with the expiry at its beginning.
-struct Merge(Option<Arc<RowExpiry>>);
+struct Merge {
+    expiry: Option<Arc<RowExpiry>>,
+    paced: Option<PacedCompaction>,
+}
 
 impl CompactionFilter for Merge {
     fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
-        let has_expired = self.0.as_ref().is_some_and(|expiry| expiry.includes(key, value));
+        if let Some(paced) = &mut self.paced {
+            paced.advance(key.len() + value.len());
+        }
+        let has_expired = self.expiry.as_ref().is_some_and(|expiry| expiry.includes(key, value));
         if has_expired { CompactionDecision::Remove } else { CompactionDecision::Keep }
     }
 
@@ -67,7 +83,7 @@ impl Generation {
         if let RowExpiry::Before(first) = &expiry {
             self.remove_files_before(table, first).map_err(self.failed("removing pruned history"))?;
         }
-        let before = self.expiries.0.write().unwrap_or_else(PoisonError::into_inner).insert(table, Arc::new(expiry));
+        let before = self.expiries.set(table, expiry);
         if before.is_none() && merges::is_history(table) {
             let period = merges::rewrite_period_seconds().to_string();
             let set = self

@@ -9,13 +9,14 @@ use std::ops::Range;
 
 use rocksdb::{DBCompactionStyle, Options};
 
+use super::Generation;
 use crate::Table;
 
 /// Sorted runs of a live table at which compaction begins.
 const LIVE_RUNS_MAX: i32 = 8;
-/// The size of the level that absorbs the flushes of `Meta`, and of its files. Every flush spans that table's whole key range, so
-/// with RocksDB's default of 256 MiB, every fourth flush would rewrite all signing policies.
-const META_LEVEL_BYTES: u64 = 8 << 20;
+/// The size of the level that absorbs the flushes of `Meta`, `Tiles` and `Attestations`, and of its files. Every flush spans several
+/// key ranges of these tables, so with RocksDB's default of 256 MiB, every fourth flush would rewrite that much.
+const FIRST_LEVEL_BYTES: u64 = 8 << 20;
 /// Periods that are merged into one. Each process draws its own number, so that replicas do not all merge at once.
 const PERIODS_MERGED: Range<u8> = 12..17;
 /// Sorted runs of history beyond which the newest are merged whatever their sizes.
@@ -31,6 +32,19 @@ pub(super) fn is_history(table: Table) -> bool {
     matches!(table, Table::Transactions | Table::Spent)
 }
 
+impl Generation {
+    /// The compaction debt: the largest number of level-0 files that any table has beyond its usual maximum.
+    pub(super) fn surplus_runs(&self) -> u64 {
+        let surplus = |table| {
+            let files =
+                self.property_int_value_cf(self.family(table), rocksdb::properties::num_files_at_level(0)).ok()??;
+            let usual = if is_history(table) { HISTORY_RUNS_MAX } else { LIVE_RUNS_MAX };
+            files.checked_sub(usual.unsigned_abs().into())
+        };
+        Table::ALL.into_iter().filter_map(surplus).max().unwrap_or_default()
+    }
+}
+
 /// The options with which those of a table begin.
 pub(super) fn options(table: Table) -> Options {
     let mut family = if is_history(table) { by_period() } else { Options::default() };
@@ -38,9 +52,9 @@ pub(super) fn options(table: Table) -> Options {
         family.set_compaction_style(DBCompactionStyle::Universal);
         family.set_level_zero_file_num_compaction_trigger(LIVE_RUNS_MAX);
     }
-    if table == Table::Meta {
-        family.set_max_bytes_for_level_base(META_LEVEL_BYTES);
-        family.set_target_file_size_base(META_LEVEL_BYTES);
+    if matches!(table, Table::Meta | Table::Tiles | Table::Attestations) {
+        family.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
+        family.set_target_file_size_base(FIRST_LEVEL_BYTES);
     }
     // All tables are flushed together, so the lowest limit of any would stop the order. The number of runs is the only limit:
     // the bytes that await compaction grow with the ledger.

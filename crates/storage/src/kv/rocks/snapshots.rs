@@ -61,7 +61,8 @@ impl Snapshots {
     pub(super) fn open(path: PathBuf) -> Result<Self, StorageFault> {
         directory::create(&path)?;
         directory::discard_partial(&path)?;
-        super::trash::empty(&path);
+        // release 0.4.0 moved files here before deleting them
+        drop(directory::remove(&path.with_file_name("trash")));
         let mut numbers = numbers(&path)?;
         let surplus = numbers.len().saturating_sub(SNAPSHOTS_KEPT);
         for number in numbers.drain(..surplus) {
@@ -204,7 +205,7 @@ impl Drop for StoredSnapshot {
     fn drop(&mut self) {
         if self.retired.load(Ordering::Acquire) {
             // if this fails, the next start removes it as surplus
-            drop(super::trash::remove_snapshot(&self.path));
+            drop(directory::remove(&self.path));
         }
     }
 }

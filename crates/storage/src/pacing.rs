@@ -1,0 +1,32 @@
+//! Paces the bulk disk work of nodes and provers, so that it does not delay syncs of the Raft log.
+//!
+//! See docs/decisions/0022-maintenance-runs-at-a-lower-priority.md.
+
+mod compaction;
+mod deletion;
+
+use std::path::Path;
+
+pub(crate) use self::compaction::{CompactionPace, PacedCompaction};
+pub(crate) use self::deletion::PacedDeletion;
+
+/// With less free space than this, nothing is paced, because both kinds of work free space.
+const FREE_BYTES_MIN: u64 = 2 << 30;
+/// Refill period of RocksDB's rate limiter, in microseconds.
+const RATE_LIMIT_REFILL_US: i64 = 10_000;
+/// Compaction goes first once in this many times, so that it is never starved.
+const RATE_LIMIT_FAIRNESS: i32 = 10;
+
+/// Limits the write rate of the database in `path`, and keeps its writes out of the page cache.
+pub(crate) fn limit_writes(options: &mut rocksdb::Options, path: &Path, bytes_per_second: i64) {
+    options.set_ratelimiter(bytes_per_second, RATE_LIMIT_REFILL_US, RATE_LIMIT_FAIRNESS);
+    if crate::directory::supports_direct_io(path) {
+        options.set_use_direct_io_for_flush_and_compaction(true);
+    } else {
+        options.set_bytes_per_sync(1 << 20); // spreads write-back instead of one long sync at the end
+    }
+}
+
+fn has_free_space(directory: &Path) -> bool {
+    rustix::fs::statvfs(directory).is_ok_and(|found| found.f_bavail.saturating_mul(found.f_frsize) >= FREE_BYTES_MIN)
+}

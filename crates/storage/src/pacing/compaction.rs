@@ -1,0 +1,77 @@
+//! Runs compactions at a small multiple of the ingest rate, and faster as they fall behind.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Without debt, each compaction processes as many bytes as the whole database ingests, but at least this many per second. That is
+/// a small multiple of what its own table ingests.
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// This many surplus sorted runs double the rate.
+const RUNS_PER_DOUBLING: u64 = 2;
+/// A compaction pauses after this many bytes, which take about a millisecond.
+const STEP_BYTES: usize = 32 << 10;
+
+/// The pace of one database's compactions. They are not paced until it has ingested twice.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CompactionPace(Arc<Mutex<PaceState>>);
+
+#[derive(Debug, Default)]
+struct PaceState {
+    ingested_at: Option<Instant>,
+    bytes_per_second: Option<u64>,
+}
+
+impl CompactionPace {
+    /// Records a bulk write. `surplus_runs` is the debt of the table whose compaction is furthest behind.
+    pub(crate) fn ingested(&self, directory: &Path, bytes: usize, surplus_runs: u64) {
+        let has_free_space = super::has_free_space(directory);
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = state.ingested_at.replace(Instant::now()).filter(|_| has_free_space);
+        state.bytes_per_second = before.map(|before| rate(bytes, before.elapsed(), surplus_runs));
+    }
+
+    pub(crate) fn begin(&self) -> PacedCompaction {
+        PacedCompaction { pace: self.clone(), step_bytes: 0, step_began: Instant::now() }
+    }
+}
+
+fn rate(ingested_bytes: usize, interval: Duration, surplus_runs: u64) -> u64 {
+    let ingest = u128::try_from(ingested_bytes).unwrap_or_default() * 1_000 / interval.as_millis().max(1);
+    let without_debt = u64::try_from(ingest).unwrap_or(u64::MAX).max(BYTES_PER_SECOND_MIN);
+    without_debt.saturating_mul(1 << (surplus_runs / RUNS_PER_DOUBLING).min(32))
+}
+
+/// One running compaction.
+pub(crate) struct PacedCompaction {
+    pace: CompactionPace,
+    step_bytes: usize,
+    step_began: Instant,
+}
+
+impl PacedCompaction {
+    /// Counts a row, and sleeps if the compaction is ahead of its pace.
+    pub(crate) fn advance(&mut self, row_bytes: usize) {
+        self.step_bytes += row_bytes;
+        if self.step_bytes < STEP_BYTES {
+            return;
+        }
+        let bytes = u64::try_from(std::mem::take(&mut self.step_bytes)).unwrap_or_default();
+        let rate = self.pace.0.lock().unwrap_or_else(PoisonError::into_inner).bytes_per_second;
+        let duration = Duration::from_micros(rate.map_or(0, |rate| bytes * 1_000_000 / rate));
+        std::thread::sleep(duration.saturating_sub(self.step_began.elapsed()));
+        self.step_began = Instant::now();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_follows_ingest_and_debt() {
+        for (mebibytes, runs, expected) in [(0, 0, 1), (50, 1, 5), (500, 0, 50), (50, 4, 20), (0, 20, 1_024)] {
+            assert_eq!(rate(mebibytes << 20, Duration::from_secs(10), runs) >> 20, expected);
+        }
+    }
+}

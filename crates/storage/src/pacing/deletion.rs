@@ -1,0 +1,221 @@
+//! Frees the blocks of deleted files in small steps. Freeing a large file at once stalls every sync on its file system.
+//!
+//! One thread per process holds each table file and log segment open, so deleting the file only removes its name. The thread then
+//! truncates it step by step. This covers RocksDB's own deletions, and leaves nothing behind after a crash.
+//!
+//! Invariant: a file is truncated only if it has no name, and this process has no other handle to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{DirEntryExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, getrlimit};
+use seams::stages::Stage;
+
+const EXTENSIONS: [&str; 3] = ["sst", "segment", "filter"];
+/// The magic numbers of ext4 and XFS. Elsewhere, a handle can do harm: NFS, for example, would keep the file under another name.
+const FILE_SYSTEMS: [rustix::fs::FsWord; 2] = [0xEF53, 0x5846_5342];
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+const STEP_BYTES: u64 = 1 << 20;
+const STEP_INTERVAL: Duration = Duration::from_millis(50);
+/// Steps grow so that this many of them would free the whole backlog.
+const BACKLOG_STEPS: u64 = 1_024;
+
+/// The device and the inode of a file.
+type FileId = (u64, u64);
+
+static FILES: Mutex<HeldFiles> = Mutex::new(HeldFiles::new());
+
+/// While this exists, files that are deleted below its directory are freed gradually. Dropping it frees the rest at once.
+#[derive(Debug)]
+pub(crate) struct PacedDeletion(PathBuf);
+
+impl PacedDeletion {
+    pub(crate) fn below(directory: &Path) -> Self {
+        static THREAD: Once = Once::new();
+        if rustix::fs::statfs(directory).is_ok_and(|found| FILE_SYSTEMS.contains(&found.f_type)) {
+            files().directories.push(directory.to_owned());
+            // without the thread, no file is held
+            THREAD.call_once(|| drop(thread::Builder::new().name("paced-deletion".to_owned()).spawn(run)));
+        }
+        Self(directory.to_owned())
+    }
+}
+
+impl Drop for PacedDeletion {
+    fn drop(&mut self) {
+        let mut files = files();
+        files.directories.retain(|directory| *directory != self.0);
+        files.held.retain(|_, file| file.directory != self.0);
+    }
+}
+
+fn files() -> MutexGuard<'static, HeldFiles> {
+    FILES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn run() {
+    loop {
+        Stage::Compaction.measure(|| files().scan(super::has_free_space));
+        let next_scan = Instant::now() + SCAN_INTERVAL;
+        while Instant::now() < next_scan && Stage::Compaction.measure(|| files().free_step()) {
+            sleep(STEP_INTERVAL);
+        }
+        sleep(next_scan.saturating_duration_since(Instant::now()));
+    }
+}
+
+struct HeldFiles {
+    directories: Vec<PathBuf>,
+    held: BTreeMap<FileId, HeldFile>,
+}
+
+struct HeldFile {
+    file: File,
+    directory: PathBuf,
+    /// The remaining length, once the file may be truncated.
+    unused_bytes: Option<u64>,
+}
+
+impl HeldFiles {
+    const fn new() -> Self {
+        Self { directories: Vec::new(), held: BTreeMap::new() }
+    }
+
+    /// Opens new files, and finds those that are no longer used.
+    fn scan(&mut self, has_free_space: fn(&Path) -> bool) {
+        let mut named = BTreeSet::new();
+        for directory in self.directories.clone() {
+            if has_free_space(&directory) {
+                drop(self.hold_files(&directory, &directory, &mut named));
+            } else {
+                self.held.retain(|_, file| file.directory != directory);
+            }
+        }
+        let unnamed = self.held.iter().filter(|(id, held)| held.unused_bytes.is_none() && !named.contains(id));
+        let deleted: Vec<_> = unnamed
+            .filter_map(|(id, held)| Some((*id, held.file.metadata().ok().filter(|it| it.nlink() == 0)?.len())))
+            .collect();
+        if deleted.is_empty() {
+            return;
+        }
+        // counted after the links, because a file without a name cannot be opened again
+        let handles = count_handles().unwrap_or_default();
+        for (id, bytes) in deleted {
+            match handles.get(&id) {
+                Some(1) if bytes > STEP_BYTES => {
+                    self.held.entry(id).and_modify(|held| held.unused_bytes = Some(bytes));
+                }
+                Some(1) | None => drop(self.held.remove(&id)),
+                Some(_) => {}
+            }
+        }
+    }
+
+    fn hold_files(&mut self, root: &Path, directory: &Path, named: &mut BTreeSet<FileId>) -> io::Result<()> {
+        let device = directory.metadata()?.dev();
+        // the other descriptors are left for RocksDB and for connections
+        let held_max =
+            getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit / 8).ok()).unwrap_or(usize::MAX);
+        for entry in fs::read_dir(directory)?.flatten() {
+            let (path, id, kind) = (entry.path(), (device, entry.ino()), entry.file_type()?);
+            named.insert(id);
+            if kind.is_dir() {
+                drop(self.hold_files(root, &path, named));
+            } else if kind.is_file()
+                && !self.held.contains_key(&id)
+                && self.held.len() < held_max
+                && path.extension().is_some_and(|found| EXTENSIONS.iter().any(|it| found == *it))
+                && let Ok(file) = File::options().write(true).open(&path)
+            {
+                let opened = file.metadata()?;
+                self.held.insert(
+                    (opened.dev(), opened.ino()),
+                    HeldFile { file, directory: root.to_owned(), unused_bytes: None },
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Frees one step. Returns false if there was nothing to free.
+    fn free_step(&mut self) -> bool {
+        let backlog: u64 = self.held.values().filter_map(|held| held.unused_bytes).sum();
+        let mut step = STEP_BYTES * backlog.div_ceil(BACKLOG_STEPS * STEP_BYTES);
+        self.held.retain(|_, held| {
+            let Some(bytes) = held.unused_bytes.as_mut().filter(|_| step > 0) else { return true };
+            let _activity = Stage::Compaction.activity("deleting obsolete files");
+            (*bytes, step) = (bytes.saturating_sub(step), step.saturating_sub(*bytes));
+            // without the sync, a journal would discard the blocks of many steps in one commit
+            *bytes > 0 && held.file.set_len(*bytes).and_then(|()| held.file.sync_data()).is_ok()
+        });
+        backlog > 0
+    }
+}
+
+/// The number of handles that this process has to each deleted file.
+fn count_handles() -> io::Result<BTreeMap<FileId, usize>> {
+    let mut counts = BTreeMap::new();
+    for entry in fs::read_dir("/proc/self/fd")? {
+        match fs::metadata(entry?.path()) {
+            Ok(found) => *counts.entry((found.dev(), found.ino())).or_default() += usize::from(found.nlink() == 0),
+            Err(closed) if closed.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(counts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Holds one sparse file of this many steps.
+    fn holding(root: &Path, steps: u64) -> io::Result<(HeldFiles, PathBuf)> {
+        let path = root.join("tables/nested/1.sst");
+        fs::create_dir_all(root.join("tables/nested"))?;
+        File::create(&path)?.set_len(steps * STEP_BYTES)?;
+        let mut files = HeldFiles { directories: vec![root.join("tables")], ..HeldFiles::new() };
+        files.scan(|_| true);
+        Ok((files, path))
+    }
+
+    fn steps(files: &mut HeldFiles) -> usize {
+        files.scan(|_| true);
+        (0..).take_while(|_| files.free_step()).count()
+    }
+
+    #[test]
+    fn a_file_is_truncated_only_after_its_last_link_and_reader_are_gone() -> io::Result<()> {
+        let root = tempfile::tempdir()?;
+        let ((mut files, path), link) = (holding(root.path(), 3)?, root.path().join("backup"));
+        assert_eq!(steps(&mut files), 0);
+        fs::hard_link(&path, &link)?;
+        fs::remove_file(path)?;
+        assert_eq!(steps(&mut files), 0);
+        let reader = File::open(&link)?;
+        fs::remove_file(link)?;
+        assert_eq!((steps(&mut files), reader.metadata()?.len()), (0, 3 * STEP_BYTES));
+        drop(reader);
+        assert_eq!((steps(&mut files), files.held.len()), (3, 0));
+        Ok(())
+    }
+
+    #[test]
+    fn a_backlog_enlarges_the_steps_and_a_full_disk_gets_everything_at_once() -> io::Result<()> {
+        let root = tempfile::tempdir()?;
+        let (mut files, path) = holding(root.path(), 8 * BACKLOG_STEPS)?;
+        fs::remove_file(path)?;
+        files.scan(|_| true);
+        assert!(files.free_step());
+        assert_eq!(files.held.values().find_map(|held| held.unused_bytes), Some(8 * (BACKLOG_STEPS - 1) * STEP_BYTES));
+        files.scan(|_| false);
+        assert!(files.held.is_empty());
+        Ok(())
+    }
+}
