@@ -65,7 +65,7 @@ use progress::Outage;
 use rates::Rates;
 use reader::VerifiedCredentials;
 use turns::Turns;
-use updates::RecentUpdates;
+use updates::{RecentUpdates, SharedFeed};
 
 pub(crate) use rates::RateMetrics;
 pub use rates::Subject;
@@ -132,6 +132,7 @@ struct ApiInner {
     process_health: ProcessHealth,
     outage: watch::Sender<Option<Outage>>,
     recent: RecentUpdates,
+    feed: SharedFeed,
     credentials: VerifiedCredentials,
     intake: Intake,
     unattested: std::sync::Mutex<proof_health::WaitingBatch>,
@@ -168,6 +169,7 @@ impl Api {
             forming: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             recent: RecentUpdates::default(),
+            feed: SharedFeed::default(),
             credentials: VerifiedCredentials::default(),
             intake: Intake::default(),
             unattested: std::sync::Mutex::default(),

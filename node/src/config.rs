@@ -107,6 +107,10 @@ service::settings! {
         #[arg(long, env = "SERIATIM_CACHE_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
         #[serde(deserialize_with = "byte_count_in_file")]
         cache_bytes: usize,
+        /// Memory limit of the history filter, which detects new ids without a disk read. It needs 1 to 4 bytes per id [default: an eighth of the memory of the machine or its cgroup, at least 256 MiB]
+        #[arg(long, env = "SERIATIM_FILTER_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
+        #[serde(deserialize_with = "byte_count_in_file")]
+        filter_bytes: usize,
         /// Threads that flush and compact the tables, from 2 to 64 [default: one per two cores, from 3 to 8]
         #[arg(long, env = "SERIATIM_BACKGROUND_THREADS", value_name = "COUNT")]
         background_threads: i32,
@@ -264,6 +268,8 @@ pub struct NodeConfig {
     pub log_bytes_max: Option<u64>,
     /// The cache, threads and write limit of the tables.
     pub tables: KvOptions,
+    /// The memory limit of the history filter.
+    pub filter_bytes: usize,
     /// The changed rows at which a flush is due.
     pub flush_rows: usize,
     /// The pace of scrubbing.
@@ -362,6 +368,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             rtt_max: settings.max_rtt_ms.map(rtt_max).transpose()?,
             preferred_leaders: preferred_leaders(settings.preferred_leaders.as_deref().unwrap_or_default())?,
             log_bytes_max: settings.log_bytes_max,
+            filter_bytes: filter_bytes(settings.filter_bytes)?,
             tables: table_options(settings.cache_bytes, settings.background_threads, settings.write_bytes_per_second)?,
             flush_rows: within("--flush-rows", settings.flush_rows, 1_000..=1_000_000)?
                 .unwrap_or(FlushSize::default().rows),
@@ -423,6 +430,12 @@ fn table_options(cache: Option<usize>, threads: Option<i32>, rate: Option<i64>) 
             .unwrap_or(default.write_bytes_per_second),
         ..default
     })
+}
+
+fn filter_bytes(configured: Option<usize>) -> Result<usize, ConfigFault> {
+    let memory = resources::memory_bytes();
+    let default = (memory.unwrap_or_default() / 8).max(state::FILTER_BYTES_DEFAULT);
+    Ok(within("--filter-bytes", configured, 1 << 20..=memory.unwrap_or(1 << 40))?.unwrap_or(default))
 }
 
 fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {

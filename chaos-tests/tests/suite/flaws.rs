@@ -64,6 +64,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::ReadWithoutWaiting => by(&[Reads], 60),
         Flaw::NoDeduplication => by(&[OneOutcome], 20),
         Flaw::KeyFilterStartsEmpty => by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 40),
+        Flaw::StaleFilterLoaded => by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 200),
         Flaw::StaleInputs => by(&[SingleSpend, Outcomes], 40),
         Flaw::ConflictsUnlinked => by(&[SingleSpend, Outcomes], 40),
         Flaw::AllocationStays => by(&[SingleSpend, Outcomes], 20),
@@ -216,6 +217,8 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::OldEpochAccepted
         | Flaw::PreparedUnderOldValidators
         | Flaw::StalePrefetchUsed
+        | Flaw::QueryIgnoresFlush
+        | Flaw::SubscriberSkipsBatch
         | Flaw::StalePrecomputedEffects
         | Flaw::UnattestedPruned
         | Flaw::SkippedBatchesAttested
@@ -276,7 +279,8 @@ fn books(bug: (Flaw, &'static [Property], &'static str)) -> BugSearch {
 }
 
 /// Bugs that applications on the settlement API have to find, with the check and its words.
-const SDK: [(Flaw, &[Property], &str); 5] = [
+const SDK: [(Flaw, &[Property], &str); 6] = [
+    (Flaw::SubscriberSkipsBatch, &[Delivery], "the stream skipped"),
     (Flaw::RepeatNotLookedUp, &[TrueAnswers], "the reference had been used before the call"),
     (Flaw::RepeatContentUnchecked, &[TrueAnswers], "that settlement has different content"),
     (Flaw::NotAfterIgnored, &[AsWritten], "despite its not_after"),

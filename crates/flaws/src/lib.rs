@@ -52,6 +52,12 @@ flaws! {
     FlushInTwoSteps;
     /// After a restart, the filter of stored ids says that the store has none.
     KeyFilterStartsEmpty;
+    /// A stored history filter is loaded although the tables have changed since it was written.
+    StaleFilterLoaded;
+    /// A query combines rows that it read before a flush with the overlays after it.
+    QueryIgnoresFlush;
+    /// A subscriber is not notified of a batch that concerns it while an earlier notification is pending.
+    SubscriberSkipsBatch;
     /// A bundle that was prepared ahead is applied although the validator set has changed since.
     PreparedUnderOldValidators;
     /// Prefetched inputs are used although later changes have left memory.

@@ -45,7 +45,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, StateFault> {
-        Ok(self.view(|view| view.description(asset))?.map(|(_, description)| description))
+        Ok(self.query(|view| view.description(asset))?.map(|(_, description)| description))
     }
 
     /// The first description of an asset, and whether the asset was used before.
@@ -53,12 +53,12 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn asset(&self, asset: &AssetType) -> Result<AssetRecord, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             let (description, first_use) = (view.description(asset)?, view.first_use(asset)?);
             let used_undescribed = match &description {
                 None => Some(first_use.is_some()),
                 Some((described, _)) if first_use.is_some_and(|first| first <= *described) => Some(true),
-                Some((described, _)) if first_use::gap(view.kv)?.is_some_and(|gap| gap.contains(described)) => None,
+                Some((described, _)) if first_use::gap(view.store)?.is_some_and(|gap| gap.contains(described)) => None,
                 Some(_) => Some(false),
             };
             Ok(AssetRecord { description, used_undescribed })
@@ -68,7 +68,7 @@ impl LedgerState {
 
 impl View<'_> {
     fn description(&self, asset: &AssetType) -> Result<Option<(Sequence, AssetDescription)>, StateFault> {
-        if let Some((key, row)) = self.kv.scan(Table::Meta, &prefix(asset), &[], 1)?.first() {
+        if let Some((key, row)) = self.store.scan(Table::Meta, &prefix(asset), &[], 1)?.first() {
             let place = key.last_chunk().map(|place| Sequence::new(u64::from_be_bytes(*place)));
             return place
                 .zip(AssetDescription::try_from_slice(row).ok())

@@ -8,6 +8,7 @@
 //! predecessor and is not part of the chain, so the chain stays intact when old batches are pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use storage::Table;
 
 use super::codec;
 use super::coverage::KEY_RANGES_MAX;
+use super::query::{ReadKey, read_all};
 use super::tables::View;
 use super::{CoreRow, LedgerState, ProofGap, StateFault};
 
@@ -413,22 +415,19 @@ impl View<'_> {
         if let Some(root) = self.overlays().find_map(|overlay| overlay.heads.get(&(size, batch))) {
             return Ok(Some(*root));
         }
-        let row = self.kv.get(Table::Heads, &codec::head_key(size, batch))?;
+        let row = self.store.get(Table::Heads, &codec::head_key(size, batch))?;
         row.map(|root| root.as_ref().try_into().map_err(|_reason| StateFault::Row("heads"))).transpose()
     }
 
-    fn attestation_row(&self, key: &[u8]) -> Result<Option<Bytes>, StateFault> {
-        match self.overlays().find_map(|overlay| overlay.attestations.get(key)) {
-            Some(row) => Ok(Some(row.clone())),
-            None => Ok(self.kv.get(Table::Attestations, key)?),
-        }
-    }
-
-    fn attestation(&self, number: u64) -> Result<Option<Attestation>, StateFault> {
-        let row = self.attestation_row(&number_key(number))?;
-        let read =
-            |bytes: Bytes| Attestation::try_from_slice(&bytes).map_err(|_reason| StateFault::Row("attestations"));
-        row.map(read).transpose()
+    fn attestation(&self, number: u64) -> Result<Option<Arc<Attestation>>, StateFault> {
+        let key = number_key(number);
+        let recent = self.overlays().find_map(|overlay| overlay.attestations.get(&key)).cloned();
+        self.store.load(ReadKey::Derived("attestation", key.clone()), move |kv| {
+            let row = if recent.is_some() { recent } else { kv.get(Table::Attestations, &key)? };
+            row.map(|row| Attestation::try_from_slice(&row).map(Arc::new))
+                .transpose()
+                .map_err(|_reason| StateFault::Row("attestations"))
+        })
     }
 
     /// Provers and numbers of all attestations that may cover one of these batches, sorted by their last batch.
@@ -441,7 +440,9 @@ impl View<'_> {
             return Ok(Vec::new());
         }
         // all rows of every layer are read: with a limit, the result would depend on when this replica flushed
-        let stored = rows_by_batch(self.kv, from.clone(), &end, usize::MAX)?;
+        let (key, range) =
+            (ReadKey::Derived("attestation numbers", [&from[..], &end].concat()), from.clone()..end.clone());
+        let stored = self.store.load(key, move |kv| rows_by_batch(kv, range.start, &range.end, usize::MAX))?;
         let mut rows: BTreeMap<Vec<u8>, Bytes> = stored.into_iter().map(|(key, row)| (key.to_vec(), row)).collect();
         for overlay in self.overlays() {
             rows.extend(
@@ -458,25 +459,16 @@ impl View<'_> {
         }
         Ok(covering)
     }
-
-    /// The attestations that cover a batch, with their numbers.
-    fn attestations_covering(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, StateFault> {
-        let mut covering = Vec::new();
-        for (_, number) in self.numbers_covering(batch, batch)? {
-            let attestation = self.attestation(number)?;
-            covering.extend(attestation.filter(|it| it.findings.statement.first_batch <= batch).map(|it| (number, it)));
-        }
-        Ok(covering)
-    }
 }
 
 impl LedgerState {
     /// Whether an attestation would be kept now.
     ///
     /// # Errors
-    /// The store fails.
-    pub fn judge_attestation(&self, bytes: &[u8]) -> Result<Result<(), AttestationRefusal>, StateFault> {
-        self.view(|view| Ok(admit(view, &self.identity, bytes)?.map(|_admitted| ())))
+    /// The reason why the attestation would be refused.
+    pub fn judge_attestation(&self, bytes: &[u8]) -> Result<(), AttestationRefusal> {
+        let core = self.read().core.clone();
+        decide(&core, &self.identity, bytes).map(drop)
     }
 
     /// Whether these bytes are the last attestation of their prover.
@@ -508,10 +500,13 @@ impl LedgerState {
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn attestations_of(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, StateFault> {
-        self.view(|view| {
+        let found = self.query(|view| {
             view.evidence_kept(batch)?;
-            view.attestations_covering(batch)
-        })
+            let numbers = view.numbers_covering(batch, batch)?.into_iter();
+            read_all(numbers.map(|(_, number)| Ok(view.attestation(number)?.map(|it| (number, it)))))
+        })?;
+        let covering = found.into_iter().flatten().filter(|(_, it)| it.findings.statement.first_batch <= batch);
+        Ok(covering.map(|(number, it)| (number, Arc::unwrap_or_clone(it))).collect())
     }
 
     /// Attestations from a number on (the first is 1), as bytes with their numbers: up to `limit`, and up to 8 MiB.
@@ -521,7 +516,7 @@ impl LedgerState {
     /// The store fails.
     pub fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, StateFault> {
         let limit = limit.min(PAGE_MAX);
-        self.view(|view| {
+        self.query(|view| {
             let from = number_key(from);
             let mut found = BTreeMap::new();
             for overlay in view.overlays() {
@@ -529,15 +524,10 @@ impl LedgerState {
                 found.extend(recent.take(limit).map(|(key, value)| (key.clone(), value.clone())));
             }
             // stored attestations have lower numbers than those that are only in memory
-            let (mut rows, mut bytes, mut next) = (0, 0, from);
-            while rows < limit && bytes < PAGE_BYTES_MAX {
-                let stored = view.kv.scan(Table::Attestations, &[BY_NUMBER], &next, ATTESTATIONS_PER_SCAN)?;
-                let Some((last, _)) = stored.last() else { break };
-                next = [last.as_ref(), &[0]].concat();
-                rows += stored.len();
-                bytes += stored.iter().map(|(_, value)| value.len()).sum::<usize>();
-                found.extend(stored.into_iter().map(|(key, value)| (key.to_vec(), value)));
-            }
+            let stored = view
+                .store
+                .load(ReadKey::Derived("attestation page", from.clone()), move |kv| stored_page(kv, from, limit))?;
+            found.extend(stored.into_iter().map(|(key, value)| (key.to_vec(), value)));
             let mut bytes_left = PAGE_BYTES_MAX;
             let mut page = Vec::new();
             for (key, value) in found.into_iter().take(limit) {
@@ -550,6 +540,19 @@ impl LedgerState {
             Ok(page)
         })
     }
+}
+
+/// Reads stored attestations until they fill a page.
+fn stored_page(kv: &dyn storage::KvStore, mut from: Vec<u8>, limit: usize) -> Result<Vec<(Bytes, Bytes)>, StateFault> {
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    while rows.len() < limit && bytes < PAGE_BYTES_MAX {
+        let stored = kv.scan(Table::Attestations, &[BY_NUMBER], &from, ATTESTATIONS_PER_SCAN)?;
+        let Some((last, _)) = stored.last() else { break };
+        from = [last.as_ref(), &[0]].concat();
+        bytes += stored.iter().map(|(_, value)| value.len()).sum::<usize>();
+        rows.extend(stored);
+    }
+    Ok(rows)
 }
 
 /// The last batch that the attestation of a row covers.

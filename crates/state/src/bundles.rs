@@ -14,7 +14,6 @@ use ledger::protocol::Protocol;
 use ledger::view::{LedgerView, ViewFault};
 use ledger::{BundleDigest, Head, LogTime};
 
-use super::tables::View;
 use super::{AppliedEntry, BatchRecord, CoreRow, EntryResult, LedgerState, Memory, StateFault};
 
 /// Everything that a bundle changes.
@@ -50,11 +49,9 @@ impl LedgerState {
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
         let verified = self.verified.take(&certified.certificates);
-        let memory = self.read();
-        let admitted = match self.admit(&memory.core.configuration, &certified, &verified) {
+        let admitted = match self.admit(&self.configuration(), &certified, &verified) {
             Ok(admitted) => admitted,
             Err(fault) => {
-                drop(memory);
                 // the gateway identifies its bundle by the digest of the unpacked bytes
                 let bundle = bundle::unpack(&certified.bundle, &self.limits).ok();
                 let bundle = Some(BundleDigest::of(bundle.as_deref().unwrap_or(&certified.bundle)));
@@ -62,11 +59,9 @@ impl LedgerState {
                 return Ok(AppliedEntry { bundle, result: EntryResult::PassedOver(fault), head });
             }
         };
-        let log_time = next_log_time(&memory.core, stamped);
-        let view = View { kv: &*self.kv, memory: &memory };
-        let effects = self.effects(&view, &memory.core, threads, &admitted, log_time)?;
+        let log_time = next_log_time(&self.read().core, stamped);
+        let effects = self.apply_view(|view| self.effects(&view, &view.memory.core, threads, &admitted, log_time))?;
         let digest = admitted.layout().digest();
-        drop(memory);
         let (result, head) = self.write().install(effects, certified.bundle, log_time, &position);
         Ok(AppliedEntry { bundle: Some(digest), result, head })
     }

@@ -20,6 +20,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Head, Limits, OutputId, Sequence};
 use storage::{KvChanges, KvStore, Table, WriteOptions};
 
+use super::query::StoreReader;
 use super::tables::{self, View};
 use super::{CoreRow, StateFault, codec, proposals};
 
@@ -84,19 +85,19 @@ fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
     T::try_from_slice(row).map_err(|_reason| StateFault::Row("meta/used"))
 }
 
-fn read<T: BorshDeserialize>(kv: &dyn KvStore, key: &[u8]) -> Result<Option<T>, StateFault> {
-    kv.get(Table::Meta, key)?.as_deref().map(decode).transpose()
+fn read<T: BorshDeserialize>(store: StoreReader<'_>, key: &[u8]) -> Result<Option<T>, StateFault> {
+    store.get(Table::Meta, key)?.as_deref().map(decode).transpose()
 }
 
 /// The places at which assets may have been used without a row.
-pub(super) fn gap(kv: &dyn KvStore) -> Result<Option<Range<Sequence>>, StateFault> {
-    Ok(read::<(Sequence, Sequence)>(kv, GAP)?.map(|(start, end)| start..end))
+pub(super) fn gap(store: StoreReader<'_>) -> Result<Option<Range<Sequence>>, StateFault> {
+    Ok(read::<(Sequence, Sequence)>(store, GAP)?.map(|(start, end)| start..end))
 }
 
 /// Completes the rows from the batches that they do not reflect. `core` must be the store's.
 pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Result<(), StateFault> {
     let (head, beginning) = (core.commitments.head(), core.history.beginning());
-    let (reflected, size): (u64, Sequence) = read(kv, REFLECTED)?.unwrap_or_default();
+    let (reflected, size): (u64, Sequence) = read(StoreReader::direct(kv), REFLECTED)?.unwrap_or_default();
     if reflected == head.batch {
         return Ok(());
     }
@@ -108,7 +109,7 @@ pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Res
     }
     let mut widened = None;
     if size < beginning.sequence {
-        widened = Some((gap(kv)?.map_or(size, |earlier| earlier.start), beginning.sequence));
+        widened = Some((gap(StoreReader::direct(kv))?.map_or(size, |earlier| earlier.start), beginning.sequence));
         proposals::scan(kv, Table::Live, &[], &mut |key, row| {
             let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::Row("live (key)"))?;
             uses.add(&codec::read_live(OutputId::from_bytes(id), row).ok_or(StateFault::Row("live"))?);
@@ -126,6 +127,6 @@ pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Res
 impl View<'_> {
     pub(super) fn first_use(&self, asset: &AssetType) -> Result<Option<Sequence>, StateFault> {
         let recent = self.overlays().filter_map(|overlay| overlay.first_uses.0.get(asset).copied());
-        Ok(recent.chain(read::<Sequence>(self.kv, &key(asset))?).min())
+        Ok(recent.chain(read::<Sequence>(self.store, &key(asset))?).min())
     }
 }

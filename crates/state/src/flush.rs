@@ -156,12 +156,7 @@ impl LedgerState {
         if is_planted(Flaw::FlushInTwoSteps) {
             self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
         }
-        overlay
-            .transactions
-            .keys()
-            .map(TransactionId::as_bytes)
-            .chain(remnants.ids())
-            .for_each(|id| stored_ids.add(id));
+        let new_ids = stored_ids.add(overlay.transactions.keys().map(TransactionId::as_bytes).chain(remnants.ids()));
         let remembered = core.remembered_from();
         let emit = |changes: &mut dyn KvChanges| {
             deletions.emit(core.history.beginning(), changes);
@@ -179,6 +174,7 @@ impl LedgerState {
         self.kv.write(WriteOptions { bytes_about, pause: &pause }, &emit)?;
         let syncing = Stage::Flush.activity("writing table files");
         self.kv.sync()?;
+        stored_ids.save(&*self.kv, new_ids);
         drop(syncing);
         {
             let mut memory = self.write();
@@ -198,7 +194,9 @@ impl LedgerState {
         } else if paced {
             let _activity = Stage::Compaction.activity("rebuilding the history filter");
             let is_awaited = || self.flush_waiters.load(Ordering::Relaxed) > 0 || self.memory_percent() >= 100;
-            Stage::Compaction.measure(|| stored_ids.build_some(&*self.kv, overlay.transactions.len(), is_awaited))?;
+            Stage::Compaction.measure(|| {
+                stored_ids.build_some(&*self.kv, overlay.transactions.len(), self.filter_bytes_max, is_awaited)
+            })?;
         }
         Ok(is_sealed)
     }

@@ -21,6 +21,7 @@ use ledger::protocol::Protocol;
 use ledger::setting::{ACKNOWLEDGED_GAPS_MAX, Setting};
 use storage::Table;
 
+use super::query::{ReadKey, read_all};
 use super::{CoreRow, CoverageSettings, LedgerState, StateFault};
 
 /// Most signed changes in one answer.
@@ -252,16 +253,16 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             let last = view.memory.core.governance.as_ref().map_or(0, |governance| governance.changes);
             let read = |number| match view.overlays().find_map(|overlay| overlay.signed_changes.get(&number)) {
                 Some(signed) => Ok(signed.clone()),
-                None => {
-                    let row = view.kv.get(Table::Meta, &key(number))?;
+                None => view.store.load(ReadKey::Derived("signed change", key(number)), move |kv| {
+                    let row = kv.get(Table::Meta, &key(number))?;
                     row.and_then(|row| SignedChange::try_from_slice(&row).ok()).ok_or(StateFault::Row("meta/change"))
-                }
+                }),
             };
-            (first.max(1)..=last).take(count).map(read).collect()
+            read_all((first.max(1)..=last).take(count).map(read))
         })
     }
 }

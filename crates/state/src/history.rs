@@ -15,7 +15,7 @@ use ledger::{
 use super::codec::{self, OwnerKey};
 use super::proposals::{OpenProposal, OpenProposals};
 use super::proposed::terms_of;
-use super::tables::View;
+use super::query::read_all;
 use super::{BatchRecord, LedgerState, StateFault};
 
 /// A page of an owner's holdings.
@@ -48,17 +48,12 @@ impl HoldingsCursor {
 }
 
 impl LedgerState {
-    pub(super) fn view<R>(&self, read: impl FnOnce(&View<'_>) -> R) -> R {
-        let memory = self.read();
-        read(&View { kv: &*self.kv, memory: &memory })
-    }
-
     /// The batch with this number. The first batch has number 1.
     ///
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             view.kept(number)?;
             view.batch(number)
         })
@@ -69,7 +64,7 @@ impl LedgerState {
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn evidence(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        self.view(|view| view.evidence_kept(number).and_then(|()| view.unpruned_batch(number)))
+        self.query(|view| view.evidence_kept(number).and_then(|()| view.unpruned_batch(number)))
     }
 
     /// [`Self::evidence`] as it is stored ([`BatchRecord::encode`]). A record on disk is returned without decoding it.
@@ -77,24 +72,24 @@ impl LedgerState {
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn batch_bytes(&self, number: u64) -> Result<Option<Bytes>, StateFault> {
-        let recent = self.view(|view| view.evidence_kept(number).map(|()| view.recent_batch(number)))?;
+        let recent = self.query(|view| view.evidence_kept(number).map(|()| view.recent_batch(number)))?;
         match recent {
             Some(record) => Ok(Some(record.encode().into())),
             // checked again, because the batch may have been pruned since the first look
-            None => self.view(|view| view.evidence_kept(number).and_then(|()| view.batch_bytes(number))),
+            None => self.query(|view| view.evidence_kept(number).and_then(|()| view.batch_bytes(number))),
         }
     }
 
     /// The first batch that is kept. Earlier ones were pruned.
     #[must_use]
     pub fn earliest_batch(&self) -> u64 {
-        self.view(|view| view.beginning().batch)
+        self.read().core.history.beginning().batch
     }
 
     /// All pruned transactions had expired by this time. Zero if nothing was pruned.
     #[must_use]
     pub fn forgotten_until(&self) -> LogTime {
-        self.view(|view| view.beginning().expired_by)
+        self.read().core.history.beginning().expired_by
     }
 
     /// The batch of a sequenced transaction, and its position among that batch's records.
@@ -137,7 +132,7 @@ impl LedgerState {
     }
 
     fn locate(&self, name: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             let Some((sequence, number)) = view.transaction(name)? else { return Ok(None) };
             let batch = view.batch(number)?.ok_or(StateFault::Row("batches (missing)"))?;
             let first = batch.records.first().map(|record| record.sequence.get()).unwrap_or_default();
@@ -152,7 +147,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn batch_of(&self, sequence: Sequence) -> Result<Option<u64>, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             if sequence < view.beginning().sequence {
                 return Ok(None);
             }
@@ -165,24 +160,31 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn update(&self, number: u64) -> Result<Option<BatchUpdate>, StateFault> {
-        let Some(batch) = self.batch(number)? else { return Ok(None) };
+        self.batch(number)?.map(|batch| self.update_of(&batch)).transpose()
+    }
+
+    /// As [`Self::update`], for a batch that has been read.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn update_of(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
         let mut update = batch.update(&self.limits)?;
         // a transaction that takes an allocation back does not contain the terms
         let unnamed = update.consumed.iter().map(|(output, _)| *output);
         let unnamed = unnamed.filter(|output| !update.revealed.contains_key(&output.id));
-        let named = self.view(|view| terms_of(unnamed, |place| view.batch_at(place), &self.limits))?;
+        let named = terms_of(unnamed, |place| self.query(|view| view.batch_at(place)), &self.limits)?;
         update.revealed.extend(named.into_iter().map(|(output, terms)| (output.id, terms.parties())));
         // on an open ledger, a reader asks for everybody's unattributed refunds instead
         if self.is_private() {
             for (output, _) in &update.consumed {
                 if !update.revealed.contains_key(&output.id)
-                    && let Some(parties) = self.view(|view| view.remembered_parties(output, &self.limits))?
+                    && let Some(parties) = self.query(|view| view.remembered_parties(output, &self.limits))?
                 {
                     update.revealed.insert(output.id, parties);
                 }
             }
         }
-        Ok(Some(update))
+        Ok(update)
     }
 
     /// Up to `limit` open proposals that name a party, after the one with terms `after`. A proposal is open while
@@ -191,7 +193,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn proposals(&self, party: &Party, after: Option<&TermsId>, limit: usize) -> Result<OpenProposals, StateFault> {
-        self.view(|view| view.open_proposals(party, after, limit, &self.limits))
+        self.query(|view| view.open_proposals(party, after, limit, &self.limits))
     }
 
     /// The open proposal with these terms.
@@ -199,7 +201,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn proposal(&self, terms: &TermsId) -> Result<Option<OpenProposal>, StateFault> {
-        self.view(|view| view.open_proposal(terms, &self.limits))
+        self.query(|view| view.open_proposal(terms, &self.limits))
     }
 
     /// A live output.
@@ -207,7 +209,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn live_output(&self, id: &OutputId) -> Result<Option<LiveOutput>, StateFault> {
-        self.view(|view| view.live_output(id))
+        self.query(|view| view.live_output(id))
     }
 
     /// Up to `limit` of a holder's live outputs, after the page that ended at the cursor.
@@ -229,13 +231,13 @@ impl LedgerState {
         after: Option<OwnerKey>,
         limit: usize,
     ) -> Result<HoldingsPage, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             let mut keys = view.owner_keys(prefix, after, limit + 1)?;
             let more = keys.len() > limit;
             keys.truncate(limit);
             let next = keys.last().filter(|_| more).copied().map(HoldingsCursor);
             let output = |key: &OwnerKey| view.live_output(&key.output())?.ok_or(StateFault::Row("owners (void)"));
-            let outputs = keys.iter().map(output).collect::<Result<_, _>>()?;
+            let outputs = read_all(keys.iter().map(output))?;
             Ok(HoldingsPage { outputs, head: *view.memory.core.commitments.head(), next })
         })
     }
@@ -251,7 +253,7 @@ impl LedgerState {
         if record.sequence >= head.head.size {
             return Ok(None);
         }
-        let inclusion = self.view(|view| {
+        let inclusion = self.query(|view| {
             let log = view.memory.core.commitments.log();
             log.inclusion_proof(view, record.sequence.get(), head.head.size.get()).map_err(log_fault)
         })?;
@@ -263,7 +265,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails, the log does not have these sizes, or the older one was pruned.
     pub fn consistency(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             if (Sequence::new(1)..view.memory.core.evidence_boundary().sequence).contains(&old) {
                 return Err(StateFault::Pruned { earliest_batch: view.beginning().batch });
             }
@@ -282,7 +284,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn subtrees(&self, subtrees: &[Subtree]) -> Result<Vec<Option<ledger::Hash>>, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             let log = view.memory.core.commitments.log();
             let (mut reader, first_tile) =
                 (log.reader(view), view.memory.core.evidence_boundary().sequence.get() >> TILE_HEIGHT);
@@ -293,7 +295,7 @@ impl LedgerState {
                 });
                 is_retained.then(|| reader.subtree_root(*subtree).map_err(log_fault)).transpose()
             };
-            subtrees.iter().map(root).collect()
+            read_all(subtrees.iter().map(root))
         })
     }
 }
@@ -309,9 +311,9 @@ pub struct LogConsistency {
     pub new_root: ledger::Hash,
 }
 
-fn log_fault(fault: LogFault<storage::StorageFault>) -> StateFault {
+fn log_fault(fault: LogFault<StateFault>) -> StateFault {
     match fault {
-        LogFault::Source(fault) => StateFault::Storage(fault),
+        LogFault::Source(fault) => fault,
         LogFault::TileMissing(_) | LogFault::TileCorrupt(_) => StateFault::Row("tiles"),
         LogFault::SizeOutOfRange { .. } | LogFault::IndexOutOfRange { .. } | LogFault::SizesReversed { .. } => {
             StateFault::OutOfRange

@@ -12,6 +12,7 @@ use ledger::{BundleDigest, LogTime, bundle};
 
 use super::bundles::{BundleEffects, next_log_time};
 use super::in_memory::InMemory;
+use super::query::StoreReader;
 use super::tables::View;
 use super::{AppliedEntry, LedgerState, Memory, lock};
 
@@ -85,7 +86,7 @@ impl LedgerState {
     ) -> Option<ComputedBundle> {
         let admitted = self.admit(&memory.core.configuration, &certified, verified).ok()?;
         let (digest, log_time) = (admitted.layout().digest(), next_log_time(&memory.core, stamped));
-        let view = InMemory(View { kv: &*self.kv, memory });
+        let view = InMemory(View { store: StoreReader::direct(&*self.kv), memory });
         let Ok(effects) = self.effects(&view, &memory.core, &Serial, &admitted, log_time) else {
             self.verified.add(&certified.certificates);
             return None;

@@ -2,19 +2,24 @@
 //! probe in memory, however many files the table has.
 //!
 //! Ids are hashes. Their first bits choose a shard, and each shard is built from its own range of the table. Flushes do that, a few
-//! shards at a time: after a start, and whenever a shard has become too full, which also drops the ids that were pruned.
+//! shards at a time: if the [`journal`] could not supply a shard at startup, and whenever a shard has become too full, which also
+//! drops the ids that were pruned.
 //!
 //! Invariant: a shard that is built has every id of its range that the store has. One that is not built answers "maybe". So the filter
 //! changes no answer, and may differ between replicas.
 
-use std::fmt;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+mod journal;
 
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
+
+use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
 use storage::{KvStore, Table};
 
-use super::StateFault;
+use self::journal::Journal;
+use super::{StateFault, lock};
 
 type Id = [u8; 32];
 
@@ -27,8 +32,10 @@ const GROWTH: usize = 4;
 /// The smallest shard is made for this many ids, and the others for up to [`GROWTH`] times as many. They all fill at the same rate,
 /// and would otherwise be due at the same time.
 const IDS_MIN: usize = 64;
-/// Words of a shard. All of them together take 256 MiB at most, which is enough for 250 million ids.
-const WORDS_MAX: usize = 1 << 15;
+/// The bits of an id that select a word within its shard.
+const WORD_BITS: u32 = 24;
+/// The memory limit of the filter, unless one is configured.
+pub const FILTER_BYTES_DEFAULT: usize = 256 << 20;
 /// Rows that a flush may read to build shards, besides twice as many as it has written.
 const ROWS_PER_FLUSH: usize = 1 << 16;
 /// Missing shards are built this many times faster, because each question to one goes to all files.
@@ -38,6 +45,7 @@ const ROWS_PER_SCAN: usize = 4_096;
 
 pub(super) struct KeyFilter {
     shards: Vec<RwLock<Option<Shard>>>,
+    journal: Mutex<Journal>,
 }
 
 /// Each id sets five bits of one word.
@@ -45,30 +53,47 @@ struct Shard {
     words: Vec<AtomicU64>,
     /// Ids that may be added before it is built again.
     room: AtomicUsize,
+    /// Whether the journal has this shard.
+    is_saved: AtomicBool,
 }
 
 impl KeyFilter {
-    /// The filter of a store. It knows nothing yet, unless the table is empty.
+    /// The filter of a store, with the shards that its journal has.
     pub(super) fn of(kv: &dyn KvStore) -> Result<Self, StateFault> {
-        let is_empty = kv.scan(Table::Transactions, &[], &[], 1)?.is_empty() || is_planted(Flaw::KeyFilterStartsEmpty);
-        let shard = |number| RwLock::new(is_empty.then(|| Shard::of(number, &[])));
-        Ok(Self { shards: (0..SHARDS).map(shard).collect() })
+        let (journal, mut shards) = Journal::open(kv)?;
+        if kv.scan(Table::Transactions, &[], &[], 1)?.is_empty() || is_planted(Flaw::KeyFilterStartsEmpty) {
+            shards = (0..SHARDS).map(|number| Some(Shard::of(number, &[], usize::MAX))).collect();
+        }
+        Ok(Self { shards: shards.into_iter().map(RwLock::new).collect(), journal: Mutex::new(journal) })
     }
 
     /// False only if the store has no row with this id.
     pub(super) fn may_have(&self, id: &Id) -> bool {
-        self.shard(shard_of(id)).as_ref().is_none_or(|shard| {
-            let (word, bits) = shard.bits(Fingerprint::of(id));
+        let id = Fingerprint::of(id);
+        self.shard(id.shard()).as_ref().is_none_or(|shard| {
+            let (word, bits) = shard.bits(id);
             word.load(Ordering::Relaxed) & bits == bits
         })
     }
 
-    /// Adds an id before its row is written.
-    pub(super) fn add(&self, id: &Id) {
-        if let Some(shard) = &*self.shard(shard_of(id)) {
-            shard.add(Fingerprint::of(id));
-            shard.room.store(shard.room.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
+    /// Adds ids before their rows are written. Pass the result to [`Self::save`].
+    pub(super) fn add<'a>(&self, ids: impl Iterator<Item = &'a Id>) -> Vec<Fingerprint> {
+        let added: Vec<_> = ids.map(Fingerprint::of).collect();
+        for id in &added {
+            self.shard(id.shard()).iter().for_each(|shard| shard.add(*id));
         }
+        added
+    }
+
+    /// Records a flush in the journal, once its rows are durable.
+    pub(super) fn save(&self, kv: &dyn KvStore, added: Vec<Fingerprint>) {
+        lock(&self.journal).append(kv, self, added);
+    }
+
+    /// The memory of the shards, and the percentage of them that is built.
+    pub(super) fn size(&self) -> (usize, usize) {
+        let words: Vec<_> = (0..SHARDS).filter_map(|number| Some(self.shard(number).as_ref()?.words.len())).collect();
+        (words.iter().sum::<usize>() * size_of::<u64>(), super::percent(words.len(), SHARDS.into()))
     }
 
     /// Builds some of the shards that are missing or too full. Nothing may be written to the store or added meanwhile, so it
@@ -77,15 +102,20 @@ impl KeyFilter {
         &self,
         kv: &dyn KvStore,
         written_rows: usize,
+        bytes_max: usize,
         is_awaited: impl Fn() -> bool,
     ) -> Result<(), StateFault> {
+        let words_max = (bytes_max / size_of::<u64>() / usize::from(SHARDS)).clamp(1, 1 << WORD_BITS);
         let mut budget = 2 * written_rows + ROWS_PER_FLUSH;
         for number in 0..SHARDS {
-            let room = self.shard(number).as_ref().map(|shard| shard.room.load(Ordering::Relaxed));
+            let room = self
+                .shard(number)
+                .as_ref()
+                .map(|shard| if shard.words.len() > words_max { 0 } else { shard.room.load(Ordering::Relaxed) });
             if room.unwrap_or(0) == 0 && budget > 0 {
                 let (ids, rows) = stored_ids(kv, number)?;
                 budget = budget.saturating_sub(if room.is_none() { rows / MISSING_FASTER } else { rows });
-                let built = Some(Shard::of(number, &ids));
+                let built = Some(Shard::of(number, &ids, words_max));
                 *self.shards[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner) = built;
                 if is_awaited() {
                     break;
@@ -101,11 +131,14 @@ impl KeyFilter {
 }
 
 impl Shard {
-    fn of(number: u16, ids: &[Fingerprint]) -> Self {
+    fn of(number: u16, ids: &[Fingerprint], words_max: usize) -> Self {
         let ids_min = IDS_MIN + (GROWTH - 1) * IDS_MIN * usize::from(number) / usize::from(SHARDS);
         let made_for = ids.len().max(ids_min);
-        let words = (0..made_for.div_ceil(IDS_PER_WORD).min(WORDS_MAX)).map(|_| AtomicU64::new(0)).collect();
-        let shard = Self { words, room: AtomicUsize::new(GROWTH * made_for - ids.len()) };
+        let words = made_for.div_ceil(IDS_PER_WORD).min(words_max);
+        // at the memory limit, a rebuild only drops pruned ids, so it waits until the ids have doubled
+        let room = (GROWTH * IDS_PER_WORD * words).max(2 * ids.len());
+        let shard =
+            Self { words: (0..words).map(|_| AtomicU64::new(0)).collect(), room: room.into(), is_saved: false.into() };
         ids.iter().for_each(|id| shard.add(*id));
         shard
     }
@@ -114,29 +147,29 @@ impl Shard {
     fn add(&self, id: Fingerprint) {
         let (word, bits) = self.bits(id);
         word.store(word.load(Ordering::Relaxed) | bits, Ordering::Relaxed);
+        self.room.store(self.room.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
     }
 
-    fn bits(&self, Fingerprint { word, bits }: Fingerprint) -> (&AtomicU64, u64) {
-        let bits = (0..5).fold(0, |set, place| set | 1 << (bits >> (6 * place) & 63));
-        (&self.words[(usize::from(word) * self.words.len()) >> u16::BITS], bits)
+    fn bits(&self, Fingerprint(id): Fingerprint) -> (&AtomicU64, u64) {
+        let bits = (0..5).fold(0, |set, place| set | 1 << (id >> (6 * place) & 63));
+        let word = usize::try_from(id << SHARD_BITS >> (u64::BITS - WORD_BITS)).expect("24 bits fit");
+        (&self.words[(word * self.words.len()) >> WORD_BITS], bits)
     }
 }
 
-/// The bits of an id that a shard uses. Whoever searches for ids that share them only makes the filter say "maybe".
-#[derive(Clone, Copy)]
-struct Fingerprint {
-    word: u16,
-    bits: u32,
-}
+/// The first 64 bits of an id: 10 select the shard, 24 the word, and 30 the bits in it. A deliberate collision only makes the filter
+/// say "maybe". Changing this layout requires a new journal version.
+#[derive(Clone, Copy, BorshSerialize, BorshDeserialize)]
+pub(super) struct Fingerprint(u64);
 
 impl Fingerprint {
     const fn of(id: &Id) -> Self {
-        Self { word: u16::from_be_bytes([id[2], id[3]]), bits: u32::from_be_bytes([id[4], id[5], id[6], id[7]]) }
+        Self(u64::from_be_bytes(*id.first_chunk().expect("an id has 32 bytes")))
     }
-}
 
-const fn shard_of(id: &Id) -> u16 {
-    u16::from_be_bytes([id[0], id[1]]) >> (u16::BITS - SHARD_BITS)
+    fn shard(self) -> u16 {
+        u16::try_from(self.0 >> (u64::BITS - SHARD_BITS)).expect("10 bits fit")
+    }
 }
 
 /// The ids of a shard, and the number of its rows. Those with other keys are passed over.
@@ -189,15 +222,17 @@ mod tests {
     }
 
     fn flush(filter: &KeyFilter, kv: &RocksKv, ids: &[Id]) {
-        ids.iter().for_each(|id| filter.add(id));
+        let added = filter.add(ids.iter());
         kv.write(WriteOptions::default(), &|rows| {
             for id in ids {
                 rows.put(Table::Transactions, id, &[]);
+                rows.put(Table::Meta, crate::tables::CORE, id);
                 rows.put(Table::Transactions, &[id.as_slice(), b"r"].concat(), &[]);
             }
         })
         .unwrap();
-        filter.build_some(kv, ids.len(), || false).unwrap();
+        filter.save(kv, added);
+        filter.build_some(kv, ids.len(), FILTER_BYTES_DEFAULT, || false).unwrap();
     }
 
     fn passed(filter: &KeyFilter, ids: &[Id]) -> usize {
@@ -216,12 +251,62 @@ mod tests {
             assert_eq!(passed(&filter, &stored[..end]), end);
             assert!(passed(&filter, &absent) < 100, "{} of 2,000 at {end}", passed(&filter, &absent));
         }
+        journal::FILES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
         let restarted = KeyFilter::of(&kv).unwrap();
         assert_eq!(passed(&restarted, &absent), absent.len(), "it knows nothing yet");
-        restarted.build_some(&kv, 0, || true).unwrap();
+        restarted.build_some(&kv, 0, FILTER_BYTES_DEFAULT, || true).unwrap();
         assert!((1_400..1_600).contains(&passed(&restarted, &absent)), "a waiting flush stops it after one shard");
         flush(&restarted, &kv, &[]);
         assert_eq!(passed(&restarted, &stored), stored.len());
         assert!(passed(&restarted, &absent) < 10);
+    }
+
+    #[test]
+    fn a_restart_at_any_flush_loads_the_whole_filter_from_a_bounded_journal() {
+        let path = tempfile::tempdir().unwrap();
+        let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
+        let (stored, absent) = (ids(0..120_000), ids(120_000..122_000));
+        let mut filter = KeyFilter::of(&kv).unwrap();
+        for (number, new) in stored.chunks(4_000).enumerate() {
+            flush(&filter, &kv, new);
+            let restarted = KeyFilter::of(&kv).unwrap();
+            assert_eq!((restarted.size().1, passed(&restarted, new)), (100, new.len()));
+            if number % 3 == 2 {
+                flush(&filter, &kv, &[]);
+                filter = KeyFilter::of(&kv).unwrap();
+            }
+        }
+        assert!(passed(&filter, &stored) == stored.len() && passed(&filter, &absent) < 100);
+        let bytes = journal::FILES.map(|file| kv.read_cache_file(file, 0, 1 << 30).unwrap().len());
+        assert!(bytes[0] + bytes[1] < 4 * filter.size().0, "{bytes:?}");
+        filter.build_some(&kv, stored.len(), 64 << 10, || false).unwrap();
+        assert_eq!((filter.size().0, passed(&filter, &stored)), (64 << 10, stored.len()), "a lower limit applies");
+    }
+
+    #[test]
+    fn a_corrupt_truncated_or_spliced_journal_hides_no_id() {
+        let path = tempfile::tempdir().unwrap();
+        let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
+        let (stored, filter, file) = (ids(0..300), KeyFilter::of(&kv).unwrap(), journal::FILES[0]);
+        let after_flush = |new| {
+            flush(&filter, &kv, new);
+            kv.read_cache_file(file, 0, 1 << 30).unwrap().to_vec()
+        };
+        let [first, second, whole] = [&stored[..100], &stored[100..200], &stored[200..]].map(after_flush);
+        let flipped = |at: usize| {
+            let mut bytes = whole.clone();
+            bytes[at] ^= 0x40;
+            bytes
+        };
+        let flips = [0, first.len(), second.len()]
+            .into_iter()
+            .flat_map(|start| [0, 7, 20, 50, 500].map(|at| flipped(start + at)));
+        let spliced = [&first, &whole[second.len()..]].concat();
+        for damaged in flips.chain([second.clone(), whole[..second.len() + 100].to_vec(), spliced]) {
+            journal::FILES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
+            kv.write_cache_file(file, 0, &damaged).unwrap();
+            let restarted = KeyFilter::of(&kv).unwrap();
+            assert!(passed(&restarted, &stored) == stored.len() && restarted.size().1 < 100);
+        }
     }
 }

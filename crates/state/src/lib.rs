@@ -38,6 +38,7 @@ mod prepared;
 mod proposals;
 mod proposed;
 mod prune;
+mod query;
 mod redo;
 mod references;
 mod registry;
@@ -86,6 +87,7 @@ use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
 pub use hold::{HoldUpdate, RestoreHold};
 pub use import::StateImport;
+pub use key_filter::FILTER_BYTES_DEFAULT;
 use key_filter::KeyFilter;
 pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
@@ -193,6 +195,9 @@ pub enum StateFault {
     /// Rows that another node has sent cannot become this node's state.
     #[error("the received state was refused: {0}")]
     ImportRefused(&'static str),
+    /// Ends a round of a query that needs a read outside the state lock. No public method returns it.
+    #[error("a query was not resumed after a read. This is a bug: please report it")]
+    Deferred,
 }
 
 impl StateFault {
@@ -258,11 +263,14 @@ pub struct LedgerState {
     identity: LedgerIdentity,
     limits: Limits,
     memory: RwLock<Memory>,
+    /// Locked while an entry's effects are computed. Writers wait here, because a writer that waits for `memory` blocks new readers.
+    computing: Mutex<()>,
     /// Locked while a flush writes, so that only one runs at a time.
     flushing: Mutex<()>,
     /// Number of callers that wait for that lock. While there are any, flushes do not pause.
     flush_waiters: AtomicUsize,
     durable: Mutex<DurableState>,
+    filter_bytes_max: usize,
     flush_size: FlushSize,
     protocol_newest: Protocol,
     flush_times: Durations,
@@ -491,9 +499,11 @@ impl LedgerState {
             identity,
             limits,
             memory,
+            computing: Mutex::default(),
             flushing: Mutex::default(),
             flush_waiters: AtomicUsize::new(0),
             durable: Mutex::new(durable),
+            filter_bytes_max: FILTER_BYTES_DEFAULT,
             flush_size: FlushSize::default(),
             protocol_newest: Protocol::NEWEST,
             flush_times: Durations::default(),
@@ -507,6 +517,19 @@ impl LedgerState {
     #[must_use]
     pub fn with_flush_size(self, flush_size: FlushSize) -> Self {
         Self { flush_size, ..self }
+    }
+
+    /// Limits the memory of the history filter.
+    #[must_use]
+    pub fn with_filter_bytes(self, filter_bytes_max: usize) -> Self {
+        Self { filter_bytes_max, ..self }
+    }
+
+    /// The memory of the history filter, and the percentage of the filter that is built.
+    #[must_use]
+    pub fn filter_size(&self) -> (usize, usize) {
+        let filter = Arc::clone(&self.read().stored_ids);
+        filter.size()
     }
 
     /// Limits the protocol versions that this program accepts.
@@ -630,7 +653,7 @@ impl LedgerState {
     }
 
     fn attest(&self, bytes: Vec<u8>, position: Bytes) -> Result<AppliedEntry, StateFault> {
-        let admitted = self.view(|view| attestations::admit(view, &self.identity, &bytes))?;
+        let admitted = self.apply_view(|view| attestations::admit(&view, &self.identity, &bytes))?;
         let mut memory = self.write();
         memory.move_to(&position);
         let result = admitted.map(|admitted| {
@@ -732,6 +755,7 @@ impl LedgerState {
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Memory> {
+        let _computing = lock(&self.computing);
         self.memory.write().expect("no holder panics")
     }
 }

@@ -21,7 +21,8 @@ use super::first_use::FirstUses;
 use super::live::LiveChange;
 use super::owners::{OwnerChanges, Owners};
 use super::policies::RecentPolicies;
-use super::proposed::Proposed;
+use super::proposed::{Proposed, terms_of};
+use super::query::{ReadKey, StoreReader};
 use super::spent::Spent;
 use super::{BatchRecord, StateFault};
 
@@ -36,7 +37,7 @@ pub(super) struct Overlay {
     owners: OnceLock<Owners>,
     owners_queried: AtomicBool,
     /// An index of new allocations by terms and by party, built at the first query.
-    proposed: OnceLock<Mutex<Proposed>>,
+    proposed: OnceLock<Arc<Mutex<Proposed>>>,
     pub(super) spent: Spent,
     /// By the ids of transactions, of the terms that they settled, and of their notes.
     pub(super) transactions: HashMap<TransactionId, (Sequence, u64)>,
@@ -74,9 +75,9 @@ impl Overlay {
         } else {
             OnceLock::new()
         };
-        let was_queried = |proposed: &Mutex<Proposed>| lock(proposed).was_queried();
+        let was_queried = |proposed: &Arc<Mutex<Proposed>>| lock(proposed).was_queried();
         let proposed = match self.proposed.get().is_some_and(was_queried) {
-            true => OnceLock::from(Mutex::default()),
+            true => OnceLock::from(Arc::default()),
             false => OnceLock::new(),
         };
         // about as many rows will follow, and growing a table moves it several times
@@ -86,12 +87,30 @@ impl Overlay {
     }
 
     /// The new allocations, by terms and by party. Some may have been consumed since.
-    pub(super) fn proposed(&self, limits: &Limits) -> Result<MutexGuard<'_, Proposed>, StateFault> {
+    pub(super) fn proposed(
+        &self,
+        store: StoreReader<'_>,
+        limits: Limits,
+    ) -> Result<MutexGuard<'_, Proposed>, StateFault> {
         let of_all = || Proposed::unread(self.live.values().filter_map(LiveChange::new_allocation));
-        let mut proposed = lock(self.proposed.get_or_init(|| Mutex::new(of_all())));
-        let is_live = |id: &OutputId| self.live.get(id)?.new_allocation().copied();
-        proposed.read(is_live, |sequence| Ok(self.batch_at(sequence)), limits)?;
-        Ok(proposed)
+        let shared = self.proposed.get_or_init(|| Arc::new(Mutex::new(of_all())));
+        let mut proposed = lock(shared);
+        let (new, end) = proposed.begin_query();
+        let unspent: Vec<_> = new.iter().filter_map(|id| self.live.get(id)?.new_allocation().copied()).collect();
+        let Some(newest) = unspent.last() else {
+            proposed.index(Vec::new(), end);
+            return Ok(proposed);
+        };
+        drop(proposed);
+        let (key, index) = (ReadKey::Derived("new proposals", newest.id.as_bytes().to_vec()), Arc::clone(shared));
+        let batches: HashMap<_, _> =
+            unspent.iter().map(|output| (output.place.sequence, self.batch_at(output.place.sequence))).collect();
+        store.load(key, move |_| {
+            let found = terms_of(unspent, |sequence| Ok(batches[&sequence].clone()), &limits)?;
+            lock(&index).index(found, end);
+            Ok(())
+        })?;
+        Ok(lock(shared))
     }
 
     /// The batch of this overlay that contains a place of the order.
@@ -156,7 +175,7 @@ impl Overlay {
         }
         self.live.reserve(effects.created.len());
         if let Some(proposed) = self.proposed.get_mut() {
-            proposed.get_mut().unwrap_or_else(PoisonError::into_inner).add(&effects.created);
+            lock(proposed).add(&effects.created);
         }
         for output in &effects.created {
             if let Some(owners) = self.owners.get_mut() {

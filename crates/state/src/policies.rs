@@ -25,6 +25,7 @@ use ledger::view::ViewFault;
 use ledger::{Hash, Head, LogTime, Party, Sequence};
 use storage::{KvChanges, StorageFault, Table};
 
+use super::query::{ReadKey, read_all};
 use super::tables::{View, view_fault};
 use super::{CoreRow, LedgerState, Memory, StateFault};
 pub(super) use index::PolicyIndex;
@@ -198,21 +199,27 @@ impl View<'_> {
         if let Some(known) = self.policy_in_memory(party) {
             return Ok(known);
         }
-        let row = self.kv.get(Table::Meta, &key(party, CURRENT))?;
+        let row = self.store.get(Table::Meta, &key(party, CURRENT))?;
         if !self.memory.policy_index.matches(party, row.as_deref()) {
             return Err(StateFault::PoliciesCorrupt("a party's state is missing or altered"));
         }
-        let state = row.map(|row| decode::<PolicyState>(&row)).transpose()?.map(Arc::new);
+        let decoded = |row: Bytes| {
+            self.store.load(ReadKey::Derived("policy", key(party, CURRENT)), move |_| {
+                decode::<PolicyState>(&row).map(Arc::new)
+            })
+        };
+        let state = row.map(decoded).transpose()?;
         self.memory.policy_index.cache(*party, state.clone());
         Ok(state)
     }
 
     fn policy_record(&self, party: &Party, revision: u64) -> Result<PolicyRecord, StateFault> {
-        if let Some(row) = self.overlays().find_map(|overlay| overlay.policies.records.get(&(*party, revision))) {
-            return decode(row);
-        }
-        let row = self.kv.get(Table::Meta, &key(party, revision))?;
-        decode(&row.ok_or(StateFault::PoliciesCorrupt("a change is missing"))?)
+        let recent = self.overlays().find_map(|overlay| overlay.policies.records.get(&(*party, revision))).cloned();
+        let key = key(party, revision);
+        self.store.load(ReadKey::Derived("policy change", key.clone()), move |kv| match recent {
+            Some(row) => decode(&row),
+            None => decode(&kv.get(Table::Meta, &key)?.ok_or(StateFault::PoliciesCorrupt("a change is missing"))?),
+        })
     }
 
     /// The party's first record whose policy was activated at this log position or later. `newest` must be such a revision.
@@ -245,8 +252,8 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn policies(&self, parties: &[Party]) -> Result<PolicyStates, StateFault> {
-        self.view(|view| {
-            let states = parties.iter().map(|party| view.policy_state(party)).collect::<Result<_, _>>()?;
+        self.query(|view| {
+            let states = read_all(parties.iter().map(|party| view.policy_state(party)))?;
             Ok((states, *view.memory.core.commitments.head(), view.recovery_clock()))
         })
     }
@@ -261,9 +268,9 @@ impl LedgerState {
         after_revision: u64,
         limit: usize,
     ) -> Result<Vec<PolicyRecord>, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             let newest = view.policy_state(party)?.map_or(0, |state| state.revision);
-            (after_revision..newest).take(limit).map(|before| view.policy_record(party, before + 1)).collect()
+            read_all((after_revision..newest).take(limit).map(|before| view.policy_record(party, before + 1)))
         })
     }
 
@@ -272,7 +279,7 @@ impl LedgerState {
     /// # Errors
     /// The position is not applied yet, or the store fails.
     pub fn policy_at(&self, party: &Party, sequence: Sequence) -> Result<Option<(PolicyState, Sequence)>, StateFault> {
-        self.view(|view| {
+        self.query(|view| {
             let size = view.memory.core.commitments.head().size;
             if sequence >= size {
                 return Err(StateFault::OutOfRange);

@@ -15,6 +15,7 @@ use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome,
 use storage::Table;
 
 use super::bundles::{BundleEffects, next_log_time};
+use super::query::read_all;
 use super::tables::View;
 use super::{AppliedEntry, LedgerState, StateFault, codec};
 
@@ -55,18 +56,16 @@ impl LedgerState {
     }
 
     fn prefetch(&self, decoded: &DecodedBundle) -> Option<Prefetched> {
-        let (inputs, mut claims) = (Vec::from_iter(decoded.inputs().copied()), Vec::from_iter(decoded.new_claims()));
-        let mut uncached = Vec::new();
-        let (ids, filter, generation) = self.view(|view| {
-            uncached.extend(decoded.parties().filter(|party| view.policy_in_memory(party).is_none()));
-            claims.retain(|key| view.recent_claim(key).is_none());
-            let ids: Vec<&OutputId> = inputs.iter().filter(|id| !view.has_changed(id)).collect();
-            (ids, Arc::clone(&view.memory.stored_ids), Arc::clone(&view.memory.generation))
+        let inputs = Vec::from_iter(decoded.inputs().copied());
+        let in_memory = self.query(|view| {
+            let uncached = Vec::from_iter(decoded.parties().filter(|party| view.policy_in_memory(party).is_none()));
+            let claims = Vec::from_iter(decoded.new_claims().filter(|key| view.recent_claim(key).is_none()));
+            let ids = Vec::from_iter(inputs.iter().filter(|id| !view.has_changed(id)));
+            Ok((uncached, claims, ids, Arc::clone(&view.memory.stored_ids), Arc::clone(&view.memory.generation)))
         });
+        let (uncached, claims, ids, filter, generation) = in_memory.ok()?;
         // this only warms the cache: a policy may change before the bundle's turn
-        for party in uncached {
-            self.view(|view| view.policy_state(party)).ok()?;
-        }
+        self.query(|view| read_all(uncached.iter().map(|party| view.policy_state(party)))).ok()?;
         let (doubtful, mut unclaimed): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|key| filter.may_have(key.as_bytes()));
         let rows = self.stored_rows(Table::Transactions, doubtful.iter().map(TermsId::as_bytes))?;
@@ -97,19 +96,23 @@ impl LedgerState {
         position: &Bytes,
     ) -> Result<Option<(AppliedEntry, DecodedBundle)>, StateFault> {
         let PreparedBundle { bundle, stamped, configuration, decoded, stored } = prepared;
-        let memory = self.read();
-        let is_outdated = configuration != memory.core.configuration && !is_planted(Flaw::PreparedUnderOldValidators);
-        if is_outdated || memory.core.awaits_governors() {
-            return Ok(None);
-        }
-        let is_fresh = Arc::ptr_eq(&stored.generation, &memory.generation) || is_planted(Flaw::StalePrefetchUsed);
-        let view = View { kv: &*self.kv, memory: &memory };
-        // In a loop that does nothing else, the cache misses of these lookups overlap.
-        std::hint::black_box(stored.inputs.iter().filter_map(|id| view.recent_place(id)?).max());
-        let view = PrefetchedView { view, stored: if is_fresh { stored } else { Prefetched::default() } };
-        let log_time = next_log_time(&memory.core, stamped);
-        let effects = BundleEffects::of(&view, &view.view, threads, &self.context(&memory.core, log_time), &decoded)?;
-        drop(memory);
+        let computed = self.apply_view(|view| {
+            let memory = view.memory;
+            let is_outdated =
+                configuration != memory.core.configuration && !is_planted(Flaw::PreparedUnderOldValidators);
+            if is_outdated || memory.core.awaits_governors() {
+                return Ok(None);
+            }
+            let is_fresh = Arc::ptr_eq(&stored.generation, &memory.generation) || is_planted(Flaw::StalePrefetchUsed);
+            // In a loop that does nothing else, the cache misses of these lookups overlap.
+            std::hint::black_box(stored.inputs.iter().filter_map(|id| view.recent_place(id)?).max());
+            let view = PrefetchedView { view, stored: if is_fresh { stored } else { Prefetched::default() } };
+            let log_time = next_log_time(&memory.core, stamped);
+            let effects =
+                BundleEffects::of(&view, &view.view, threads, &self.context(&memory.core, log_time), &decoded);
+            effects.map(|effects| Some((effects, log_time)))
+        });
+        let Some((effects, log_time)) = computed? else { return Ok(None) };
         let (result, head) = self.write().install(effects, bundle, log_time, position);
         let bundle = Some(decoded.layout().digest());
         Ok(Some((AppliedEntry { bundle, result, head }, decoded)))

@@ -26,6 +26,7 @@ use super::codec;
 use super::live::LiveChange;
 use super::overlay::Overlay;
 use super::proposed::terms_of;
+use super::query::{ReadKey, read_all};
 use super::tables::{self, View};
 use super::{BatchRecord, StateFault};
 
@@ -219,12 +220,12 @@ impl View<'_> {
     ) -> Result<OpenProposals, StateFault> {
         let head = *self.memory.core.commitments.head();
         let mut proposals = Vec::new();
-        let mut after = after.copied();
+        let (mut after, mut page) = (after.copied(), limit + 1);
         loop {
-            let (names, is_last) = self.proposed_to(party, after, limit + 1, limits)?;
-            for name in names {
-                after = Some(name);
-                let Some(proposal) = self.open_proposal(&name, limits)? else { continue };
+            let (names, is_last) = self.proposed_to(party, after, page, limits)?;
+            // a further page is needed if many proposals are closed, so pages grow
+            (after, page) = (names.last().copied().or(after), page * 2);
+            for proposal in read_all(names.iter().map(|name| self.open_proposal(name, limits)))?.into_iter().flatten() {
                 if proposals.len() == limit {
                     return Ok(OpenProposals { proposals, head, more: true });
                 }
@@ -249,11 +250,11 @@ impl View<'_> {
         // after all rows of the last terms
         let from = after.map_or_else(Vec::new, |after| key(&[&prefix, after.as_bytes(), &[u8::MAX; 33]]));
         let name = |key: &[u8]| key.get(prefix.len()..)?.first_chunk::<32>().map(|name| TermsId::from_bytes(*name));
-        let rows = self.kv.scan(Table::Meta, &prefix, &from, limit)?;
+        let rows = self.store.scan(Table::Meta, &prefix, &from, limit)?;
         let stored = rows.iter().map(|(key, _)| name(key).ok_or(StateFault::Row("meta/party")));
         let mut sources: Vec<Vec<TermsId>> = vec![stored.collect::<Result<_, _>>()?];
         for overlay in self.unstored() {
-            sources.push(overlay.proposed(limits)?.names(party, after, limit));
+            sources.push(overlay.proposed(self.store, *limits)?.names(party, after, limit));
         }
         // a source that reached the limit may have more ids, so ids beyond its last one have to wait for the next
         // page
@@ -267,19 +268,21 @@ impl View<'_> {
         let mut locked = BTreeSet::new();
         let mut terms = None;
         for overlay in self.unstored() {
-            for (output, known) in overlay.proposed(limits)?.allocations(*name) {
+            for (output, known) in overlay.proposed(self.store, *limits)?.allocations(*name) {
                 locked.insert(output);
                 terms.get_or_insert_with(|| Terms::clone(known));
             }
         }
-        for (key, row) in self.kv.scan(Table::Meta, &key(&[TERMS, name.as_bytes()]), &[], ALLOCATIONS_MAX)? {
-            locked.insert(OutputId::from_bytes(*key.last_chunk::<32>().ok_or(StateFault::Row("meta/terms"))?));
-            if terms.is_none() {
-                terms = Some(read_terms(&row)?);
-            }
-        }
-        let live = locked.iter().filter_map(|output| self.live_output(output).transpose());
-        let allocations: Vec<LiveOutput> = live.take(ALLOCATIONS_MAX).collect::<Result<_, _>>()?;
-        Ok(terms.filter(|_| !allocations.is_empty()).map(|terms| OpenProposal { terms, allocations }))
+        let prefix = key(&[TERMS, name.as_bytes()]);
+        let (stored, stored_terms) = self.store.load(ReadKey::Derived("proposal", prefix.clone()), move |kv| {
+            let rows = kv.scan(Table::Meta, &prefix, &[], ALLOCATIONS_MAX)?;
+            let ids: Option<Vec<_>> =
+                rows.iter().map(|(key, _)| key.last_chunk().copied().map(OutputId::from_bytes)).collect();
+            Ok((ids.ok_or(StateFault::Row("meta/terms"))?, rows.first().map(|(_, row)| read_terms(row)).transpose()?))
+        })?;
+        locked.extend(stored);
+        let live = read_all(locked.iter().map(|output| self.live_output(output)))?;
+        let allocations: Vec<LiveOutput> = live.into_iter().flatten().take(ALLOCATIONS_MAX).collect();
+        Ok(terms.or(stored_terms).filter(|_| !allocations.is_empty()).map(|terms| OpenProposal { terms, allocations }))
     }
 }

@@ -54,15 +54,16 @@ pub(super) fn terms_of(
 #[derive(Debug, Default)]
 pub(super) struct Proposed {
     was_queried: bool,
-    /// Created since the last query.
-    unread: Vec<OutputId>,
+    /// All new allocations. The first `indexed` of them are in the maps below, unless they were consumed before.
+    created: Vec<OutputId>,
+    indexed: usize,
     terms: BTreeMap<(TermsId, OutputId), Arc<Terms>>,
     parties: BTreeSet<(Party, TermsId)>,
 }
 
 impl Proposed {
     pub(super) fn unread<'a>(allocations: impl Iterator<Item = &'a LiveOutput>) -> Self {
-        Self { unread: allocations.map(|output| output.id).collect(), ..Self::default() }
+        Self { created: allocations.map(|output| output.id).collect(), ..Self::default() }
     }
 
     /// Whether there has been a query.
@@ -72,24 +73,23 @@ impl Proposed {
 
     pub(super) fn add(&mut self, created: &[LiveOutput]) {
         let allocations = created.iter().filter(|output| matches!(output.contract, Contract::Allocation(_)));
-        self.unread.extend(allocations.map(|output| output.id));
+        self.created.extend(allocations.map(|output| output.id));
     }
 
-    /// Finds the terms of new allocations that are still live.
-    pub(super) fn read(
-        &mut self,
-        live: impl Fn(&OutputId) -> Option<LiveOutput>,
-        batch_at: impl Fn(Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault>,
-        limits: &Limits,
-    ) -> Result<(), StateFault> {
+    /// Records a query. Returns the allocations that are not indexed yet, and the `end` for [`Self::index`].
+    pub(super) fn begin_query(&mut self) -> (&[OutputId], usize) {
         self.was_queried = true;
-        let unread = std::mem::take(&mut self.unread);
-        for (output, terms) in terms_of(unread.iter().filter_map(live), batch_at, limits)? {
-            let name = terms.id();
-            self.parties.extend(terms.parties().into_iter().map(|party| (party, name)));
-            self.terms.insert((name, output.id), terms);
+        (&self.created[self.indexed..], self.created.len())
+    }
+
+    /// Adds the terms of the unspent allocations before `end`.
+    pub(super) fn index(&mut self, found: Vec<(LiveOutput, Arc<Terms>)>, end: usize) {
+        for (output, terms) in found {
+            let Contract::Allocation(locked) = output.contract else { continue };
+            self.parties.extend(terms.parties().into_iter().map(|party| (party, locked.terms)));
+            self.terms.insert((locked.terms, output.id), terms);
         }
-        Ok(())
+        self.indexed = self.indexed.max(end);
     }
 
     /// Ids of up to `limit` terms that name the party, after the given one.

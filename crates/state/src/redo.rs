@@ -16,7 +16,8 @@ impl LedgerState {
         let is_same = if let Some(change) = &record.change {
             self.configure(change, ChangeSource::Record, log_time, position)?.head == record.head
         } else if let Ok(admitted) = AdmittedBundle::recorded(&record.bundle, record.members(), &self.limits) {
-            let effects = self.view(|view| self.effects(view, &view.memory.core, &Serial, &admitted, log_time))?;
+            let effects =
+                self.apply_view(|view| self.effects(&view, &view.memory.core, &Serial, &admitted, log_time))?;
             let (result, _) = self.write().install(effects, record.bundle.clone(), log_time, &position);
             matches!(result, EntryResult::Applied { batch: Some(redone), .. } if *redone == *record)
         } else {

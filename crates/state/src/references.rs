@@ -1,8 +1,7 @@
 //! Queries on what may happen only once: references and the ends of terms. They reach back as far as the ledger's memory
 //! ([`ledger::memory`]), and read a batch while this node has it, and else what is left of it ([`super::remnants`]).
 
-use std::collections::btree_map::{BTreeMap, Entry};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use flaws::{Flaw, is_planted};
 use ledger::effects::Refund;
@@ -12,13 +11,15 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{
     EventKind, Head, Limits, NoteId, Party, Sequence, SettlementEvent, SettlementReference, TermsId, TransactionId,
 };
+use storage::Table;
 
+use super::query::{QueryReads, ReadKey};
 use super::remnants::{self, Winner};
 use super::tables::{self, View};
-use super::{BatchRecord, LedgerState, StateFault, codec, proposals};
+use super::{BatchRecord, CoreRow, LedgerState, StateFault, codec, proposals};
 
-/// The events of transactions, with the heads after their batches.
-type DecodedEvents = BTreeMap<Sequence, (Vec<SettlementEvent>, Head)>;
+/// The events of a transaction, and the head after its batch.
+type DecodedEvents = (Arc<[SettlementEvent]>, Head);
 
 /// The transaction that has settled terms or committed a note.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +48,7 @@ impl LedgerState {
     /// The head, and the references that are forgotten at it.
     #[must_use]
     pub fn forgotten_references(&self) -> (Head, Option<ForgottenReferences>) {
-        self.view(|view| view.forgotten_references())
+        self.read().core.forgotten_references()
     }
 
     /// The event to which a party has given this reference, and the head after its batch.
@@ -59,7 +60,7 @@ impl LedgerState {
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
-        self.view(|view| view.referenced(party, reference, &self.limits, &mut DecodedEvents::new()))
+        self.query(|view| view.referenced(party, reference, &self.limits))
     }
 
     /// The same, with the end of a proposal and with what is forgotten, all at one head.
@@ -71,7 +72,7 @@ impl LedgerState {
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<ReferenceStatus, StateFault> {
-        self.status_of(party, reference, &mut DecodedEvents::new())
+        self.status_of(party, reference, &Mutex::default())
     }
 
     /// The statuses of several references, each at its own head. A transaction that has several of them is decoded once.
@@ -82,20 +83,20 @@ impl LedgerState {
         &self,
         references: &[(Party, SettlementReference)],
     ) -> Result<Vec<ReferenceStatus>, StateFault> {
-        let mut decoded = DecodedEvents::new();
-        references.iter().map(|(party, reference)| self.status_of(party, reference, &mut decoded)).collect()
+        let reads = Mutex::default();
+        references.iter().map(|(party, reference)| self.status_of(party, reference, &reads)).collect()
     }
 
     fn status_of(
         &self,
         party: &Party,
         reference: &SettlementReference,
-        decoded: &mut DecodedEvents,
+        reads: &Mutex<QueryReads>,
     ) -> Result<ReferenceStatus, StateFault> {
-        self.view(|view| {
-            let (head, forgotten) = view.forgotten_references();
+        self.query_with(reads, |view| {
+            let (head, forgotten) = view.memory.core.forgotten_references();
             let mut status = ReferenceStatus::absent(head, forgotten);
-            status.found = view.referenced(party, reference, &self.limits, decoded)?;
+            status.found = view.referenced(party, reference, &self.limits)?;
             if let Some((proposal, _)) = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed) {
                 status.ended = view.end_of(proposal, &self.limits)?;
             }
@@ -108,8 +109,8 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, StateFault> {
-        self.view(|view| {
-            let (head, forgotten) = view.forgotten_references();
+        self.query(|view| {
+            let (head, forgotten) = view.memory.core.forgotten_references();
             let mut status = ReferenceStatus::absent(head, forgotten);
             let allocations = view.open_proposal(terms, &self.limits)?.into_iter().flat_map(|open| open.allocations);
             let last = allocations.map(|output| (output.place.sequence, output.origin.transaction)).max();
@@ -117,8 +118,8 @@ impl LedgerState {
                 && let Some((events, head)) = view.events_at(transaction, sequence, &self.limits)?
             {
                 let mut proposed =
-                    events.into_iter().filter(|it| it.kind == EventKind::Proposed && it.terms == Some(*terms));
-                status.found = proposed.find(|event| !event.references.is_empty()).map(|event| (event, head));
+                    events.iter().filter(|it| it.kind == EventKind::Proposed && it.terms == Some(*terms));
+                status.found = proposed.find(|event| !event.references.is_empty()).map(|event| (event.clone(), head));
             }
             Ok(status)
         })
@@ -129,7 +130,7 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn settled_by(&self, terms: &TermsId) -> Result<Option<TransactionId>, StateFault> {
-        Ok(self.view(|view| view.settlement_of(terms, &self.limits))?.map(|(_, transaction, _)| transaction))
+        Ok(self.query(|view| view.settlement_of(terms, &self.limits))?.map(|(_, transaction, _)| transaction))
     }
 
     /// The last refund of funds that were locked to these terms.
@@ -137,7 +138,13 @@ impl LedgerState {
     /// # Errors
     /// The store fails.
     pub fn refund(&self, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
-        self.view(|view| view.refund(terms))
+        self.query(|view| view.refund(terms))
+    }
+}
+
+impl CoreRow {
+    fn forgotten_references(&self) -> (Head, Option<ForgottenReferences>) {
+        (*self.commitments.head(), ForgottenReferences::before(self.remembered_from()))
     }
 }
 
@@ -148,13 +155,6 @@ impl View<'_> {
             return self.beginning();
         }
         self.memory.core.remembered_from()
-    }
-
-    fn forgotten_references(&self) -> (Head, Option<ForgottenReferences>) {
-        (
-            *self.memory.core.commitments.head(),
-            ForgottenReferences::before(self.memory.core.remembered_from()),
-        )
     }
 
     /// The parties to the terms of an allocation whose proposal is pruned, if that had a reference which is remembered.
@@ -168,7 +168,7 @@ impl View<'_> {
             return Ok(None);
         }
         let found = self.events_at(output.origin.transaction, output.place.sequence, limits)?;
-        let mut events = found.into_iter().flat_map(|(events, _)| events);
+        let mut events = found.iter().flat_map(|(events, _)| events.iter());
         let proposal = events.find(|event| event.kind == EventKind::Proposed && event.terms == Some(locked.terms));
         Ok(proposal.map(|event| event.parties().collect()))
     }
@@ -200,15 +200,11 @@ impl View<'_> {
         party: &Party,
         reference: &SettlementReference,
         limits: &Limits,
-        decoded: &mut DecodedEvents,
     ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
         let Some(claim) = self.claim(&NoteId::of_reference(party, reference).index_key())? else { return Ok(None) };
-        let (events, head) = match decoded.entry(claim.sequence) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(self.events_of_claim(claim, limits)?),
-        };
+        let (events, head) = self.events_of_claim(claim, limits)?;
         let event = events.iter().find(|event| event.has_reference(party, reference)).cloned();
-        Ok(Some((event.ok_or(StateFault::Row("transactions (reference)"))?, *head)))
+        Ok(Some((event.ok_or(StateFault::Row("transactions (reference)"))?, head)))
     }
 
     /// The claim of terms that have settled, with its transaction and the number of its event.
@@ -223,7 +219,7 @@ impl View<'_> {
         }
         // The table also has the ids of transactions and of notes. Only the former can have lost their batch.
         let Some(batch) = self.unpruned_batch(claim.batch)? else { return Ok(None) };
-        let events = events_in(&batch, claim.sequence, limits)?;
+        let (events, _) = self.decode_events(batch, claim.sequence, *limits)?;
         let settled = events.iter().find(|event| event.kind == EventKind::Settled && event.terms == Some(*terms));
         Ok(settled.map(|event| (claim, event.transaction, event.number)))
     }
@@ -231,7 +227,7 @@ impl View<'_> {
     fn refund(&self, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
         let refund = match self.overlays().find_map(|overlay| overlay.refunds.get(terms)) {
             Some(recent) => Some(*recent),
-            None => tables::read_refund(self.kv, terms)?,
+            None => tables::read_refund(self.store, terms)?,
         };
         Ok(refund.filter(|refund| refund.sequence >= self.remembered_from().sequence))
     }
@@ -255,7 +251,7 @@ impl View<'_> {
                 references: Vec::new(),
                 ..proposal.clone()
             };
-            return Ok(Some((events.into_iter().find(|event| event.number == number).unwrap_or_else(plain), head)));
+            return Ok(Some((events.iter().find(|event| event.number == number).cloned().unwrap_or_else(plain), head)));
         }
         if self.open_proposal(terms, limits)?.is_some() {
             return Ok(None);
@@ -263,8 +259,8 @@ impl View<'_> {
         let Some(Refund { transaction, sequence, .. }) = self.refund(terms)? else { return Ok(None) };
         let (events, head) =
             self.events_at(transaction, sequence, limits)?.ok_or(StateFault::Row("transactions (refund)"))?;
-        let event = events.into_iter().rfind(|event| remnants::is_refund(event) && event.terms == Some(*terms));
-        Ok(Some((event.ok_or(StateFault::Row("transactions (refund)"))?, head)))
+        let event = events.iter().rfind(|event| remnants::is_refund(event) && event.terms == Some(*terms));
+        Ok(Some((event.cloned().ok_or(StateFault::Row("transactions (refund)"))?, head)))
     }
 
     /// The events of a transaction that have references or return funds, and perhaps others; and the head after its batch.
@@ -273,35 +269,54 @@ impl View<'_> {
         transaction: TransactionId,
         sequence: Sequence,
         limits: &Limits,
-    ) -> Result<Option<(Vec<SettlementEvent>, Head)>, StateFault> {
+    ) -> Result<Option<DecodedEvents>, StateFault> {
         let mut recent = self.overlays().filter_map(|overlay| overlay.batch_at(sequence));
         let batch = match recent.find(|batch| batch.record(sequence).is_some()) {
             Some(recent) => Some(recent),
-            None => proposals::stored_batch_at(self.kv, sequence)?,
+            None => self.store.load(ReadKey::BatchAt(sequence), move |kv| proposals::stored_batch_at(kv, sequence))?,
         };
         match batch {
-            Some(batch) => Ok(Some((events_in(&batch, sequence, limits)?, batch.head))),
-            None if remnants::has_events(self.kv, sequence)? => {
-                remnants::events(self.kv, transaction, sequence).map(Some)
-            }
+            Some(batch) => self.decode_events(batch, sequence, *limits).map(Some),
+            None if remnants::has_events(self.store, sequence)? => self.remnant_events(transaction, sequence).map(Some),
             None => Ok(None),
         }
     }
 
     /// The events of a claim's transaction that have references, and perhaps others; and the head after its batch.
-    fn events_of_claim(&self, claim: Claim, limits: &Limits) -> Result<(Vec<SettlementEvent>, Head), StateFault> {
+    fn events_of_claim(&self, claim: Claim, limits: &Limits) -> Result<DecodedEvents, StateFault> {
         if let Some(winner) = claim.winner {
-            return remnants::events(self.kv, winner.transaction, claim.sequence);
+            return self.remnant_events(winner.transaction, claim.sequence);
         }
         let batch = self.unpruned_batch(claim.batch)?.ok_or(StateFault::Row("batches (missing)"))?;
-        Ok((events_in(&batch, claim.sequence, limits)?, batch.head))
+        self.decode_events(batch, claim.sequence, *limits)
+    }
+
+    fn decode_events(
+        &self,
+        batch: Arc<BatchRecord>,
+        sequence: Sequence,
+        limits: Limits,
+    ) -> Result<DecodedEvents, StateFault> {
+        self.store
+            .load(ReadKey::Events(sequence), move |_| Ok((events_in(&batch, sequence, &limits)?.into(), batch.head)))
+    }
+
+    fn remnant_events(&self, transaction: TransactionId, sequence: Sequence) -> Result<DecodedEvents, StateFault> {
+        let key = ReadKey::Derived("remnant events", sequence.get().to_be_bytes().to_vec());
+        self.store.load(key, move |kv| {
+            remnants::events(kv, transaction, sequence).map(|(events, head)| (events.into(), head))
+        })
     }
 
     /// A batch that this node has, even if it is older than the kept history.
     pub(super) fn unpruned_batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
         match self.recent_batch(number) {
             Some(recent) => Ok(Some(recent)),
-            None => self.batch_bytes(number)?.map(|value| tables::read_batch(&value).map(Arc::new)).transpose(),
+            None => self.store.load(ReadKey::Batch(number), move |kv| {
+                kv.get(Table::Batches, &number.to_be_bytes())?
+                    .map(|row| tables::read_batch(&row).map(Arc::new))
+                    .transpose()
+            }),
         }
     }
 }

@@ -23,6 +23,7 @@ use ledger::{
 };
 use storage::{KvChanges, KvStore, Table};
 
+use super::query::StoreReader;
 use super::{BatchRecord, LedgerState, StateFault, codec};
 
 /// Key in `Meta` of the [`FirstWhole`].
@@ -100,10 +101,10 @@ impl Remnants {
         let mut remnants = Self::after(state.kv.get(Table::Meta, FIRST_WHOLE)?.as_deref(), remembered)?;
         let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_size.bytes / 2);
         while remnants.next.batch < kept.batch && bytes <= bytes_max {
-            let batch = state.view(|view| view.unpruned_batch(remnants.next.batch))?;
+            let batch = state.query(|view| view.unpruned_batch(remnants.next.batch))?;
             let batch = batch.ok_or(StateFault::Row("batches (missing)"))?;
             let references = state.read().core.references.clone();
-            let claimed_at = |key: &TermsId| Ok(state.view(|view| view.claim(key))?.map(|claim| claim.sequence));
+            let claimed_at = |key: &TermsId| Ok(state.query(|view| view.claim(key))?.map(|claim| claim.sequence));
             remnants.add(&batch, references.as_ref(), &claimed_at, &state.limits)?;
             bytes += batch.bundle.len();
         }
@@ -206,8 +207,8 @@ pub(super) const fn is_refund(event: &SettlementEvent) -> bool {
 }
 
 /// Whether any event is left of the transaction at a place.
-pub(super) fn has_events(kv: &dyn KvStore, sequence: Sequence) -> Result<bool, StateFault> {
-    Ok(!kv.scan(Table::Transactions, &key(EVENT, sequence), &[], 1)?.is_empty())
+pub(super) fn has_events(store: StoreReader<'_>, sequence: Sequence) -> Result<bool, StateFault> {
+    Ok(!store.scan(Table::Transactions, &key(EVENT, sequence), &[], 1)?.is_empty())
 }
 
 /// The events that are left of a transaction, and the head after its batch.

@@ -22,6 +22,7 @@ use storage::{KvChanges, KvStore, StorageFault, Table};
 use super::codec::{self, OwnerKey, SpentKey, SpentMark};
 use super::live::LiveChange;
 use super::overlay::Overlay;
+use super::query::StoreReader;
 use super::references::Claim;
 use super::{
     BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance, hold, policies,
@@ -231,8 +232,8 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     }
 }
 
-pub(super) fn read_refund(kv: &dyn KvStore, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
-    let row = kv.get(Table::Transactions, &codec::refund_key(terms))?;
+pub(super) fn read_refund(store: StoreReader<'_>, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
+    let row = store.get(Table::Transactions, &codec::refund_key(terms))?;
     row.map(|row| Refund::try_from_slice(&row).map_err(|_reason| StateFault::Row("transactions (refund)"))).transpose()
 }
 
@@ -245,7 +246,7 @@ type TransactionLocation = (Sequence, u64);
 
 /// All layers at one moment.
 pub(super) struct View<'a> {
-    pub(super) kv: &'a dyn KvStore,
+    pub(super) store: StoreReader<'a>,
     pub(super) memory: &'a Memory,
 }
 
@@ -273,7 +274,7 @@ impl View<'_> {
         match self.overlays().find_map(|overlay| overlay.live.get(id)) {
             Some(LiveChange::Created(output)) => Ok(Some(**output)),
             Some(LiveChange::Consumed(_)) => Ok(None),
-            None => match self.kv.get(Table::Live, id.as_bytes())? {
+            None => match self.store.get(Table::Live, id.as_bytes())? {
                 Some(value) => codec::read_live(*id, &value).map(Some).ok_or(StateFault::Row("live")),
                 None => Ok(None),
             },
@@ -318,8 +319,8 @@ impl View<'_> {
     }
 
     /// The stored row of a transaction, of terms or of a note.
-    pub(super) fn stored_row(&self, id: &[u8; 32]) -> Result<Option<Bytes>, StorageFault> {
-        if self.memory.stored_ids.may_have(id) { self.kv.get(Table::Transactions, id) } else { Ok(None) }
+    pub(super) fn stored_row(&self, id: &[u8; 32]) -> Result<Option<Bytes>, StateFault> {
+        if self.memory.stored_ids.may_have(id) { self.store.get(Table::Transactions, id) } else { Ok(None) }
     }
 
     /// The smallest of these terms that settled at the place given with them or later, and the transaction that settled them.
@@ -338,7 +339,7 @@ impl View<'_> {
         }
         if !on_disk.is_empty() {
             let keys: Vec<&[u8]> = on_disk.iter().map(|(name, _)| name.as_bytes().as_slice()).collect();
-            for ((name, since), row) in on_disk.into_iter().zip(self.kv.get_many(Table::Transactions, &keys)?) {
+            for ((name, since), row) in on_disk.into_iter().zip(self.store.get_many(Table::Transactions, &keys)?) {
                 let Some(row) = row else { continue };
                 found.push((name, since, Claim::read(&row)?));
             }
@@ -388,7 +389,7 @@ impl View<'_> {
 
     /// A batch's record on disk.
     pub(super) fn batch_bytes(&self, number: u64) -> Result<Option<Bytes>, StateFault> {
-        Ok(self.kv.get(Table::Batches, &number.to_be_bytes())?)
+        self.store.get(Table::Batches, &number.to_be_bytes())
     }
 
     /// The log root at this size, if memory shows that a retained batch ended there.
@@ -410,7 +411,9 @@ impl View<'_> {
         let beginning = self.beginning();
         // the store has the oldest batches, so it is read first
         let from = codec::head_key(size, beginning.batch);
-        if let Some((key, root)) = self.kv.scan(Table::Heads, &[], &from, 1)?.first() {
+        if size <= self.in_memory_from()
+            && let Some((key, root)) = self.store.scan(Table::Heads, &[], &from, 1)?.first()
+        {
             let found = codec::read_head_key(key).zip(root.as_ref().try_into().ok());
             return found.map(|((size, batch), root)| Some((size, batch, root))).ok_or(StateFault::Row("heads"));
         }
@@ -434,7 +437,7 @@ impl View<'_> {
         let in_range = |(key, _): &(&OwnerKey, &bool)| key.as_bytes().starts_with(prefix);
         let rows = changed.iter().map(|changed| changed.rows().range((from, Bound::Unbounded)));
         let mut overlays: Vec<_> = rows.map(|rows| rows.take_while(in_range).peekable()).collect();
-        let mut stored = StoredOwners::new(self.kv, prefix, after, limit);
+        let mut stored = StoredOwners::new(self.store, prefix, after, limit);
         let mut keys = Vec::new();
         while keys.len() < limit {
             let in_memory = overlays.iter_mut().filter_map(|rows| rows.peek().map(|(key, _)| **key)).min();
@@ -456,7 +459,7 @@ impl View<'_> {
 
 /// The stored keys of a prefix, read in pages as they are needed.
 struct StoredOwners<'a> {
-    kv: &'a dyn KvStore,
+    store: StoreReader<'a>,
     prefix: &'a [u8],
     from: Vec<u8>,
     /// Rows in the next page. Zero at the end.
@@ -465,25 +468,25 @@ struct StoredOwners<'a> {
 }
 
 impl<'a> StoredOwners<'a> {
-    const PAGE_MAX: usize = 1_024;
+    const FIRST_PAGE_MAX: usize = 1_024;
 
-    fn new(kv: &'a dyn KvStore, prefix: &'a [u8], after: Option<OwnerKey>, wanted: usize) -> Self {
+    fn new(store: StoreReader<'a>, prefix: &'a [u8], after: Option<OwnerKey>, wanted: usize) -> Self {
         let from = after.map_or_else(Vec::new, |after| [after.as_bytes(), &[0]].concat());
-        Self { kv, prefix, from, page: wanted.saturating_add(1).min(Self::PAGE_MAX), read: VecDeque::new() }
+        Self { store, prefix, from, page: wanted.saturating_add(1).min(Self::FIRST_PAGE_MAX), read: VecDeque::new() }
     }
 
     fn peek(&mut self) -> Result<Option<OwnerKey>, StateFault> {
         if self.read.is_empty() && self.page > 0 {
-            let rows = self.kv.scan(Table::Owners, self.prefix, &self.from, self.page)?;
+            let rows = self.store.scan(Table::Owners, self.prefix, &self.from, self.page)?;
             let full = rows.len() == self.page;
-            for (key, _) in &rows {
+            for (key, _) in rows.iter() {
                 self.read.push_back(OwnerKey::from_bytes(key).ok_or(StateFault::Row("owners"))?);
             }
             match rows.last() {
                 // a further page is needed if many stored rows are consumed, so pages grow
                 Some((last, _)) if full => {
                     self.from = [last.as_ref(), &[0]].concat();
-                    self.page = (self.page * 2).min(Self::PAGE_MAX);
+                    self.page = self.page.saturating_mul(2);
                 }
                 Some(_) | None => self.page = 0,
             }
@@ -525,10 +528,8 @@ impl LedgerView for View<'_> {
         }
         // at most as many rows as a group has outputs
         let group = SpentKey::new(sequence, origin.index, Sequence::default()).prefix();
-        for (_, value) in
-            self.kv.scan(Table::Spent, &group, &[], usize::MAX).map_err(|fault| view_fault(fault.into()))?
-        {
-            let row = codec::read_spent(&value, SpentMark::new(origin.index, id));
+        for (_, value) in self.store.scan(Table::Spent, &group, &[], usize::MAX).map_err(view_fault)?.iter() {
+            let row = codec::read_spent(value, SpentMark::new(origin.index, id));
             if let (winner, true) = row.ok_or_else(|| view_fault(StateFault::Row("spent")))? {
                 return Ok(Some(winner));
             }
@@ -577,12 +578,12 @@ impl LedgerView for View<'_> {
 
 impl TileSource for View<'_> {
     type Tile = Vec<u8>;
-    type Error = StorageFault;
+    type Error = StateFault;
 
     fn tile(&self, id: TileId) -> Result<Option<Self::Tile>, Self::Error> {
         if let Some(tile) = self.overlays().find_map(|overlay| overlay.tiles.get(&id)) {
             return Ok(Some(tile.clone()));
         }
-        Ok(self.kv.get(Table::Tiles, &id.key())?.map(|tile| tile.to_vec()))
+        Ok(self.store.get(Table::Tiles, &id.key())?.map(|tile| tile.to_vec()))
     }
 }

@@ -45,6 +45,7 @@ pub fn kv_store(open: OpenKv<'_>) {
     kv_refuses_a_wrong_snapshot(open);
     kv_forgets_an_unfinished_restore(open);
     kv_detaches_tables(open);
+    kv_cache_files_survive_reopening(open);
 }
 
 async fn append(log: &Arc<dyn LogEngine>, batch: LogBatch) {
@@ -291,6 +292,20 @@ pub fn kv_writes_are_atomic_over_tables(open: OpenKv<'_>) {
         assert_eq!(value(&kv, table, "key"), some(table.name()));
     }
     assert_eq!(value(&kv, Table::Meta, "gone"), None);
+}
+
+/// Cache files are read as they were written, until they are removed.
+pub fn kv_cache_files_survive_reopening(open: OpenKv<'_>) {
+    for (offset, bytes) in [(0, b"abc"), (2, b"def")] {
+        open("kv-cache").write_cache_file("file", offset, bytes).expect("the disk works");
+    }
+    let kv = open("kv-cache");
+    let read = |offset, length| kv.read_cache_file("file", offset, length).expect("the disk works");
+    assert_eq!([read(0, 9), read(1, 2), read(9, 1)], ["abdef", "bd", ""]);
+    for _ in 0..2 {
+        kv.remove_cache_file("file").expect("the disk works");
+        assert!(read(0, 9).is_empty());
+    }
 }
 
 /// Synced writes are still there after the store is dropped and opened again.

@@ -104,6 +104,25 @@ pub trait KvStore: Send + Sync + Debug + 'static {
         Vec::new()
     }
 
+    /// Reads up to `length` bytes of a cache file. A missing file is empty. Cache files hold data that can be derived from the
+    /// tables. They are not part of snapshots, and may be lost, outdated or corrupt, so their reader has to verify them.
+    ///
+    /// # Errors
+    /// Faults of the disk. They do not stop the store.
+    fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault>;
+
+    /// Writes into a cache file, which is created if it is missing.
+    ///
+    /// # Errors
+    /// Faults of the disk. They do not stop the store.
+    fn write_cache_file(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault>;
+
+    /// Removes a cache file if it exists.
+    ///
+    /// # Errors
+    /// Faults of the disk. They do not stop the store.
+    fn remove_cache_file(&self, name: &str) -> Result<(), StorageFault>;
+
     /// Bytes that the store and its snapshots occupy on disk.
     ///
     /// # Errors

@@ -40,6 +40,7 @@ pub(super) fn state(fault: StateFault) -> Problem {
         | StateFault::NewerProtocol { .. }
         | StateFault::NotRedone { .. }
         | StateFault::ImportRefused(_)
+        | StateFault::Deferred
         | StateFault::OtherLedger => Problem::new(ProblemKind::StorageFailed, fault.to_string()),
     }
 }

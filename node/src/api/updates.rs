@@ -1,41 +1,35 @@
 //! Updates: the changes of every batch, for any number of watchers.
 //!
-//! Each watcher reads from the state at its own pace, so a slow one costs no memory. The newest batches are decoded once for all
-//! watchers.
+//! Each watcher reads from the state at its own pace, so a slow one costs no memory. The [`feed`] tells it which batches to read.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod decoded;
+mod index;
+mod feed;
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
-use futures::{Stream, StreamExt, stream};
-use ledger::books::{ChangeEvent, changes_of};
-use ledger::view::LiveOutput;
-use ledger::{Contract, OutcomeRecord, OutputId, Party, SettlementEvent};
+use futures::StreamExt;
+use ledger::books::ChangeEvent;
+use ledger::{Head, OutcomeRecord, Party, SettlementEvent};
 use proto::convert::{Consistency, Consumed, Proposal, Update};
 use proto::privacy::PassRefusal;
 use proto::{Problem, ProblemKind};
-use seams::offload;
-use state::{BatchRecord, BatchUpdate, StateFault};
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use self::decoded::DecodedBatch;
+pub(super) use self::decoded::RecentUpdates;
+pub(super) use self::feed::SharedFeed;
 use super::streams::{send, until_disconnected};
-use super::visible::{Sight, audience};
-use super::{Api, Reader, faults};
+use super::visible::Sight;
+use super::{Api, Reader};
 
-/// Number of decoded batches that are kept: a second or two under load.
-const RECENT_BATCHES: u16 = 128;
-/// Approximate memory for the decoded batches, in bytes. The oldest are dropped first.
-const RECENT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Updates buffered for one watcher: each may be as large as a bundle, and there may be thousands of watchers.
 const UPDATES_WAITING_MAX: usize = 1;
-/// Old batches read ahead for one watcher. Each may be as large as a bundle, but reading one at a time would wait for threads
-/// instead of the disk.
-const READ_AHEAD: usize = 4;
-/// The changes of a bundle up to this size are derived faster than another thread starts.
-const INLINE_BYTES_MAX: usize = 2_048;
 
 /// A watcher of events learns this often how far a search through old batches has come. So it can tell a search from a stall.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -108,77 +102,6 @@ impl PermittedFilter {
     }
 }
 
-/// A decoded batch.
-#[derive(Debug)]
-struct DecodedBatch {
-    update: BatchUpdate,
-    record: Arc<BatchRecord>,
-    /// Whether the ledger was private by the time at which it was decoded.
-    is_private: bool,
-    /// For each outcome record. Only watchers of records need them.
-    audiences: OnceCell<Vec<BTreeSet<Party>>>,
-    /// Derived when the first watcher needs them.
-    changes: OnceCell<Vec<ChangeEvent>>,
-}
-
-impl DecodedBatch {
-    /// Approximate size in memory, in bytes.
-    fn bytes(&self) -> usize {
-        const EVENT_BYTES: usize = 640;
-        let Self { update, record, .. } = self;
-        let proposed: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
-        let outputs = update.created.len() + update.consumed.len() + proposed;
-        record.bundle.len()
-            + record.chosen_bytes_about()
-            + outputs * size_of::<LiveOutput>()
-            + (update.events.len() + 2 * self.changes.get().map_or(0, Vec::len)) * EVENT_BYTES
-    }
-
-    fn derive_changes(&self) -> Vec<ChangeEvent> {
-        let Self { update, record, .. } = self;
-        let mut events = changes_of(&record.records, &update.created, update.consumed.iter().copied(), &update.events);
-        for refund in events.iter_mut().filter(|it| it.event.legs.is_empty()) {
-            let ids = refund
-                .event
-                .allocations
-                .iter()
-                .map(|(origin, locked)| origin.output_id(&Contract::Allocation(*locked)));
-            let counterparties: Vec<_> = ids.filter_map(|id| update.revealed.get(&id)).flatten().copied().collect();
-            refund.add_parties(counterparties);
-        }
-        events
-    }
-}
-
-type Cell = Arc<OnceCell<Arc<DecodedBatch>>>;
-
-/// The newest batches that any watcher has read.
-#[derive(Debug, Default)]
-pub(super) struct RecentUpdates {
-    batches: Mutex<BTreeMap<u64, Cell>>,
-}
-
-impl RecentUpdates {
-    fn cell(&self, number: u64) -> Cell {
-        Arc::clone(self.batches().entry(number).or_default())
-    }
-
-    /// Drops the oldest batches while there are too many or they take too much memory.
-    fn evict_oldest(&self) {
-        let mut batches = self.batches();
-        let size = |cell: &Cell| cell.get().map_or(0, |batch| batch.bytes());
-        let mut bytes: usize = batches.values().map(size).sum();
-        while batches.len() > usize::from(RECENT_BATCHES) || (bytes > RECENT_BYTES_MAX && batches.len() > 1) {
-            let Some((_, oldest)) = batches.pop_first() else { return };
-            bytes = bytes.saturating_sub(size(&oldest));
-        }
-    }
-
-    fn batches(&self) -> MutexGuard<'_, BTreeMap<u64, Cell>> {
-        self.batches.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Api {
     /// Streams the updates that `watch` selects, in order, until an error occurs, a read credential expires or is revoked,
     /// or the receiver is dropped.
@@ -240,25 +163,18 @@ impl Api {
         next: &mut u64,
         updates: &mpsc::Sender<Result<FilteredUpdate, Problem>>,
     ) -> Result<(), Problem> {
-        let (watch, mut heads) = (&permitted.filter, self.replica()?.watch_heads());
-        let mut newest = *heads.borrow_and_update();
+        let (watch, mut subscription) = (&permitted.filter, self.subscribe(permitted)?);
         if *next == 0 {
-            *next = newest.batch + 1;
+            *next = self.replica()?.watch_heads().borrow().batch + 1;
         }
         loop {
-            let (mut left_out, mut sent_at) = (None, Instant::now());
-            let mut batches = pin!(self.batches(*next, newest.batch));
+            let ((pending, newest), mut sent_at) = (subscription.take(), Instant::now());
+            let (first, last) = pending.map_or((1, 0), RangeInclusive::into_inner);
+            let mut batches = pin!(self.batches(first.max(*next), last, newest.batch));
             while let Some(decoded) = batches.next().await {
                 let decoded = decoded?;
-                if decoded.is_private && permitted.needs_open_ledger {
-                    return Err(stream_ended(*next, "the ledger has become private"));
-                }
                 // The batch has been read, so the policies are at least as new.
-                if !is_planted(Flaw::StreamOutlivesRotation)
-                    && let Some(unusable) = self.check_policies(&mut reader).await?
-                {
-                    return Err(stream_ended(*next, &unusable.to_string()));
-                }
+                self.check_access(&mut reader, permitted, decoded.is_private, *next).await?;
                 if permitted.is_confined && watch.with_records {
                     decoded.audiences.get_or_try_init(|| self.audiences(&decoded)).await?;
                 }
@@ -266,81 +182,40 @@ impl Api {
                     decoded.changes.get_or_try_init(|| self.changes(&decoded)).await?;
                 }
                 let is_due = watch.content != UpdateContent::Outputs && sent_at.elapsed() >= PROGRESS_INTERVAL;
-                let update = select(permitted, &decoded).or_else(|| is_due.then(|| progress(&decoded)));
-                left_out = update.is_none().then(|| progress(&decoded));
+                let update = select(permitted, &decoded).or_else(|| is_due.then(|| progress(decoded.update.head)));
                 if let Some(update) = update {
                     send(updates, update).await?;
                     sent_at = Instant::now();
                     *next = decoded.update.head.batch + 1;
                 }
             }
-            if let Some(progress) = left_out.filter(|_| watch.with_progress) {
-                send(updates, progress).await?;
+            if *next <= newest.batch {
+                let is_private = self.replica()?.state().is_private();
+                self.check_access(&mut reader, permitted, is_private, *next).await?;
+                if watch.with_progress {
+                    send(updates, progress(newest)).await?;
+                }
+                *next = newest.batch + 1;
             }
-            *next = (*next).max(newest.batch + 1);
-            self.wait_for_more(&mut heads).await?;
-            newest = *heads.borrow_and_update();
+            subscription.wait(self).await?;
         }
     }
 
-    async fn changes(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<ChangeEvent>, Problem> {
-        if decoded.record.bundle.len() <= INLINE_BYTES_MAX {
-            return Ok(decoded.derive_changes());
+    /// Ends a stream before batch `next` if its reader has lost access.
+    async fn check_access(
+        &self,
+        reader: &mut Reader,
+        permitted: &PermittedFilter,
+        is_private: bool,
+        next: u64,
+    ) -> Result<(), Problem> {
+        if is_private && permitted.needs_open_ledger {
+            return Err(stream_ended(next, "the ledger has become private"));
         }
-        let decoded = Arc::clone(decoded);
-        Ok(offload(self.replica()?.compute(), move || decoded.derive_changes()).await)
-    }
-
-    async fn audiences(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<BTreeSet<Party>>, Problem> {
-        let (replica, decoded) = (self.replica()?, Arc::clone(decoded));
-        let limits = *replica.state().limits();
-        let found = offload(replica.compute(), move || {
-            let (batch, mut counterparties) = (&decoded.record, decoded.update.counterparties());
-            let audiences = batch.records.iter().zip(batch.transactions(&limits)?).map(|(record, received)| {
-                let unnamed = counterparties.remove(&record.sequence).into_iter().flatten();
-                audience(record, &received).chain(unnamed).collect()
-            });
-            Ok::<_, StateFault>(audiences.collect())
-        });
-        found.await.map_err(faults::state)
-    }
-
-    /// Batches in order. Old ones are read ahead. The newest, which watchers share, are decoded one at a time: a decoding that
-    /// was started ahead would stall while its own watcher is slow, and block the others.
-    fn batches(&self, first: u64, last: u64) -> impl Stream<Item = Result<Arc<DecodedBatch>, Problem>> {
-        let recent = (last + 1).saturating_sub(u64::from(RECENT_BATCHES)).max(first);
-        let old = stream::iter(first..recent).map(|number| self.decode(number)).buffered(READ_AHEAD);
-        old.chain(stream::iter(recent..=last).then(|number| self.cached(number)))
-    }
-
-    async fn cached(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
-        let cell = self.0.recent.cell(number);
-        // only the task that decodes a batch evicts older ones
-        let decode = || {
-            self.0.recent.evict_oldest();
-            self.decode(number)
-        };
-        cell.get_or_try_init(decode).await.cloned()
-    }
-
-    async fn decode(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
-        let replica = self.replica()?;
-        let state = Arc::clone(replica.state());
-        let found = offload(replica.compute(), move || {
-            let Some(update) = state.update(number)? else { return Ok(None) };
-            Ok(state.batch(number)?.map(|record| (update, record, state.is_private())))
-        });
-        let (mut update, record, is_private) =
-            found.await.map_err(faults::state)?.ok_or_else(|| Problem::position_unavailable(number + 1))?;
-        let consumed: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
-        update.created.retain(|output| !consumed.contains(&output.id));
-        Ok(Arc::new(DecodedBatch {
-            update,
-            record,
-            is_private,
-            audiences: OnceCell::new(),
-            changes: OnceCell::new(),
-        }))
+        if is_planted(Flaw::StreamOutlivesRotation) {
+            return Ok(());
+        }
+        self.check_policies(reader).await?.map_or(Ok(()), |unusable| Err(stream_ended(next, &unusable.to_string())))
     }
 }
 
@@ -349,52 +224,29 @@ fn stream_ended(next: u64, why: &str) -> Problem {
         .problem(format!("{why}: resume the stream from batch {next} with valid read credentials"))
 }
 
-fn progress(decoded: &DecodedBatch) -> FilteredUpdate {
-    let update = Update {
-        head: decoded.update.head,
-        created: Vec::new(),
-        consumed: Vec::new(),
-        records: Vec::new(),
-        proposals: Vec::new(),
-    };
+fn progress(head: Head) -> FilteredUpdate {
+    let update = Update { head, created: Vec::new(), consumed: Vec::new(), records: Vec::new(), proposals: Vec::new() };
     FilteredUpdate { update, events: Vec::new(), changes: Vec::new() }
 }
 
 /// The part of a batch that the watcher selected; `None` if nothing in it concerns the watcher.
 fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate> {
-    let (watch, update) = (&permitted.filter, &decoded.update);
-    let everything = watch.parties.is_empty();
-    let watched = |party: &Party| everything || watch.parties.contains(party);
-    let revealed = |id: &OutputId| update.revealed.get(id).is_some_and(|parties| parties.iter().any(watched));
-    let is_unattributed = |id: &OutputId| watch.with_unattributed && !update.revealed.contains_key(id);
-    let may_name_watched = |id: OutputId| revealed(&id) || is_unattributed(&id);
-    let names_watched = |event: &&SettlementEvent| {
-        let mut allocations = event.allocations.iter();
-        event.parties().any(|party| watched(&party))
-            || (event.legs.is_empty()
-                && allocations
-                    .any(|(origin, locked)| may_name_watched(origin.output_id(&Contract::Allocation(*locked)))))
-    };
+    let (watch, DecodedBatch { update, index, .. }) = (&permitted.filter, decoded);
     if watch.content == UpdateContent::Changes {
-        let concerns = |it: &&ChangeEvent| {
-            it.parties.iter().any(watched) || (it.event.legs.is_empty() && names_watched(&&it.event))
-        };
-        let changes: Vec<_> = decoded.changes.get()?.iter().filter(concerns).map(|it| it.only_for(watched)).collect();
-        return (!changes.is_empty()).then(|| FilteredUpdate { changes, ..progress(decoded) });
+        let watched = |party: &Party| watch.parties.is_empty() || watch.parties.contains(party);
+        let (changes, index) = decoded.changes.get()?;
+        let changes: Vec<_> = index.select(changes, watch).map(|it| it.only_for(watched)).collect();
+        return (!changes.is_empty()).then(|| FilteredUpdate { changes, ..progress(update.head) });
     }
-    let events = update.events.iter().filter(names_watched);
+    let events = index.events.select(&update.events, watch);
     if watch.content != UpdateContent::Outputs {
         let events: Vec<SettlementEvent> = events.cloned().collect();
-        return (!events.is_empty()).then(|| FilteredUpdate { events, ..progress(decoded) });
+        return (!events.is_empty()).then(|| FilteredUpdate { events, ..progress(update.head) });
     }
     let events = events.filter(|event| !event.references.is_empty()).cloned().collect();
-    let created = update.created.iter().filter(|output| watched(&output.contract.holder())).copied().collect();
-    let consumed = update.consumed.iter();
-    let consumed = consumed.filter(|(output, _)| watched(&output.contract.holder()) || revealed(&output.id));
-    let proposals = update
-        .proposals
-        .iter()
-        .filter(|(entry, _)| entry.terms.legs.iter().any(|leg| watched(&leg.payer) || watched(&leg.receiver)));
+    let created = index.created.select(&update.created, watch).copied().collect();
+    let (consumed, proposals) =
+        (index.consumed.select(&update.consumed, watch), index.proposals.select(&update.proposals, watch));
     let proposal = |(entry, allocations): &(ledger::TermsEntry, Vec<ledger::view::LiveOutput>)| Proposal {
         terms: entry.terms.clone(),
         allocations: allocations.clone(),

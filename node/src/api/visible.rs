@@ -386,7 +386,7 @@ impl VisibleLedger<'_> {
 
     /// Why an attestation would not be kept, if it would not.
     pub(super) fn attestation_refusal(&self, attestation: &[u8]) -> Result<Option<AttestationRefusal>, Problem> {
-        self.state.judge_attestation(attestation).map(Result::err).map_err(faults::state)
+        Ok(self.state.judge_attestation(attestation).err())
     }
 
     pub(super) fn is_last_attestation(&self, attestation: &[u8]) -> bool {

@@ -100,6 +100,18 @@ impl KvStore for Monitored<Arc<dyn KvStore>> {
         self.observe(self.inner.scrub_items())
     }
 
+    fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
+        self.inner.read_cache_file(name, offset, length)
+    }
+
+    fn write_cache_file(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
+        self.inner.write_cache_file(name, offset, bytes)
+    }
+
+    fn remove_cache_file(&self, name: &str) -> Result<(), StorageFault> {
+        self.inner.remove_cache_file(name)
+    }
+
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
         self.inner.bytes_on_disk()
     }

@@ -48,6 +48,8 @@ pub struct ReplicaOptions {
     pub validation: ServiceOptions,
     /// How many changes gather in memory before a flush.
     pub flush_size: FlushSize,
+    /// The memory limit of the history filter.
+    pub filter_bytes: usize,
     /// Larger log entries are prepared on worker threads.
     pub inline_entry_bytes_max: usize,
     /// The newest protocol version that the replica supports.
@@ -127,7 +129,10 @@ impl Replica {
     #[compiled_once]
     pub async fn start(options: ReplicaOptions, supplied: ReplicaDependencies) -> Result<Self, ReplicaFault> {
         let (kv, state) = integrity::open_state(&options, &supplied).await?;
-        let state = Arc::new(state.with_flush_size(options.flush_size).with_protocol_newest(options.protocol_newest)?);
+        let (bytes, percent_built) = state.filter_size();
+        tracing::info!(bytes, percent_built, "loaded the history filter");
+        let state = state.with_flush_size(options.flush_size).with_filter_bytes(options.filter_bytes);
+        let state = Arc::new(state.with_protocol_newest(options.protocol_newest)?);
         let ReplicaDependencies { transport: bare_transport, link_activity, compute, clock, entropy, log, integrity } =
             supplied.clone();
         let waiting = Arc::new(Waiting::default());

@@ -368,6 +368,7 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
             ..PoolOptions::default()
         },
         validation: ServiceOptions::default(),
+        filter_bytes: config.filter_bytes,
         flush_size: FlushSize { rows: config.flush_rows, ..FlushSize::default() },
         inline_entry_bytes_max: crate::machine::INLINE_BYTES_MAX,
         protocol_newest: config.protocol_newest,

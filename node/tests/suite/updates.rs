@@ -67,3 +67,26 @@ async fn watching_an_invalid_party_is_refused() {
     let refused = cluster.ledger_stub(1).await.watch_updates(request).await.unwrap_err();
     assert_eq!(Problem::from(refused).kind, ProblemKind::BadRequest);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_of_many_subscribers_gets_exactly_its_outputs_and_reaches_the_head() {
+    let cluster = TestCluster::start(1).await;
+    let (client, mut streams, mut batches) = (cluster.client(), Vec::new(), Vec::new());
+    for owner in 2..100 {
+        let parties = vec![Bytes::copy_from_slice(key(owner).party().as_bytes())];
+        let request = wire::WatchUpdatesRequest { from_batch: 1, parties, with_progress: true, ..Default::default() };
+        streams.push((owner, watch(&cluster, 1, request).await));
+    }
+    for (quantity, owner) in (1..).zip([2, 3, 3, 50, 2, 99, 100]) {
+        batches.push((owner, commit(&client, &issue(&client, &key(1), key(owner).party(), quantity).await).await));
+    }
+    for (owner, mut stream) in streams {
+        let (mut reached, mut received) = (0, Vec::new());
+        while reached < batches.last().unwrap().1 {
+            let update = next(&mut stream).await;
+            assert!(std::mem::replace(&mut reached, update.head.batch) < reached);
+            received.extend(update.created.iter().map(|_| (owner, reached)));
+        }
+        assert_eq!(received, Vec::from_iter(batches.iter().copied().filter(|(to, _)| *to == owner)));
+    }
+}

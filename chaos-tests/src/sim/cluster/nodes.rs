@@ -204,6 +204,7 @@ impl SimCluster {
             pool,
             validation,
             flush_size,
+            filter_bytes: state::FILTER_BYTES_DEFAULT,
             // replicas that prepare entries ahead have to agree with those that do not
             inline_entry_bytes_max: if id == 1 { node::machine::INLINE_BYTES_MAX } else { 0 },
             protocol_newest,

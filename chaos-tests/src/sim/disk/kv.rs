@@ -50,6 +50,8 @@ struct KvMediumState {
     corruptions: u32,
     staged: Option<KvMedium>,
     record: Option<Vec<u8>>,
+    /// These outlive restores and rollbacks, which makes them outdated.
+    cache_files: BTreeMap<String, Vec<u8>>,
 }
 
 impl KvMediumState {
@@ -172,6 +174,16 @@ impl KvMedium {
             write(&mut state.durable, batch);
         }
         state.written = state.durable.clone();
+        // not drawn at random, which would change the course of every recorded seed
+        let damage = state.written.len();
+        for file in state.cache_files.values_mut().filter(|file| !file.is_empty()) {
+            let at = file.len().saturating_sub(1 + damage * 997 % 40_000);
+            match damage % 4 {
+                0 => file.truncate(at),
+                1 => file[at] ^= 1,
+                _ => {}
+            }
+        }
         (kept, unsynced.len() - kept)
     }
 
@@ -346,6 +358,26 @@ impl KvStore for SimKvStore {
             ScrubItem { kind, name: format!("{kind:?}"), bytes: SCRUBBED_BYTES, step: Box::new(step) }
         };
         Ok([DataKind::Tables, DataKind::Snapshot].map(item).into())
+    }
+
+    fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
+        let state = self.lock_if_alive()?;
+        let rest =
+            state.cache_files.get(name).and_then(|file| file.get(usize::try_from(offset).ok()?..)).unwrap_or_default();
+        Ok(Bytes::copy_from_slice(&rest[..length.min(rest.len())]))
+    }
+
+    fn write_cache_file(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
+        let (mut state, offset) = (self.lock_if_alive()?, usize::try_from(offset).expect("an offset fits"));
+        let file = state.cache_files.entry(name.to_owned()).or_default();
+        file.resize(file.len().max(offset + bytes.len()), 0);
+        file[offset..offset + bytes.len()].copy_from_slice(bytes);
+        Ok(())
+    }
+
+    fn remove_cache_file(&self, name: &str) -> Result<(), StorageFault> {
+        self.lock_if_alive()?.cache_files.remove(name);
+        Ok(())
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {

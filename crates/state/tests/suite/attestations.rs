@@ -66,7 +66,7 @@ impl TestProver {
 
 impl TestReplica {
     pub(crate) fn attest(&mut self, attestation: &[u8]) -> Result<(), AttestationRefusal> {
-        let judged = self.state().judge_attestation(attestation).unwrap();
+        let judged = self.state().judge_attestation(attestation);
         let head = self.state().head();
         match self.apply(LogPayload::Attest(attestation.to_vec())) {
             EntryResult::Attested(result) => {

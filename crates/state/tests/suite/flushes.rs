@@ -1,8 +1,7 @@
 //! When flushes are due, how they are paced, and what a failed one leaves behind.
 
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,120 +10,16 @@ use ledger::parallel::Serial;
 use ledger::transaction::SupplyChange;
 use ledger::{Intent, Limits, LogTime, Movements, Quantity, RecordedOutcome};
 use state::{FlushSize, LedgerState, StateFault};
-use storage::{
-    KvChanges, KvOptions, KvStore, Manifest, RocksKv, RowExpiry, SnapshotSink, SnapshotSource, StorageFault, Table,
-    WriteOptions, WrittenPart,
-};
+use storage::Table;
 
+use crate::faulty_kv::FaultyKv;
 use crate::support::{TestReplica, all_holdings, asset, identity, key, open, position, restored, transaction};
-
-/// A store that can run a function before a checkpoint returns, fail the next scan, fail all writes, and report more
-/// parts of a write than there are.
-struct FaultyKv {
-    kv: Arc<RocksKv>,
-    during_checkpoint: Mutex<Option<Box<dyn FnOnce() + Send>>>,
-    scan_fails: AtomicBool,
-    writes_fail: AtomicBool,
-    parts: AtomicUsize,
-}
-
-impl FaultyKv {
-    fn new(path: &Path) -> Arc<Self> {
-        let kv = Arc::new(RocksKv::open(path, b"test", KvOptions::default()).unwrap());
-        Arc::new(Self {
-            kv,
-            during_checkpoint: Mutex::new(None),
-            scan_fails: AtomicBool::new(false),
-            writes_fail: AtomicBool::new(false),
-            parts: AtomicUsize::new(0),
-        })
-    }
-
-    fn check_writes(&self) -> Result<(), StorageFault> {
-        if self.writes_fail.load(Ordering::Relaxed) { Err(StorageFault::Stopped) } else { Ok(()) }
-    }
-}
 
 fn configure(state: &LedgerState, index: u64) {
     let change = ConfigurationChange::AddValidators(vec![key(u8::try_from(index).unwrap()).party()]);
     let log_time = LogTime::from_unix_millis(1_000 + index);
     let entry = LogEntry { log_time, payload: LogPayload::Configure(change) }.encode();
     state.apply(&Serial, index, Some(&entry), Bytes::copy_from_slice(&index.to_le_bytes())).unwrap();
-}
-
-impl std::fmt::Debug for FaultyKv {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("FaultyKv")
-    }
-}
-
-impl KvStore for FaultyKv {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
-        self.kv.get(table, key)
-    }
-
-    fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
-        self.kv.get_many(table, keys)
-    }
-
-    fn scan(
-        &self,
-        table: Table,
-        prefix: &[u8],
-        from: &[u8],
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
-        if self.scan_fails.swap(false, Ordering::Relaxed) {
-            return Err(StorageFault::Stopped);
-        }
-        self.kv.scan(table, prefix, from, limit)
-    }
-
-    fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
-        self.check_writes()?;
-        while self.parts.load(Ordering::Relaxed) > 0 {
-            (write_options.pause)(WrittenPart { took: Duration::from_secs(3_600), written_bytes: 1 << 40 });
-            self.parts.fetch_sub(1, Ordering::Relaxed);
-        }
-        self.kv.write(write_options, emit)
-    }
-
-    fn sync(&self) -> Result<(), StorageFault> {
-        self.check_writes()?;
-        self.kv.sync()
-    }
-
-    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
-        self.kv.expire(table, expiry)
-    }
-
-    fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
-        let copy = self.kv.checkpoint(label, taken)?;
-        if let Some(during_checkpoint) = self.during_checkpoint.lock().unwrap().take() {
-            during_checkpoint();
-        }
-        Ok(copy)
-    }
-
-    fn detach(&self, content: storage::DetachedContent<'_>) -> Result<Box<dyn storage::DetachedTables>, StorageFault> {
-        self.kv.detach(content)
-    }
-
-    fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault> {
-        self.kv.newest_checkpoint()
-    }
-
-    fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
-        self.kv.begin_restore(manifest)
-    }
-
-    fn scrub_items(&self) -> Result<Vec<storage::ScrubItem>, StorageFault> {
-        Ok(Vec::new())
-    }
-
-    fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
-        self.kv.bytes_on_disk()
-    }
 }
 
 #[test]

@@ -40,6 +40,7 @@ use crate::{
     fault::{Poison, readable},
     pacing,
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
+    uncached,
 };
 
 const FORMAT: &str = "seriatim-kv 2\n";
@@ -253,6 +254,27 @@ impl KvStore for RocksKv {
 
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
         scrub::items(&self.shared)
+    }
+
+    fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
+        let path = self.shared.content().path.join(name);
+        if path.exists() {
+            uncached::read(&path, offset, length).map_err(|error| StorageFault::unreadable(error, &path))
+        } else {
+            Ok(Bytes::new())
+        }
+    }
+
+    fn write_cache_file(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
+        let path = self.shared.content().path.join(name);
+        let opened = std::fs::File::options().create(true).append(true).open(&path);
+        let written = opened.and_then(|file| uncached::write(&path, offset, bytes).and_then(|()| file.sync_data()));
+        written.map_err(|error| StorageFault::from_io(error, "writing a cache file", &path))
+    }
+
+    fn remove_cache_file(&self, name: &str) -> Result<(), StorageFault> {
+        let path = self.shared.content().path.join(name);
+        if path.exists() { directory::remove(&path) } else { Ok(()) }
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {

@@ -1,0 +1,173 @@
+//! Stores the history filter in two disposable files, so that it survives a restart or a crash.
+//!
+//! Each flush appends one record with its new ids and a few whole shards, which it takes in turn. Once a file has every shard, the
+//! other file is started anew. So the cost is proportional to the ingest rate, and no flush writes the whole filter.
+//!
+//! | Bytes | Content of a record |
+//! |---|---|
+//! | 4 | the length of the body, little-endian |
+//! | 32 | the hash of the body, tagged with the format version |
+//! | length | the body: a [`Record`] in Borsh |
+//! | | zeros up to a multiple of 4 KiB |
+//!
+//! Invariant: a shard is loaded only if an unbroken chain of intact records leads from its own record to the tables' current state.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flaws::{Flaw, is_planted};
+use ledger::identifier::{canonical_bytes, tagged_hash};
+use storage::{KvStore, StorageFault, Table};
+
+use super::{Fingerprint, KeyFilter, SHARDS, Shard};
+use crate::{remnants, tables};
+
+pub(super) const FILES: [&str; 2] = ["history-0.filter", "history-1.filter"];
+const FORMAT: &[u8; 16] = b"history filter 1";
+/// Records are aligned for direct I/O.
+const BLOCK_BYTES: usize = 4_096;
+const HEADER_BYTES: usize = 36;
+/// A record has this many times as many bytes of shards as of ids. A higher ratio writes more, and shortens the replay at startup.
+const SHARD_RATIO: usize = 2;
+/// A record takes no further unsaved shards once it has this many words (16 MiB).
+const RECORD_WORDS_MAX: usize = 2 << 20;
+
+/// Identifies the content of the tables.
+type Stamp = [u8; 32];
+
+#[derive(BorshSerialize, BorshDeserialize)]
+struct Record {
+    /// Counts the files that were started.
+    cycle: u64,
+    /// The first shard that this file does not have yet.
+    next_shard: u16,
+    before: Stamp,
+    after: Stamp,
+    ids: Vec<Fingerprint>,
+    /// The number, the room and the words of shards. They include `ids`.
+    shards: Vec<(u16, usize, Vec<u64>)>,
+}
+
+/// The position of the next record.
+#[derive(Default)]
+pub(super) struct Journal {
+    cycle: u64,
+    next_shard: u16,
+    offset: u64,
+    stamp: Stamp,
+}
+
+impl Journal {
+    /// Replays the files. A shard is `None` if they cannot show that it is complete.
+    pub(super) fn open(kv: &dyn KvStore) -> Result<(Self, Vec<Option<Shard>>), StorageFault> {
+        let (mut journal, mut shards) = (Self::default(), Vec::from_iter((0..SHARDS).map(|_| None)));
+        let mut cycles = FILES.map(|file| read_record(kv, file, 0).map(|(first, _)| first.cycle));
+        cycles.sort_unstable();
+        for cycle in cycles.into_iter().flatten() {
+            (journal.cycle, journal.offset) = (cycle, 0);
+            while let Some((record, end)) = read_record(kv, journal.file(), journal.offset) {
+                if record.before != journal.stamp {
+                    shards.fill_with(|| None);
+                }
+                journal = Self { cycle, next_shard: record.next_shard, offset: end, stamp: record.after };
+                record.replay(&mut shards);
+            }
+        }
+        let stamp = stamp(kv)?;
+        if std::mem::replace(&mut journal.stamp, stamp) != stamp && !is_planted(Flaw::StaleFilterLoaded) {
+            shards.fill_with(|| None);
+        }
+        Ok((journal, shards))
+    }
+
+    /// Appends the record of a flush. A failure only breaks the chain, so later flushes save all shards again.
+    pub(super) fn append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) {
+        if self.try_append(kv, filter, ids).is_err() {
+            self.stamp = Stamp::default();
+            for number in 0..SHARDS {
+                filter.shard(number).iter().for_each(|shard| shard.is_saved.store(false, Ordering::Relaxed));
+            }
+        }
+    }
+
+    fn try_append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) -> Result<(), StorageFault> {
+        if self.next_shard >= SHARDS {
+            (self.cycle, self.next_shard, self.offset) = (self.cycle + 1, 0, 0);
+        }
+        if self.offset == 0 {
+            kv.remove_cache_file(self.file())?;
+        }
+        let shards = self.take_shards(filter, SHARD_RATIO * (ids.len() + BLOCK_BYTES / size_of::<u64>()));
+        let record = Record {
+            cycle: self.cycle,
+            next_shard: self.next_shard,
+            before: self.stamp,
+            after: stamp(kv)?,
+            ids,
+            shards,
+        };
+        let body = canonical_bytes(&record);
+        let length = u32::try_from(body.len()).unwrap_or_default();
+        let padding = vec![0; padded(body.len()) - HEADER_BYTES - body.len()];
+        let bytes = [&length.to_le_bytes()[..], &tagged_hash(FORMAT, &[&body]), &body, &padding].concat();
+        kv.write_cache_file(self.file(), self.offset, &bytes)?;
+        (self.offset, self.stamp) = (self.offset + u64::try_from(bytes.len()).expect("a length fits"), record.after);
+        Ok(())
+    }
+
+    /// Copies the next shards until they have `words_min` words, and also the shards that are not saved yet.
+    fn take_shards(&mut self, filter: &KeyFilter, words_min: usize) -> Vec<(u16, usize, Vec<u64>)> {
+        let (mut taken, mut words_in_turn, mut words) = (Vec::new(), 0, 0);
+        for number in 0..SHARDS {
+            let is_next = number == self.next_shard && words_in_turn < words_min;
+            self.next_shard += u16::from(is_next);
+            let Some(shard) = &*filter.shard(number) else { continue };
+            if is_next || (!shard.is_saved.load(Ordering::Relaxed) && words < RECORD_WORDS_MAX) {
+                words_in_turn += if is_next { shard.words.len() } else { 0 };
+                words += shard.words.len();
+                shard.is_saved.store(true, Ordering::Relaxed);
+                let copy = shard.words.iter().map(|word| word.load(Ordering::Relaxed)).collect();
+                taken.push((number, shard.room.load(Ordering::Relaxed), copy));
+            }
+        }
+        taken
+    }
+
+    fn file(&self) -> &'static str {
+        FILES[usize::from(self.cycle % 2 == 1)]
+    }
+}
+
+impl Record {
+    fn replay(self, shards: &mut [Option<Shard>]) {
+        for id in self.ids {
+            shards[usize::from(id.shard())].iter().for_each(|shard| shard.add(id));
+        }
+        for (number, room, words) in self.shards {
+            let words = words.into_iter().map(AtomicU64::new).collect();
+            shards[usize::from(number)] = Some(Shard { words, room: room.into(), is_saved: true.into() });
+        }
+    }
+}
+
+/// Every write that adds ids changes one of these two rows, in all releases. The first row includes the head.
+fn stamp(kv: &dyn KvStore) -> Result<Stamp, StorageFault> {
+    let [core, pruned] = [tables::CORE, remnants::FIRST_WHOLE].map(|key| kv.get(Table::Meta, key));
+    Ok(tagged_hash(FORMAT, &[&core?.unwrap_or_default(), &pruned?.unwrap_or_default()]))
+}
+
+const fn padded(body_bytes: usize) -> usize {
+    (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
+}
+
+/// The record at an offset, and the offset after it. `None` if the record is missing, unreadable or corrupt.
+fn read_record(kv: &dyn KvStore, file: &str, offset: u64) -> Option<(Record, u64)> {
+    let header = kv.read_cache_file(file, offset, HEADER_BYTES).ok()?;
+    let (length, hash) = header.split_first_chunk()?;
+    let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+    let bytes = kv.read_cache_file(file, offset, HEADER_BYTES + length).ok()?;
+    let body = bytes.get(HEADER_BYTES..HEADER_BYTES + length).filter(|body| tagged_hash(FORMAT, &[body]) == hash)?;
+    let record = Record::try_from_slice(body).ok()?;
+    let is_valid = record.shards.iter().all(|(number, _, words)| *number < SHARDS && !words.is_empty());
+    is_valid.then_some((record, offset + u64::try_from(padded(length)).ok()?))
+}

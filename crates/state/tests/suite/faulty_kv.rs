@@ -1,0 +1,139 @@
+//! A real store with hooks and injected faults.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use storage::{
+    KvChanges, KvOptions, KvStore, Manifest, RocksKv, RowExpiry, SnapshotSink, SnapshotSource, StorageFault, Table,
+    WriteOptions, WrittenPart,
+};
+
+/// A store that can run a function before a checkpoint returns, fail the next scan, fail all writes, and report more
+/// parts of a write than there are.
+pub(crate) struct FaultyKv {
+    kv: Arc<RocksKv>,
+    /// Runs after each read, except those that it causes itself.
+    pub(crate) after_read: Mutex<Option<Box<dyn FnMut() + Send>>>,
+    pub(crate) during_checkpoint: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    pub(crate) scan_fails: AtomicBool,
+    pub(crate) writes_fail: AtomicBool,
+    pub(crate) parts: AtomicUsize,
+}
+
+impl FaultyKv {
+    pub(crate) fn new(path: &Path) -> Arc<Self> {
+        Self::over(Arc::new(RocksKv::open(path, b"test", KvOptions::default()).unwrap()))
+    }
+
+    pub(crate) fn over(kv: Arc<RocksKv>) -> Arc<Self> {
+        Arc::new(Self {
+            kv,
+            after_read: Mutex::new(None),
+            during_checkpoint: Mutex::new(None),
+            scan_fails: AtomicBool::new(false),
+            writes_fail: AtomicBool::new(false),
+            parts: AtomicUsize::new(0),
+        })
+    }
+
+    fn read<T>(&self, result: T) -> T {
+        if let Ok(mut hook) = self.after_read.try_lock() {
+            hook.iter_mut().for_each(|hook| hook());
+        }
+        result
+    }
+
+    fn check_writes(&self) -> Result<(), StorageFault> {
+        if self.writes_fail.load(Ordering::Relaxed) { Err(StorageFault::Stopped) } else { Ok(()) }
+    }
+}
+
+impl std::fmt::Debug for FaultyKv {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("FaultyKv")
+    }
+}
+
+impl KvStore for FaultyKv {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
+        self.read(self.kv.get(table, key))
+    }
+
+    fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
+        self.read(self.kv.get_many(table, keys))
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
+        if self.scan_fails.swap(false, Ordering::Relaxed) {
+            return Err(StorageFault::Stopped);
+        }
+        self.read(self.kv.scan(table, prefix, from, limit))
+    }
+
+    fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
+        self.check_writes()?;
+        while self.parts.load(Ordering::Relaxed) > 0 {
+            (write_options.pause)(WrittenPart { took: Duration::from_secs(3_600), written_bytes: 1 << 40 });
+            self.parts.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.kv.write(write_options, emit)
+    }
+
+    fn sync(&self) -> Result<(), StorageFault> {
+        self.check_writes()?;
+        self.kv.sync()
+    }
+
+    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
+        self.kv.expire(table, expiry)
+    }
+
+    fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
+        let copy = self.kv.checkpoint(label, taken)?;
+        if let Some(during_checkpoint) = self.during_checkpoint.lock().unwrap().take() {
+            during_checkpoint();
+        }
+        Ok(copy)
+    }
+
+    fn detach(&self, content: storage::DetachedContent<'_>) -> Result<Box<dyn storage::DetachedTables>, StorageFault> {
+        self.kv.detach(content)
+    }
+
+    fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault> {
+        self.kv.newest_checkpoint()
+    }
+
+    fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
+        self.kv.begin_restore(manifest)
+    }
+
+    fn scrub_items(&self) -> Result<Vec<storage::ScrubItem>, StorageFault> {
+        Ok(Vec::new())
+    }
+
+    fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
+        self.kv.read_cache_file(name, offset, length)
+    }
+
+    fn write_cache_file(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
+        self.kv.write_cache_file(name, offset, bytes)
+    }
+
+    fn remove_cache_file(&self, name: &str) -> Result<(), StorageFault> {
+        self.kv.remove_cache_file(name)
+    }
+
+    fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
+        self.kv.bytes_on_disk()
+    }
+}

@@ -1,0 +1,165 @@
+//! Decodes batches for subscribers, and indexes them by party. The newest batches are decoded once for all subscribers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::{Stream, StreamExt, stream};
+use ledger::books::{ChangeEvent, changes_of};
+use ledger::view::LiveOutput;
+use ledger::{OutputId, Party};
+use proto::Problem;
+use seams::offload;
+use state::{BatchRecord, BatchUpdate, StateFault};
+use tokio::sync::OnceCell;
+
+use super::index::{BatchIndex, PartyIndex, parties_of_refund};
+use crate::api::visible::audience;
+use crate::api::{Api, faults};
+
+/// Number of decoded batches that are kept: a second or two under load.
+pub(super) const RECENT_BATCHES: u16 = 128;
+/// Approximate memory for the decoded batches, in bytes. The oldest are dropped first.
+const RECENT_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// Old batches read ahead for one watcher. Each may be as large as a bundle, but reading one at a time would wait for threads
+/// instead of the disk.
+const READ_AHEAD: usize = 4;
+/// The changes of a bundle up to this size are derived faster than another thread starts.
+const INLINE_BYTES_MAX: usize = 2_048;
+
+/// A decoded batch.
+#[derive(Debug)]
+pub(super) struct DecodedBatch {
+    pub(super) update: BatchUpdate,
+    pub(super) index: BatchIndex,
+    pub(super) record: Arc<BatchRecord>,
+    /// Whether the ledger was private by the time at which it was decoded.
+    pub(super) is_private: bool,
+    /// For each outcome record. Only watchers of records need them.
+    pub(super) audiences: OnceCell<Vec<BTreeSet<Party>>>,
+    /// Derived when the first watcher needs them.
+    pub(super) changes: OnceCell<(Vec<ChangeEvent>, PartyIndex)>,
+}
+
+impl DecodedBatch {
+    /// Approximate size in memory, in bytes.
+    fn bytes(&self) -> usize {
+        const EVENT_BYTES: usize = 640;
+        let Self { update, record, .. } = self;
+        let proposed: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
+        let outputs = update.created.len() + update.consumed.len() + proposed;
+        record.bundle.len()
+            + record.chosen_bytes_about()
+            + outputs * size_of::<LiveOutput>()
+            + (update.events.len() + 2 * self.changes.get().map_or(0, |(events, _)| events.len())) * EVENT_BYTES
+    }
+
+    fn derive_changes(&self) -> (Vec<ChangeEvent>, PartyIndex) {
+        let Self { update, record, .. } = self;
+        let mut events = changes_of(&record.records, &update.created, update.consumed.iter().copied(), &update.events);
+        for refund in events.iter_mut().filter(|it| it.event.legs.is_empty()) {
+            let counterparties = Vec::from_iter(parties_of_refund(update, &refund.event).flatten());
+            refund.add_parties(counterparties);
+        }
+        let index = PartyIndex::of(
+            events.iter().map(|it| it.parties.iter().copied().map(Some).chain(parties_of_refund(update, &it.event))),
+        );
+        (events, index)
+    }
+}
+
+type Cell = Arc<OnceCell<Arc<DecodedBatch>>>;
+
+/// The newest batches that any watcher has read.
+#[derive(Debug, Default)]
+pub(in crate::api) struct RecentUpdates {
+    batches: Mutex<BTreeMap<u64, Cell>>,
+}
+
+impl RecentUpdates {
+    fn cell(&self, number: u64) -> Cell {
+        Arc::clone(self.batches().entry(number).or_default())
+    }
+
+    /// Drops the oldest batches while there are too many or they take too much memory.
+    fn evict_oldest(&self) {
+        let mut batches = self.batches();
+        let size = |cell: &Cell| cell.get().map_or(0, |batch| batch.bytes());
+        let mut bytes: usize = batches.values().map(size).sum();
+        while batches.len() > usize::from(RECENT_BATCHES) || (bytes > RECENT_BYTES_MAX && batches.len() > 1) {
+            let Some((_, oldest)) = batches.pop_first() else { return };
+            bytes = bytes.saturating_sub(size(&oldest));
+        }
+    }
+
+    fn batches(&self) -> MutexGuard<'_, BTreeMap<u64, Cell>> {
+        self.batches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Api {
+    pub(super) async fn changes(&self, decoded: &Arc<DecodedBatch>) -> Result<(Vec<ChangeEvent>, PartyIndex), Problem> {
+        if decoded.record.bundle.len() <= INLINE_BYTES_MAX {
+            return Ok(decoded.derive_changes());
+        }
+        let decoded = Arc::clone(decoded);
+        Ok(offload(self.replica()?.compute(), move || decoded.derive_changes()).await)
+    }
+
+    pub(super) async fn audiences(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<BTreeSet<Party>>, Problem> {
+        let (replica, decoded) = (self.replica()?, Arc::clone(decoded));
+        let limits = *replica.state().limits();
+        let found = offload(replica.compute(), move || {
+            let (batch, mut counterparties) = (&decoded.record, decoded.update.counterparties());
+            let audiences = batch.records.iter().zip(batch.transactions(&limits)?).map(|(record, received)| {
+                let unnamed = counterparties.remove(&record.sequence).into_iter().flatten();
+                audience(record, &received).chain(unnamed).collect()
+            });
+            Ok::<_, StateFault>(audiences.collect())
+        });
+        found.await.map_err(faults::state)
+    }
+
+    /// Batches in order. Old ones are read ahead. The newest, which watchers share, are decoded one at a time: a decoding that
+    /// was started ahead would stall while its own watcher is slow, and block the others.
+    pub(super) fn batches(
+        &self,
+        first: u64,
+        last: u64,
+        newest: u64,
+    ) -> impl Stream<Item = Result<Arc<DecodedBatch>, Problem>> {
+        let recent = (newest + 1).saturating_sub(u64::from(RECENT_BATCHES)).min(last + 1).max(first);
+        let old = stream::iter(first..recent).map(|number| self.decode(number)).buffered(READ_AHEAD);
+        old.chain(stream::iter(recent..=last).then(|number| self.cached(number)))
+    }
+
+    pub(super) async fn cached(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
+        let cell = self.0.recent.cell(number);
+        // only the task that decodes a batch evicts older ones
+        let decode = || {
+            self.0.recent.evict_oldest();
+            self.decode(number)
+        };
+        cell.get_or_try_init(decode).await.cloned()
+    }
+
+    async fn decode(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
+        let replica = self.replica()?;
+        let state = Arc::clone(replica.state());
+        let found = offload(replica.compute(), move || {
+            let Some(record) = state.batch(number)? else { return Ok(None) };
+            let mut update = state.update_of(&record)?;
+            let consumed: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
+            update.created.retain(|output| !consumed.contains(&output.id));
+            let (index, is_private) = (BatchIndex::of(&update), state.is_private());
+            Ok(Some(Arc::new(DecodedBatch {
+                update,
+                index,
+                record,
+                is_private,
+                audiences: OnceCell::new(),
+                changes: OnceCell::new(),
+            })))
+        });
+        found.await.map_err(faults::state)?.ok_or_else(|| Problem::position_unavailable(number + 1))
+    }
+}

@@ -1,0 +1,193 @@
+//! Notifies each subscriber of the new batches that concern its parties, so that idle subscribers cost nothing per batch.
+//!
+//! One task indexes the new batches while the node has subscribers. Invariant: a subscriber's pending range includes every indexed
+//! batch that its filter selects and that it has not taken.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use flaws::{Flaw, is_planted};
+use ledger::{Head, Party};
+use proto::Problem;
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use super::decoded::{DecodedBatch, RECENT_BATCHES};
+use super::{PermittedFilter, UpdateContent};
+use crate::api::Api;
+
+/// Up to this many subscribers get a progress report for every batch.
+const PROMPT_SUBSCRIBERS_MAX: usize = 32;
+/// Each further subscriber adds this much to the time between progress reports,
+const PROGRESS_DELAY_STEP: Duration = Duration::from_millis(3);
+/// up to this limit. Batches that concern a subscriber are never delayed.
+const PROGRESS_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// The feed of a node, while it has subscribers.
+#[derive(Debug, Default)]
+pub(in crate::api) struct SharedFeed(Mutex<Weak<Feed>>);
+
+#[derive(Debug)]
+struct Feed {
+    subscribers: Mutex<Subscribers>,
+    /// The head of the last indexed batch. It changes only while `subscribers` is locked.
+    indexed: watch::Receiver<Head>,
+}
+
+#[derive(Debug, Default)]
+struct Subscribers {
+    next_id: u64,
+    by_id: BTreeMap<u64, Subscriber>,
+    by_topic: BTreeSet<(Topic, u64)>,
+    /// The number of subscribers to [`UpdateContent::Changes`].
+    with_changes: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    EveryBatch,
+    Party(Option<Party>),
+}
+
+#[derive(Debug)]
+struct Subscriber {
+    pending: Option<RangeInclusive<u64>>,
+    notify: Arc<Notify>,
+}
+
+impl Subscriber {
+    fn add_pending(&mut self, batches: &RangeInclusive<u64>) {
+        let earlier = self.pending.as_ref().filter(|_| !is_planted(Flaw::SubscriberSkipsBatch));
+        self.pending = Some(*earlier.unwrap_or(batches).start()..=*batches.end());
+        self.notify.notify_one();
+    }
+}
+
+impl Subscribers {
+    /// Notifies all subscribers if the batches were not indexed as far as some subscriber needs.
+    fn publish(&mut self, batches: &RangeInclusive<u64>, decoded: Option<&DecodedBatch>) {
+        let Some(decoded) = decoded.filter(|it| self.with_changes == 0 || it.changes.initialized()) else {
+            return self.by_id.values_mut().for_each(|subscriber| subscriber.add_pending(batches));
+        };
+        let of_changes = decoded.changes.get().into_iter().flat_map(|(_, index)| index.parties());
+        for topic in decoded.index.parties().chain(of_changes).map(Topic::Party).chain([Topic::EveryBatch]) {
+            for (_, id) in self.by_topic.range((topic, 0)..=(topic, u64::MAX)) {
+                self.by_id.entry(*id).and_modify(|subscriber| subscriber.add_pending(batches));
+            }
+        }
+    }
+}
+
+impl Feed {
+    fn subscribers(&self) -> MutexGuard<'_, Subscribers> {
+        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PermittedFilter {
+    fn topics(&self) -> impl Iterator<Item = Topic> {
+        self.filter.index_keys().map(Topic::Party).chain(self.has_every_batch.then_some(Topic::EveryBatch))
+    }
+}
+
+/// A subscriber's registration with the feed. Dropping it unsubscribes.
+pub(super) struct Subscription<'a> {
+    feed: Arc<Feed>,
+    id: u64,
+    permitted: &'a PermittedFilter,
+    notify: Arc<Notify>,
+    indexed: watch::Receiver<Head>,
+}
+
+impl Subscription<'_> {
+    /// Takes the batches that may concern this subscriber, up to the returned head. The first call returns all batches.
+    pub(super) fn take(&mut self) -> (Option<RangeInclusive<u64>>, Head) {
+        let mut subscribers = self.feed.subscribers();
+        (
+            subscribers.by_id.get_mut(&self.id).and_then(|it| it.pending.take()),
+            *self.indexed.borrow_and_update(),
+        )
+    }
+
+    /// Waits until a batch concerns this subscriber, or a progress report is due.
+    pub(super) async fn wait(&mut self, api: &Api) -> Result<(), Problem> {
+        let surplus = self.feed.subscribers().by_id.len().saturating_sub(PROMPT_SUBSCRIBERS_MAX);
+        let delay = PROGRESS_DELAY_MAX.min(PROGRESS_DELAY_STEP * u32::try_from(surplus).unwrap_or(u32::MAX));
+        // spread over the second half of the delay, so that the reports do not come in bursts
+        let delay = delay * (97 + u32::try_from(self.id % 97).unwrap_or_default()) / 194;
+        let progress = async {
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            api.wait_for_more(&mut self.indexed).await
+        };
+        // cancelling either branch loses nothing, because the pending range stays until it is taken
+        tokio::select! {
+            biased;
+            () = self.notify.notified() => Ok(()),
+            result = progress => result,
+        }
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        let mut subscribers = self.feed.subscribers();
+        subscribers.by_id.remove(&self.id);
+        subscribers.with_changes -= usize::from(self.permitted.filter.content == UpdateContent::Changes);
+        for topic in self.permitted.topics() {
+            subscribers.by_topic.remove(&(topic, self.id));
+        }
+    }
+}
+
+impl Api {
+    pub(super) fn subscribe<'a>(&self, permitted: &'a PermittedFilter) -> Result<Subscription<'a>, Problem> {
+        let (feed, notify) = (self.feed()?, Arc::new(Notify::new()));
+        let mut subscribers = feed.subscribers();
+        let id = subscribers.next_id;
+        subscribers.next_id += 1;
+        subscribers
+            .by_id
+            .insert(id, Subscriber { pending: Some(1..=feed.indexed.borrow().batch), notify: Arc::clone(&notify) });
+        subscribers.by_topic.extend(permitted.topics().map(|topic| (topic, id)));
+        subscribers.with_changes += usize::from(permitted.filter.content == UpdateContent::Changes);
+        drop(subscribers);
+        Ok(Subscription { indexed: feed.indexed.clone(), feed, id, permitted, notify })
+    }
+
+    /// Starts the feed if it is not running.
+    fn feed(&self) -> Result<Arc<Feed>, Problem> {
+        let mut shared = self.0.feed.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(feed) = shared.upgrade().filter(|feed| feed.indexed.has_changed().is_ok()) {
+            return Ok(feed);
+        }
+        let heads = self.replica()?.watch_heads();
+        let (sender, indexed) = watch::channel(*heads.borrow());
+        let feed = Arc::new(Feed { subscribers: Mutex::default(), indexed });
+        *shared = Arc::downgrade(&feed);
+        self.spawn(self.clone().index_batches(Weak::clone(&shared), heads, sender));
+        Ok(feed)
+    }
+
+    /// Ends with the replica, or at the first batch after the last subscriber has left.
+    async fn index_batches(self, feed: Weak<Feed>, mut heads: watch::Receiver<Head>, indexed: watch::Sender<Head>) {
+        loop {
+            let next = indexed.borrow().batch + 1;
+            let Ok(newest) = heads.wait_for(|head| head.batch >= next).await.map(|head| *head) else { return };
+            let Some(feed) = feed.upgrade() else { return };
+            // if the feed is far behind or a read fails, the subscribers read the batches themselves
+            let decoded = if newest.batch - next < RECENT_BATCHES.into() { self.cached(next).await.ok() } else { None };
+            let needs_changes = feed.subscribers().with_changes > 0;
+            if let Some(decoded) = decoded.as_ref().filter(|_| needs_changes) {
+                drop(decoded.changes.get_or_try_init(|| self.changes(decoded)).await);
+            }
+            let head = decoded.as_ref().map_or(newest, |decoded| decoded.update.head);
+            let mut subscribers = feed.subscribers();
+            subscribers.publish(&(next..=head.batch), decoded.as_deref());
+            indexed.send_replace(head);
+        }
+    }
+}

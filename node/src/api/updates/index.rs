@@ -1,0 +1,98 @@
+//! Finds the items of a batch that concern some parties, without scanning the batch.
+
+use std::collections::BTreeSet;
+
+use ledger::{Contract, Party, SettlementEvent};
+use state::BatchUpdate;
+
+use super::UpdateFilter;
+
+/// The positions in a list, sorted by party. `None` stands for the unknown counterparties of a refund.
+#[derive(Debug)]
+pub(super) struct PartyIndex(Vec<(Option<Party>, usize)>);
+
+impl PartyIndex {
+    /// Takes the parties of each item.
+    pub(super) fn of<P: IntoIterator<Item = Option<Party>>>(items: impl Iterator<Item = P>) -> Self {
+        let mut entries: Vec<_> = items
+            .enumerate()
+            .flat_map(|(position, parties)| parties.into_iter().map(move |party| (party, position)))
+            .collect();
+        entries.sort_unstable();
+        entries.dedup();
+        Self(entries)
+    }
+
+    pub(super) fn parties(&self) -> impl Iterator<Item = Option<Party>> {
+        self.0.chunk_by(|one, next| one.0 == next.0).map(|same| same[0].0)
+    }
+
+    /// The items that the filter selects, in their order. `items` must be the list that was indexed.
+    pub(super) fn select<'a, T>(
+        &self,
+        items: &'a [T],
+        filter: &UpdateFilter,
+    ) -> impl Iterator<Item = &'a T> + use<'a, T> {
+        let positions: BTreeSet<usize> = if filter.parties.is_empty() {
+            (0..items.len()).collect()
+        } else if filter.parties.len() > self.0.len() {
+            let selected = self
+                .0
+                .iter()
+                .filter(|(party, _)| party.map_or(filter.with_unattributed, |it| filter.parties.contains(&it)));
+            selected.map(|(_, position)| *position).collect()
+        } else {
+            let entries_of =
+                |key| self.0[self.0.partition_point(|it| it.0 < key)..].iter().take_while(move |it| it.0 == key);
+            filter.index_keys().flat_map(entries_of).map(|(_, position)| *position).collect()
+        };
+        positions.into_iter().map(|position| &items[position])
+    }
+}
+
+impl UpdateFilter {
+    pub(super) fn index_keys(&self) -> impl Iterator<Item = Option<Party>> {
+        self.parties.iter().copied().map(Some).chain(self.with_unattributed.then_some(None))
+    }
+}
+
+/// An index for each list of a [`BatchUpdate`].
+#[derive(Debug)]
+pub(super) struct BatchIndex {
+    pub(super) created: PartyIndex,
+    pub(super) consumed: PartyIndex,
+    pub(super) proposals: PartyIndex,
+    pub(super) events: PartyIndex,
+}
+
+impl BatchIndex {
+    pub(super) fn of(update: &BatchUpdate) -> Self {
+        let consumed = update.consumed.iter().map(|(output, _)| {
+            update.revealed.get(&output.id).into_iter().flatten().copied().chain([output.contract.holder()]).map(Some)
+        });
+        let proposals = update
+            .proposals
+            .iter()
+            .map(|(entry, _)| entry.terms.legs.iter().flat_map(|leg| [Some(leg.payer), Some(leg.receiver)]));
+        let events =
+            update.events.iter().map(|event| event.parties().map(Some).chain(parties_of_refund(update, event)));
+        Self {
+            created: PartyIndex::of(update.created.iter().map(|output| [Some(output.contract.holder())])),
+            consumed: PartyIndex::of(consumed),
+            proposals: PartyIndex::of(proposals),
+            events: PartyIndex::of(events),
+        }
+    }
+
+    pub(super) fn parties(&self) -> impl Iterator<Item = Option<Party>> {
+        [&self.created, &self.consumed, &self.proposals, &self.events].into_iter().flat_map(PartyIndex::parties)
+    }
+}
+
+/// A refund has no legs, so its parties come from the terms of its allocations. Yields `None` for terms that are pruned.
+pub(super) fn parties_of_refund(update: &BatchUpdate, event: &SettlementEvent) -> impl Iterator<Item = Option<Party>> {
+    event.allocations.iter().filter(|_| event.legs.is_empty()).flat_map(|(origin, locked)| {
+        let parties = update.revealed.get(&origin.output_id(&Contract::Allocation(*locked)));
+        parties.into_iter().flatten().copied().map(Some).chain(parties.is_none().then_some(None))
+    })
+}
