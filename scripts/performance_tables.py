@@ -61,6 +61,7 @@ def endurance(report: Report) -> None:
     totals = [(key, report[key]) for key in ["filled_bytes", "filled_settlements", "peak", "rate"]]
     table("Maintenance", ["Measure", "Result"], totals + [(it["what"], it["measured"]) for it in report["bars"]])
     periods = [("control", report["control_latency_ms"]), *enumerate(report["latency_ms"], 1)]
+    periods += [(f"readers {number}", it) for number, it in enumerate(report["readers"]["latency_ms"], 1)]
     table("Latency", ["Period", "p50, ms", "p99, ms"], ([name, it["p50"], it["p99"]] for name, it in periods))
     rows = ([it["what"], it["at"], it["seconds"], it["bytes"] / 1e6] for it in report["operations"])
     table("Operations", ["Operation", "Start, s", "Duration, s", "MB"], rows)
@@ -112,7 +113,7 @@ def main(directory: Path) -> None:
         table(name.title(), columns, map(load_row, series(directory, name)))
     columns = ["Options", "Each node", "Validators", "Prover", "Clients", "Median time to a proof, ms"]
     table("Busy cores", columns, map(capacity_row, series(directory, "capacity")))
-    printers: dict[str, Callable[[Report], None]] = {"synchrony": figures, "model": figures}
+    printers: dict[str, Callable[[Report], None]] = {"synchrony": figures, "model": figures, "strategies": figures}
     printers |= {it.__name__: it for it in [sustained, endurance, patterns, failover, block]}
     for name, printer in printers.items():
         if (file := directory / f"{name}.json").exists():

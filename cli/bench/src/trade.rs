@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use client::{BuildFault, Client, Outcome, SignatureFault, Submitter, SubmitterOptions};
 use futures::future::join_all;
-use ledger::{AssetType, Quantity, TransactionId};
+use ledger::{AssetType, Party, Quantity, TransactionId};
 use proto::Problem;
 use tokio::time::{Duration, Instant};
 
@@ -157,6 +157,12 @@ impl Market {
         let count = i128::try_from(options.pairs).expect("pairs fit in memory");
         let supply = Quantity::new(INITIAL_BALANCE * count);
         Ok(Self { options, pairs, assets: assets.map(|asset| (asset, supply)).to_vec() })
+    }
+
+    /// The trading parties, pair by pair.
+    #[must_use]
+    pub fn parties(&self) -> Vec<Party> {
+        self.pairs.iter().flat_map(|pair| &pair.sides).map(|side| side.key.party()).collect()
     }
 
     /// Closed loop: every pair settles again and again until `stop` is set.

@@ -1,6 +1,7 @@
 //! The endurance run: shows whether a large ledger under long load behaves like a new one, through its routine operations.
 
 mod operations;
+mod readers;
 mod report;
 
 use std::convert::Infallible;
@@ -18,6 +19,7 @@ use bench::schedule::Schedule;
 use bench::trade::{Market, Steps, TradeOptions, Traded};
 use client::Client;
 use launcher::{LocalCluster, LocalOptions};
+use ledger::TransactionId;
 use seriatim::cli::bench::load::pairs_for;
 use seriatim::cli::{fresh_run, progress};
 use tokio::sync::watch;
@@ -26,6 +28,8 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use operations::Maintenance;
 use operations::{ledger_bytes, proved};
+pub(crate) use readers::ReaderPlan;
+use readers::{ReaderReport, Readers};
 use report::{EnduranceReport, ResourceSample};
 
 /// The share of the peak that is offered.
@@ -47,6 +51,7 @@ pub(crate) struct EndurancePlan {
     pub(crate) skipped: Vec<Maintenance>,
     /// How long the control runs; `None` for a fifth of the run, at most two minutes, and zero for no control.
     pub(crate) control: Option<Duration>,
+    pub(crate) readers: ReaderPlan,
 }
 
 impl EndurancePlan {
@@ -89,9 +94,11 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
 
     let bar = progress::bar("Filling the ledger", "bytes");
     bar.set_length(plan.fill_bytes);
+    let mut history = Vec::new();
     while report.filled_bytes < plan.fill_bytes {
-        report.filled_settlements +=
-            closed_loop(&clients, 32, 200, FILL_STEP).await?.settlements.load(Ordering::Relaxed);
+        let (meter, transactions) = closed_loop(&clients, 32, 200, FILL_STEP).await?;
+        history.extend(transactions);
+        report.filled_settlements += meter.settlements.load(Ordering::Relaxed);
         report.filled_bytes = ledger_bytes(&cluster, 0);
         bar.set_position(report.filled_bytes);
     }
@@ -102,13 +109,17 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
         rate
     } else {
         eprintln!("Measuring the peak");
-        let seconds = closed_loop(&clients, 2_048, 1, plan.period()).await?.seconds();
+        let seconds = closed_loop(&clients, 2_048, 1, plan.period()).await?.0.seconds();
         let peak = number(seconds.iter().map(|second| second.settlements).sum()) / plan.period().as_secs_f64();
         report.peak = Some(peak);
         proved(&clients[0]).await?;
         u32::try_from(whole(peak * LOAD_SHARE))?
     };
 
+    if !plan.readers.duration.is_zero() {
+        let with_readers = run_with_readers(&cluster, &clients, plan, report.rate, history).await;
+        report.readers = Some(with_readers.context("the load with readers")?);
+    }
     run_under_load(&mut cluster, &clients, plan, &mut report).await?;
     match operations::check_end(&cluster).await {
         Ok(proved) => report.proved_transactions = proved,
@@ -132,25 +143,53 @@ async fn control(filled: &mut LocalCluster, plan: &EndurancePlan, rate: u32) -> 
         filled.kill(position).await;
     }
     let (cluster, clients) = start(plan, Some(filled.directory().join("control"))).await?;
-    let (meter, _, trading) = open_loop(&clients, rate, length).await?;
+    let (meter, _, trading) = open_loop(market_for(&clients[0], rate).await?, &clients, rate, length)?;
     let traded = trading.await?;
     cluster.stop().await?;
-    traded.problems.first().map_or(Ok(Some(meter.settlement_latency())), |problem| Err(anyhow::anyhow!("{problem}")))
+    succeeded(traded).map(|_| Some(meter.settlement_latency()))
+}
+
+/// Offers the load while readers use all nodes, over connections of their own.
+async fn run_with_readers(
+    cluster: &LocalCluster,
+    clients: &[Client],
+    plan: &EndurancePlan,
+    rate: u32,
+    history: Vec<TransactionId>,
+) -> anyhow::Result<ReaderReport> {
+    eprintln!("Settling with subscribers and reads of old history, for {} s", plan.readers.duration.as_secs());
+    let market = market_for(&clients[0], rate).await?;
+    let connections = cluster.access().each().map(|node| node.client().connect()).collect::<Result<_, _>>()?;
+    let readers = Readers::start(plan.readers, connections, &market.parties(), history).await?;
+    let (meter, _, trading) = open_loop(market, clients, rate, plan.readers.duration)?;
+    succeeded(trading.await?)?;
+    readers.stop(meter.settlement_latencies(usize::try_from(plan.period().as_secs())?))
+}
+
+fn succeeded(traded: Traded) -> anyhow::Result<Traded> {
+    match traded.problems.first() {
+        Some(problem) => anyhow::bail!("{problem}"),
+        None => Ok(traded),
+    }
 }
 
 /// Starts to settle at a fixed rate. Returns the meter, the end of the warm-up, and the task that settles.
-async fn open_loop(
+fn open_loop(
+    market: Market,
     clients: &[Client],
     rate: u32,
     length: Duration,
 ) -> anyhow::Result<(Arc<Meter>, Instant, JoinHandle<Traded>)> {
     let arrivals =
         Arrivals::OpenLoop(Schedule::new(rate, 1).context("nothing settled while measuring peak throughput")?);
-    let market = market(&clients[0], usize::try_from(pairs_for(rate, 1))?, 1).await?;
     let (meter, begin) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
     meter.measure(begin, length);
     let trading = trade(market, clients.to_vec(), Arc::clone(&meter), arrivals, Instant::now(), WARM_UP + length);
     Ok((meter, begin, tokio::spawn(trading)))
+}
+
+async fn market_for(client: &Client, rate: u32) -> anyhow::Result<Market> {
+    market(client, usize::try_from(pairs_for(rate, 1))?, 1).await
 }
 
 async fn market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
@@ -165,18 +204,18 @@ async fn market(client: &Client, pairs: usize, settlements_per_transaction: usiz
     Ok(Market::open(client, options).await?)
 }
 
-/// Settles as fast as the cluster can.
+/// Settles as fast as the cluster can. Returns the meter and the committed transactions.
 async fn closed_loop(
     clients: &[Client],
     pairs: usize,
     per_transaction: usize,
     length: Duration,
-) -> anyhow::Result<Arc<Meter>> {
+) -> anyhow::Result<(Arc<Meter>, Vec<TransactionId>)> {
     let (market, meter) = (market(&clients[0], pairs, per_transaction).await?, Arc::new(Meter::default()));
     meter.measure(Instant::now(), length);
     let traded =
         trade(market, clients.to_vec(), Arc::clone(&meter), Arrivals::ClosedLoop, Instant::now(), length).await;
-    traded.problems.first().map_or(Ok(meter), |problem| Err(anyhow::anyhow!("before the load: {problem}")))
+    Ok((meter, succeeded(traded).context("before the load")?.acknowledged))
 }
 
 /// Offers the load while the operations happen.
@@ -186,7 +225,8 @@ async fn run_under_load(
     plan: &EndurancePlan,
     report: &mut EnduranceReport,
 ) -> anyhow::Result<()> {
-    let (meter, begin, trading) = open_loop(clients, report.rate, plan.duration).await?;
+    let (meter, begin, trading) =
+        open_loop(market_for(&clients[0], report.rate).await?, clients, report.rate, plan.duration)?;
     let end = begin + plan.duration;
     let (processes, watched) = watch::channel(cluster.watched());
     let mut done = Vec::new();

@@ -7,6 +7,7 @@ use bench::report::{Latency, number};
 use serde::Serialize;
 
 use super::operations::{Maintenance, MaintenanceTime};
+use super::readers::ReaderReport;
 
 const SECONDS_A_YEAR: f64 = 365.0 * 86_400.0;
 const TIME: &str = "minutes under load";
@@ -33,6 +34,7 @@ pub(crate) struct EnduranceReport {
     pub(super) latency_ms: Vec<Latency>,
     /// The same rate on an empty ledger without operations.
     pub(super) control_latency_ms: Option<Latency>,
+    pub(super) readers: Option<ReaderReport>,
     pub(super) p99_ms_by_second: Vec<f64>,
     pub(super) settlements_by_second: Vec<u64>,
     pub(super) resources: BTreeMap<String, Vec<ResourceSample>>,
@@ -121,6 +123,11 @@ impl EnduranceReport {
             ),
             at_most(0.0, "settlements that could not start (none)", Some(number(self.pushed_back))),
         ];
+        if let Some(readers) = &self.readers {
+            let worst = readers.latency_ms.iter().map(|latency| latency.p99).reduce(f64::max);
+            let measured = worst.zip(self.control_latency_ms).map(|(worst, control)| worst / control.p99);
+            self.bars.push(at_most(2.0, "worst p99 with readers, relative to the control (at most 2)", measured));
+        }
     }
 
     /// The report as names with their values.
@@ -136,8 +143,19 @@ impl EnduranceReport {
         )];
         facts.extend(self.peak.map(|peak| ("Peak", format!("{peak:.0} settlements/s"))));
         facts.push(("Load", format!("{rate}/s for {seconds} s: {settlements} settled, {pushed_back} pushed back")));
-        let periods: Vec<_> = self.latency_ms.iter().map(|latency| format!("{:.0}", latency.p99)).collect();
-        facts.push(("p99 latency", format!("{} ms, in periods of {} s", periods.join(", "), self.period_seconds)));
+        let p99 = |periods: &[Latency]| {
+            Vec::from_iter(periods.iter().map(|latency| format!("{:.0}", latency.p99))).join(", ")
+        };
+        facts.push(("p99 latency", format!("{} ms, in periods of {} s", p99(&self.latency_ms), self.period_seconds)));
+        facts.extend(self.readers.as_ref().map(|ReaderReport { subscribers, updates, reads, latency_ms }| {
+            (
+                "With readers",
+                format!(
+                    "p99 {} ms, with {updates} updates to {subscribers} subscribers and {reads} reads",
+                    p99(latency_ms)
+                ),
+            )
+        }));
         facts.extend(
             self.control_latency_ms
                 .map(|it| ("Control", format!("p50 {:.0} ms, p99 {:.0} ms on an empty ledger", it.p50, it.p99))),

@@ -7,7 +7,7 @@ use clap::value_parser;
 use seriatim::cli::typed;
 
 use super::ReportArguments;
-use crate::endurance::{self, EndurancePlan, Maintenance};
+use crate::endurance::{self, EndurancePlan, Maintenance, ReaderPlan};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -24,6 +24,7 @@ reported, but does not fail the run.
 Examples:
   seriatim bench endurance --fill-mb 100 --duration 2m
   seriatim bench endurance --duration 4m --rate 800 --skip backup,pruning
+  seriatim bench endurance --duration 10m --readers 3m --control 10m
   seriatim bench endurance --fill-mb 15000 --report endurance.json")]
 pub(crate) struct EnduranceArguments {
     /// Size of each node's ledger before the load, in megabytes
@@ -41,18 +42,33 @@ pub(crate) struct EnduranceArguments {
     /// How long to measure the control; 0 omits it [default: a fifth of the duration, at most 2m]
     #[arg(long, value_name = "TIME", value_parser = typed::seconds(0..=3_600))]
     control: Option<u64>,
+    /// Before the operations, offer the load for this long with subscribers and reads of old history
+    #[arg(long, value_name = "TIME", value_parser = typed::seconds(0..=3_600))]
+    readers: Option<u64>,
+    /// Number of subscribers, each of which watches one trading party
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000, requires = "readers", value_parser = value_parser!(u16).range(0..=3_000))]
+    subscribers: u16,
+    /// Lookups of random old transactions per second
+    #[arg(long, value_name = "RATE", default_value_t = 200, requires = "readers", value_parser = value_parser!(u32).range(0..=100_000))]
+    history_reads: u32,
     #[command(flatten)]
     output: ReportArguments,
 }
 
 pub(super) async fn run(arguments: EnduranceArguments) -> anyhow::Result<ExitCode> {
-    let EnduranceArguments { fill_mb, duration, rate, skip, control, output } = arguments;
+    let EnduranceArguments { fill_mb, duration, rate, skip, control, readers, subscribers, history_reads, output } =
+        arguments;
     let plan = EndurancePlan {
         fill_bytes: u64::from(fill_mb) * 1_000_000,
         duration: Duration::from_secs(duration),
         rate,
         skipped: skip,
         control: control.map(Duration::from_secs),
+        readers: ReaderPlan {
+            duration: Duration::from_secs(readers.unwrap_or(0)),
+            subscribers: subscribers.into(),
+            reads_per_second: history_reads,
+        },
     };
     let report = endurance::run(&plan).await?;
     let json = serde_json::to_string_pretty(&report)?;

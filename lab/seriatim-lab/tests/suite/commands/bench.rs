@@ -140,6 +140,8 @@ fn a_short_endurance_run_goes_through_every_operation_and_all_of_it_is_proved() 
         "100",
         "--control",
         "3",
+        "--readers=3",
+        "--subscribers=120",
         "--json",
     ]));
     let operations: Vec<_> =
@@ -148,5 +150,6 @@ fn a_short_endurance_run_goes_through_every_operation_and_all_of_it_is_proved() 
     let count = |name: &str| report[name].as_u64().unwrap();
     assert!(count("filled_bytes") >= 20_000_000 && count("settlements") > 0);
     assert!(count("proved_transactions") > 2 * count("settlements"));
+    assert!(report["readers"]["updates"].as_u64() > Some(0) && report["readers"]["reads"].as_u64() > Some(0));
     assert!(report["bars"].as_array().unwrap().iter().all(|bar| bar["measured"].is_number()));
 }

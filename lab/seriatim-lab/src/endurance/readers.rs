@@ -1,0 +1,101 @@
+//! Subscribers and reads of old history, which run beside the load of an endurance run.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use bench::report::Latency;
+use client::{Client, Consistency, Watch};
+use futures::{StreamExt, TryStreamExt, stream};
+use ledger::{Party, TransactionId};
+use rand::seq::IndexedRandom;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+/// Reads continue on schedule while fewer than this many are waiting for a response.
+const READS_IN_FLIGHT_MAX: usize = 256;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReaderPlan {
+    /// Zero omits the readers.
+    pub(crate) duration: Duration,
+    pub(crate) subscribers: usize,
+    pub(crate) reads_per_second: u32,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct ReaderReport {
+    pub(super) subscribers: usize,
+    /// The updates that subscribers received, excluding progress reports.
+    pub(super) updates: u64,
+    pub(super) reads: u64,
+    /// The latency of settlements in each period.
+    pub(super) latency_ms: Vec<Latency>,
+}
+
+/// Running readers. A task ends only if it fails.
+pub(super) struct Readers {
+    tasks: JoinSet<anyhow::Result<()>>,
+    subscribers: usize,
+    updates: Arc<AtomicU64>,
+    reads: Arc<AtomicU64>,
+}
+
+impl Readers {
+    /// Each subscriber watches one of `parties`, and each read looks up a random transaction of `history`.
+    pub(super) async fn start(
+        plan: ReaderPlan,
+        clients: Vec<Client>,
+        parties: &[Party],
+        history: Vec<TransactionId>,
+    ) -> anyhow::Result<Self> {
+        let mut readers = Self {
+            tasks: JoinSet::new(),
+            subscribers: plan.subscribers,
+            updates: Arc::default(),
+            reads: Arc::default(),
+        };
+        for (number, client) in (0..plan.subscribers).zip(clients.iter().cycle()) {
+            // pairs trade in turn, so watching adjacent parties would deliver the updates in bursts
+            let watch = Watch { parties: vec![parties[number * parties.len() / plan.subscribers]], ..Watch::default() };
+            let (mut updates, count) = (client.updates(&watch).await?, Arc::clone(&readers.updates));
+            readers.tasks.spawn(async move {
+                while let Some(update) = updates.try_next().await.context("a subscription failed")? {
+                    count.fetch_add(u64::from(update.created.len() + update.proposals.len() > 0), Ordering::Relaxed);
+                }
+                bail!("a node closed a subscription")
+            });
+        }
+        if let Some(interval) = Duration::from_secs(1).checked_div(plan.reads_per_second) {
+            readers.tasks.spawn(read_history(clients, history, interval, Arc::clone(&readers.reads)));
+        }
+        Ok(readers)
+    }
+
+    pub(super) fn stop(mut self, latency_ms: Vec<Latency>) -> anyhow::Result<ReaderReport> {
+        self.tasks.try_join_next().transpose()?.transpose()?;
+        let [updates, reads] = [self.updates, self.reads].map(|count| count.load(Ordering::Relaxed));
+        Ok(ReaderReport { subscribers: self.subscribers, updates, reads, latency_ms })
+    }
+}
+
+async fn read_history(
+    clients: Vec<Client>,
+    history: Vec<TransactionId>,
+    interval: Duration,
+    count: Arc<AtomicU64>,
+) -> anyhow::Result<()> {
+    let (began, clients, history, count) = (Instant::now(), &clients, &history, &count);
+    let read = |number: u32| async move {
+        sleep_until(began + interval * number).await;
+        let id = *history.choose(&mut rand::rng()).context("there is no history to read: raise --fill-mb")?;
+        let client = &clients[usize::try_from(number)? % clients.len()];
+        let status = client.transaction(&id, Consistency::Local, false).await?;
+        ensure!(status.sequenced.is_some(), "a node did not find the committed transaction {id}");
+        count.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    };
+    stream::iter(0..).map(Ok).try_for_each_concurrent(READS_IN_FLIGHT_MAX, read).await
+}
