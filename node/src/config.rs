@@ -107,7 +107,7 @@ service::settings! {
         #[arg(long, env = "SERIATIM_CACHE_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
         #[serde(deserialize_with = "byte_count_in_file")]
         cache_bytes: usize,
-        /// Memory limit of the history filter, which detects new ids without a disk read. It needs 1 to 4 bytes per id [default: an eighth of the memory of the machine or its cgroup, at least 256 MiB]
+        /// Memory limit of the history filter, from 1MiB to the size of memory. The filter detects new ids without a disk read, and needs 1 to 4 bytes per id [default: the larger of 256 MiB and an eighth of the memory of the machine or its cgroup]
         #[arg(long, env = "SERIATIM_FILTER_BYTES", value_name = "BYTES", value_parser = byte_count::<usize>)]
         #[serde(deserialize_with = "byte_count_in_file")]
         filter_bytes: usize,

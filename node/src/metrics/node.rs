@@ -52,6 +52,7 @@ struct RunningMetrics {
     earliest_batch: u64,
     log: LogMetrics,
     overlay: OverlayMetrics,
+    filter_size: (usize, usize),
     disk: Option<DiskUsage>,
     proofs: ProofProgress,
     unattested_age: Duration,
@@ -99,6 +100,7 @@ impl RunningMetrics {
             earliest_batch: state.earliest_batch(),
             log: replica.log_stats(),
             overlay: state.overlay(),
+            filter_size: state.filter_size(),
             disk: replica.disk_usage().await.ok(),
             proofs: state.proof_status(),
             unattested_age: api.oldest_waiting(Awaited::Proofs).map(|(_, age)| age).unwrap_or_default(),
@@ -323,9 +325,13 @@ impl RunningMetrics {
         let OverlayMetrics { rows, bytes, memory_percent, flush_times } = self.overlay;
         writer.gauge("overlay_rows", "Rows changed in memory since the last flush began", count(rows))?;
         writer.bytes_gauge("overlay", "Bytes of batches in memory since the last flush began", count(bytes))?;
-        let fill = f64::from(u32::try_from(memory_percent).unwrap_or(u32::MAX)) / 100.0;
+        let ratio = |percent: usize| f64::from(u32::try_from(percent).unwrap_or(u32::MAX)) / 100.0;
         let help = "Unflushed changes relative to the flush threshold; at 2.2 the node stops applying entries";
-        writer.ratio_gauge("overlay_fill", help, fill)?;
+        writer.ratio_gauge("overlay_fill", help, ratio(memory_percent))?;
+        let (filter_bytes, built_percent) = self.filter_size;
+        writer.bytes_gauge("history_filter", "Memory used by the history filter", count(filter_bytes))?;
+        let help = "Share of the history filter that is built; lookups in the rest read the tables";
+        writer.ratio_gauge("history_filter_built", help, ratio(built_percent))?;
         writer.histogram(
             "overlay_write_out",
             "Time to flush in-memory changes to disk, including pauses",

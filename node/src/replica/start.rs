@@ -129,8 +129,12 @@ impl Replica {
     #[compiled_once]
     pub async fn start(options: ReplicaOptions, supplied: ReplicaDependencies) -> Result<Self, ReplicaFault> {
         let (kv, state) = integrity::open_state(&options, &supplied).await?;
-        let (bytes, percent_built) = state.filter_size();
-        tracing::info!(bytes, percent_built, "loaded the history filter");
+        if let (_, percent_built @ ..100) = state.filter_size() {
+            tracing::info!(
+                percent_built,
+                "the stored history filter is missing, outdated or corrupt: flushes will rebuild it"
+            );
+        }
         let state = state.with_flush_size(options.flush_size).with_filter_bytes(options.filter_bytes);
         let state = Arc::new(state.with_protocol_newest(options.protocol_newest)?);
         let ReplicaDependencies { transport: bare_transport, link_activity, compute, clock, entropy, log, integrity } =

@@ -195,6 +195,7 @@ impl NodeHost {
         let (compute, clock) = (Arc::new(ThreadPool::new(config.compute_threads)?), clock(&config));
         tracing::info!(
             cache_bytes = config.tables.block_cache_bytes,
+            filter_bytes = config.filter_bytes,
             background_threads = config.tables.background_jobs,
             write_bytes_per_second = config.tables.write_bytes_per_second,
             "storage settings"
