@@ -173,8 +173,11 @@ impl RocksKv {
 impl KvStore for RocksKv {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
         let content = self.shared.content();
-        let found = content.get_cf(content.family(table), key).map_err(content.failed("reading a row"))?;
-        Ok(found.map(Bytes::from))
+        let mut options = ReadOptions::default();
+        // batches are large, so readers of old history would evict the blocks that commits need
+        options.fill_cache(table != Table::Batches);
+        let found = content.get_pinned_cf_opt(content.family(table), key, &options);
+        Ok(found.map_err(content.failed("reading a row"))?.map(|row| Bytes::copy_from_slice(&row)))
     }
 
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
@@ -613,4 +616,24 @@ fn discard_other_generations(root: &Path, current: u64) -> Result<(), StorageFau
         directory::remove(&root.join(name))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reading_a_batch_does_not_fill_the_block_cache() -> Result<(), Box<dyn std::error::Error>> {
+        let (path, row) = (tempfile::tempdir()?, vec![7; 1 << 20]);
+        let kv = RocksKv::open(path.path(), b"test", KvOptions::default())?;
+        for (table, cached_mib) in [(Table::Batches, 0), (Table::Tiles, 1)] {
+            kv.write(WriteOptions::default(), &|rows| rows.put(table, b"key", &row))?;
+            kv.sync()?;
+            assert_eq!(kv.get(table, b"key")?.as_deref(), Some(&row[..]));
+            let content = kv.shared.content();
+            let cached = content.property_int_value_cf(content.family(table), "rocksdb.block-cache-usage")?;
+            assert_eq!(cached.map(|bytes| bytes >> 20), Some(cached_mib), "{table:?}");
+        }
+        Ok(())
+    }
 }

@@ -25,6 +25,8 @@ const RECENT_BYTES_MAX: usize = 128 * 1024 * 1024;
 const READ_AHEAD: usize = 4;
 /// The changes of a bundle up to this size are derived faster than another thread starts.
 const INLINE_BYTES_MAX: usize = 2_048;
+/// Approximate size of an event in memory.
+const EVENT_BYTES: usize = 640;
 
 /// A decoded batch.
 #[derive(Debug)]
@@ -38,19 +40,23 @@ pub(super) struct DecodedBatch {
     pub(super) audiences: OnceCell<Vec<BTreeSet<Party>>>,
     /// Derived when the first watcher needs them.
     pub(super) changes: OnceCell<(Vec<ChangeEvent>, PartyIndex)>,
+    bytes_without_changes: usize,
+}
+
+/// Approximate size of a record and its update in memory, in bytes.
+fn approximate_bytes(record: &BatchRecord, update: &BatchUpdate) -> usize {
+    let proposed: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
+    let outputs = update.created.len() + update.consumed.len() + proposed;
+    record.bundle.len()
+        + record.chosen_bytes_about()
+        + outputs * size_of::<LiveOutput>()
+        + update.events.len() * EVENT_BYTES
 }
 
 impl DecodedBatch {
     /// Approximate size in memory, in bytes.
     fn bytes(&self) -> usize {
-        const EVENT_BYTES: usize = 640;
-        let Self { update, record, .. } = self;
-        let proposed: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
-        let outputs = update.created.len() + update.consumed.len() + proposed;
-        record.bundle.len()
-            + record.chosen_bytes_about()
-            + outputs * size_of::<LiveOutput>()
-            + (update.events.len() + 2 * self.changes.get().map_or(0, |(events, _)| events.len())) * EVENT_BYTES
+        self.bytes_without_changes + 2 * self.changes.get().map_or(0, |(events, _)| events.len()) * EVENT_BYTES
     }
 
     fn derive_changes(&self) -> (Vec<ChangeEvent>, PartyIndex) {
@@ -152,6 +158,7 @@ impl Api {
             update.created.retain(|output| !consumed.contains(&output.id));
             let (index, is_private) = (BatchIndex::of(&update), state.is_private());
             Ok(Some(Arc::new(DecodedBatch {
+                bytes_without_changes: approximate_bytes(&record, &update),
                 update,
                 index,
                 record,
