@@ -74,12 +74,13 @@ def figures(report: Report) -> None:
 
 def pattern_row(row: Report) -> list[object]:
     hits = row["pattern_hits"] / max(1, row["pattern_hits"] + row["pattern_misses"])
-    return [row["workload"], row["proving_mode"], f"{hits:.2%}", row.get("times_faster_than_fresh")]
+    traffic, micros = f"{row['workload']}, {row['contention_percent']} %", 1e6 / row["transactions_per_second"]
+    return [traffic, row["proving_mode"], row["pattern_misses"], f"{hits:.2%}", row["times_faster_than_fresh"], micros]
 
 
 def patterns(report: Report) -> None:
-    rows = (pattern_row(row) for row in report["rows"] if row["proving_mode"] in ["one_solver", "cold_cache"])
-    table("Pattern cache", ["Traffic", "Mode", "Hit rate", "Speed-up"], rows)
+    columns = ["Traffic, contention", "Mode", "Misses", "Hit rate", "Speed-up", "µs per transaction"]
+    table("Pattern cache", columns, map(pattern_row, report["rows"]))
 
 
 def failover(report: Report) -> None:
