@@ -13,5 +13,5 @@ field() { jq -r "$2" "$work/$1.json"; }
 # start_without_desk NAME OPTIONS...: starts `seriatim dev` and stops its desk, whose subscriptions would add to the measured load
 start_without_desk() {
     start "$1" dev --json "${@:2}"
-    pkill --parent $! --full '^[^ ]+ desk '
+    pkill --parent $! --full ' desk --'
 }
