@@ -116,6 +116,7 @@ def main(directory: Path) -> None:
     table("Busy cores", columns, map(capacity_row, series(directory, "capacity")))
     printers: dict[str, Callable[[Report], None]] = {"synchrony": figures, "model": figures, "strategies": figures}
     printers |= {it.__name__: it for it in [sustained, endurance, patterns, failover, block]}
+    printers |= {"endurance-small": endurance, "endurance-light": endurance}
     for name, printer in printers.items():
         if (file := directory / f"{name}.json").exists():
             printer(json.loads(file.read_text()))
