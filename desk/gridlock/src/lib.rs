@@ -24,7 +24,7 @@ mod search;
 use effort::Effort;
 use model::Model;
 
-/// The default work for each trade. docs/desk/performance.md has what it achieves, and how long it takes.
+/// The default work for each trade. See "Netting efficiency" in docs/reference/performance.md for its results.
 const WORK_PER_TRADE: u64 = 10_000_000;
 /// The default work grows up to this many trades.
 const WORK_TRADES_MAX: u64 = 250;
