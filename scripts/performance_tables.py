@@ -61,7 +61,8 @@ def endurance(report: Report) -> None:
     totals = [(key, report[key]) for key in ["filled_bytes", "filled_settlements", "peak", "rate"]]
     table("Maintenance", ["Measure", "Result"], totals + [(it["what"], it["measured"]) for it in report["bars"]])
     periods = [("control", report["control_latency_ms"]), *enumerate(report["latency_ms"], 1)]
-    periods += [(f"readers {number}", it) for number, it in enumerate(report["readers"]["latency_ms"], 1)]
+    if report.get("readers"):
+        periods += [(f"readers {number}", it) for number, it in enumerate(report["readers"]["latency_ms"], 1)]
     table("Latency", ["Period", "p50, ms", "p99, ms"], ([name, it["p50"], it["p99"]] for name, it in periods))
     rows = ([it["what"], it["at"], it["seconds"], it["bytes"] / 1e6] for it in report["operations"])
     table("Operations", ["Operation", "Start, s", "Duration, s", "MB"], rows)
@@ -116,7 +117,7 @@ def main(directory: Path) -> None:
     table("Busy cores", columns, map(capacity_row, series(directory, "capacity")))
     printers: dict[str, Callable[[Report], None]] = {"synchrony": figures, "model": figures, "strategies": figures}
     printers |= {it.__name__: it for it in [sustained, endurance, patterns, failover, block]}
-    printers |= {"endurance-small": endurance, "endurance-light": endurance}
+    printers |= {f"endurance-{variant}": endurance for variant in ["small", "light", "disk", "memory"]}
     for name, printer in printers.items():
         if (file := directory / f"{name}.json").exists():
             printer(json.loads(file.read_text()))
