@@ -14,7 +14,7 @@ use seams::{Address, Clock as _};
 use sequencer::NodeId;
 use serde_json::json;
 use state::FlushSize;
-use tokio::runtime::{Builder, RngSeed};
+use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::time::{Instant, sleep};
 
 use crate::check::{CheckResults, Property, PropertyViolation, order, registers};
@@ -194,18 +194,29 @@ pub fn simulate(options: &SimulationOptions) -> SeedReport {
     simulate_with_history(options).0
 }
 
+/// Creates a runtime with virtual time, in which the seed determines the order in which `select!` polls its branches.
+///
+/// Run every simulated cluster in it. Under `#[tokio::test]` that order is random, so a seed does not reproduce its run.
+///
+/// # Panics
+/// If the runtime cannot be created.
+#[must_use]
+pub fn seeded_runtime(seed: u64) -> Runtime {
+    Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
+        .build()
+        .expect("a runtime without input and output needs nothing of the operating system")
+}
+
 /// Runs one seed, and returns its clients' history too.
 ///
 /// # Panics
 /// If the runtime cannot be created.
 #[must_use]
 pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Operation>) {
-    let runtime = Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .rng_seed(RngSeed::from_bytes(&options.seed.to_le_bytes()))
-        .build()
-        .expect("a runtime without input and output needs nothing of the operating system");
+    let runtime = seeded_runtime(options.seed);
     crate::sim::panics::collect();
     let artifacts = RunArtifacts::default();
     let whole = || match options.desks {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use chaos_tests::sim::cluster::SimCluster;
+use chaos_tests::sim::run::seeded_runtime;
 use ledger::entry::ConfigurationChange;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
@@ -44,19 +45,19 @@ async fn commit(cluster: &SimCluster, leader: NodeId) {
     group.spawn(async move { replica.configure(change, Instant::now() + SECOND).await }).await.unwrap().unwrap();
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_old_copy_does_not_win_the_first_election() {
+#[test]
+fn an_old_copy_does_not_win_the_first_election() {
     for seed in 1..=20 {
-        assert!(commit_survives(seed, SECOND).await, "seed {seed}");
+        assert!(seeded_runtime(seed).block_on(commit_survives(seed, SECOND)), "seed {seed}");
     }
 }
 
 /// The planted bug for the test above.
-#[tokio::test(start_paused = true)]
-async fn without_the_wait_for_other_voters_the_commit_is_lost() {
+#[test]
+fn without_the_wait_for_other_voters_the_commit_is_lost() {
     let mut lost = 0;
     for seed in 1..=20 {
-        lost += u32::from(!commit_survives(seed, Duration::ZERO).await);
+        lost += u32::from(!seeded_runtime(seed).block_on(commit_survives(seed, Duration::ZERO)));
     }
     assert!(lost >= 5, "lost with only {lost} of 20 seeds");
 }

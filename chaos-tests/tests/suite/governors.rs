@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;
+use chaos_tests::sim::run::seeded_runtime;
 use chaos_tests::sim::thief::StolenKey::{self, Governor, Node, Operator, Prover, Validator};
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
 use ledger::governance::{GovernedChange, Quorum};
@@ -144,26 +145,28 @@ fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
 }
 
 /// The node that takes the appointment checks the members too, but they can change before the leader orders it.
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "long"]
-async fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
-    let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(1, Duration::ZERO).await;
-    let (_, leader) = cluster.replica(cluster.leaders()[0]).unwrap();
-    let (status, governor) = (leader.state().governance(1..=3), SigningKey::from_seed([1; 32]));
-    let mut change = GovernedChange::prepare(&status, status.head.log_time);
-    change.after.governors = Quorum::new(1, [governor.party()]);
-    let mut signed = change.unsigned();
-    signed.sign(&governor);
-    let appoint = || leader.configure(signed.carrier(), Instant::now() + Duration::from_secs(1));
+fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
+    seeded_runtime(1).block_on(async {
+        let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(1, Duration::ZERO).await;
+        let (_, leader) = cluster.replica(cluster.leaders()[0]).unwrap();
+        let (status, governor) = (leader.state().governance(1..=3), SigningKey::from_seed([1; 32]));
+        let mut change = GovernedChange::prepare(&status, status.head.log_time);
+        change.after.governors = Quorum::new(1, [governor.party()]);
+        let mut signed = change.unsigned();
+        signed.sign(&governor);
+        let appoint = || leader.configure(signed.carrier(), Instant::now() + Duration::from_secs(1));
 
-    leader.sequencer().add_learner(9, Address::new("absent:7000")).await.unwrap();
-    assert!(appoint().await.is_err());
-    assert_eq!(leader.state().governed_settings(), None);
+        leader.sequencer().add_learner(9, Address::new("absent:7000")).await.unwrap();
+        assert!(appoint().await.is_err());
+        assert_eq!(leader.state().governed_settings(), None);
 
-    leader.sequencer().remove(9).await.unwrap();
-    appoint().await.unwrap();
-    assert_eq!(leader.state().governed_settings(), Some(signed.change.after));
-    cluster.end();
+        leader.sequencer().remove(9).await.unwrap();
+        appoint().await.unwrap();
+        assert_eq!(leader.state().governed_settings(), Some(signed.change.after));
+        cluster.end();
+    });
 }
 
 /// A node whose disk fails or is corrupt while a state is handed over has to restart or repair itself, or the replacement never ends.

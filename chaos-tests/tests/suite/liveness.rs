@@ -5,28 +5,33 @@ use std::time::Duration;
 
 use chaos_tests::sim::client::SimClient;
 use chaos_tests::sim::clock::NodeClock;
+use chaos_tests::sim::run::seeded_runtime;
 use chaos_tests::workload::WorkloadMarket;
 use tokio::time::{Instant, sleep};
 
 use crate::three_nodes::ThreeNodes;
 
 /// If nothing reaches the leader any more, but its own messages still reach the others, another node has to take over.
-#[tokio::test(start_paused = true)]
-async fn a_leader_that_hears_nobody_does_not_hold_up_the_others() {
+#[test]
+fn a_leader_that_hears_nobody_does_not_hold_up_the_others() {
     for seed in 1..=25 {
-        let ThreeNodes { world, network, history, cluster } = ThreeNodes::bootstrap(seed, Duration::from_secs(1)).await;
-        let market = WorkloadMarket::new(&world, Arc::new(NodeClock::exact(&world)), cluster.identity());
-        let client = SimClient::new(1, &world, &network, &cluster, &history, &market, None);
-        client.prepare(Instant::now() + Duration::from_secs(30)).await;
-        let deaf = cluster.leaders().into_iter().next().expect("somebody leads");
-        for other in cluster.addresses().iter().chain([client.address()]) {
-            network.cut(other, &cluster.address(deaf));
-        }
-        sleep(Duration::from_secs(3)).await;
-        assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: no prompt election");
-        client.prepare(Instant::now() + Duration::from_secs(60)).await;
-        assert_eq!(world.findings().violations(), [], "seed {seed}");
-        assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: somebody else leads");
-        cluster.end();
+        seeded_runtime(seed).block_on(cut_inbound_links_of_leader(seed));
     }
+}
+
+async fn cut_inbound_links_of_leader(seed: u64) {
+    let ThreeNodes { world, network, history, cluster } = ThreeNodes::bootstrap(seed, Duration::from_secs(1)).await;
+    let market = WorkloadMarket::new(&world, Arc::new(NodeClock::exact(&world)), cluster.identity());
+    let client = SimClient::new(1, &world, &network, &cluster, &history, &market, None);
+    client.prepare(Instant::now() + Duration::from_secs(30)).await;
+    let deaf = cluster.leaders().into_iter().next().expect("somebody leads");
+    for other in cluster.addresses().iter().chain([client.address()]) {
+        network.cut(other, &cluster.address(deaf));
+    }
+    sleep(Duration::from_secs(3)).await;
+    assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: no prompt election");
+    client.prepare(Instant::now() + Duration::from_secs(60)).await;
+    assert_eq!(world.findings().violations(), [], "seed {seed}");
+    assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: somebody else leads");
+    cluster.end();
 }

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use chaos_tests::sim::cluster::{ClusterOptions, SimCluster};
 use chaos_tests::sim::disk::{CorruptFile, Corruption};
+use chaos_tests::sim::run::seeded_runtime;
 use ledger::entry::{ConfigurationChange, LogEntry, LogPayload};
 use node::replica::Replica;
 use sequencer::NodeId;
-use tokio::runtime::{Builder, RngSeed};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::three_nodes::ThreeNodes;
@@ -69,9 +69,7 @@ fn run(scenario: impl AsyncFn(u64) -> Verdict) -> Verdict {
 }
 
 fn run_seed<T>(seed: u64, scenario: impl AsyncFn(u64) -> T) -> T {
-    let mut builder = Builder::new_current_thread();
-    builder.enable_time().start_paused(true).rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()));
-    builder.build().unwrap().block_on(scenario(seed))
+    seeded_runtime(seed).block_on(scenario(seed))
 }
 
 fn require(holds: bool, otherwise: &str) -> Verdict {
