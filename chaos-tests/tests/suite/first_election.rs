@@ -52,7 +52,15 @@ fn an_old_copy_does_not_win_the_first_election() {
     }
 }
 
-/// The planted bug for the test above.
+/// With these seeds, the crashed leader's last heartbeats arrive after the other nodes have started.
+#[test]
+fn a_delayed_heartbeat_does_not_let_an_old_copy_win() {
+    for schedule in [151, 471, 571, 751] {
+        assert!(seeded_runtime(schedule).block_on(commit_survives(12, SECOND)), "schedule {schedule}");
+    }
+}
+
+/// The injected bug for the tests above.
 #[test]
 fn without_the_wait_for_other_voters_the_commit_is_lost() {
     let mut lost = 0;

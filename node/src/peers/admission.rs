@@ -84,7 +84,7 @@ impl Peers {
     /// Holds back votes until the first election may begin, and notes when there is a leader.
     fn follow_election(&self, state: &mut PeersState, method: Method, sender: NodeId) -> Result<(), PeerRefusal> {
         if method == Method::RaftAppend {
-            state.first_election.end();
+            state.first_election.record_append(sender);
         }
         let is_early = method == Method::RaftVote && !self.admits_candidate(state, sender);
         if is_early { Err(PeerRefusal::AwaitingVoters) } else { Ok(()) }

@@ -38,6 +38,14 @@ impl FirstElection {
         (self.grace, self.deadline) = (Duration::ZERO, self.started);
     }
 
+    /// Records an append from a leader. It may have been sent before this node started, by a leader that has since crashed. It
+    /// therefore ends the waits only if that leader has responded to a probe, or if the time for responses is over.
+    pub(super) fn record_append(&mut self, leader: NodeId) {
+        if !self.awaits(std::iter::once(leader)) {
+            self.end();
+        }
+    }
+
     /// Records a node's answer to a probe.
     pub(super) fn record_answer(&mut self, node: NodeId, log_end: Option<u64>) {
         if Instant::now() < self.deadline && self.log_ends.insert(node, log_end).is_none() {
@@ -98,6 +106,16 @@ mod tests {
         assert_eq!(admitted(&election), [1]);
         advance(GRACE).await;
         assert_eq!(admitted(&election), [1, 2, 3], "a long log of an old term cannot win");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_append_ends_the_wait_only_after_its_leader_has_responded() {
+        let mut election = FirstElection::new(GRACE);
+        election.record_append(1);
+        assert!(admitted(&election).is_empty());
+        election.record_answer(1, Some(11));
+        election.record_append(1);
+        assert_eq!(admitted(&election), [1, 2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
