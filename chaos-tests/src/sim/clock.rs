@@ -18,6 +18,7 @@ pub struct NodeClock {
     world: Simulation,
     drift_per_mille: i64,
     offset_millis: AtomicI64,
+    unix_millis_min: u64,
 }
 
 impl NodeClock {
@@ -30,13 +31,18 @@ impl NodeClock {
             drawn.saturating_sub(i64::try_from(range).unwrap_or_default())
         };
         let (offset, drift) = (signed(skew), signed(10));
-        Self { world: world.clone(), drift_per_mille: drift, offset_millis: AtomicI64::new(offset) }
+        Self { world: world.clone(), drift_per_mille: drift, offset_millis: AtomicI64::new(offset), unix_millis_min: 0 }
     }
 
     /// A clock without offset or drift.
     #[must_use]
     pub fn exact(world: &Simulation) -> Self {
-        Self { world: world.clone(), drift_per_mille: 0, offset_millis: AtomicI64::new(0) }
+        Self { world: world.clone(), drift_per_mille: 0, offset_millis: AtomicI64::new(0), unix_millis_min: 0 }
+    }
+
+    /// Makes the clock show this time until it has reached it.
+    pub(super) fn not_before(self, unix_millis_min: u64) -> Self {
+        Self { unix_millis_min, ..self }
     }
 
     /// Moves the clock by `millis`, forward or back, but leaves its offset within `offset_max`; both in milliseconds.
@@ -53,6 +59,6 @@ impl Clock for NodeClock {
         let start =
             EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.calendar_back().as_millis()).unwrap_or_default());
         let shown = start.saturating_add(drifted).saturating_add(self.offset_millis.load(Ordering::Relaxed));
-        u64::try_from(shown).unwrap_or_default()
+        u64::try_from(shown).unwrap_or_default().max(self.unix_millis_min)
     }
 }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seams::{Address, Clock as _};
+use seams::Address;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -132,10 +132,10 @@ impl SimNemesis {
 
     /// Waits until the random faults, which ended at `ended`, have no more effect. Returns the market for the next window.
     pub(super) async fn await_calm(&self, ended: Duration, market: &WorkloadMarket) -> WorkloadMarket {
-        let market = market.clone().with_clock(Arc::new(self.correct_clocks()));
+        self.cluster.nodes().into_iter().for_each(|id| self.cluster.clock(id).jump(0, 0));
         sleep((ended + UNDO_DELAY_MAX).saturating_sub(self.world.now())).await;
         self.await_syncs().await;
-        market
+        market.clone().with_clock(Arc::new(self.client_clock()))
     }
 
     /// Waits until all logs are equally durable. A slow sync that is in flight outlasts the repair of its disk.
@@ -147,14 +147,10 @@ impl SimNemesis {
         }
     }
 
-    /// Sets the nodes' clocks right. Returns a clock for clients that is not behind log time, which cannot go back.
-    fn correct_clocks(&self) -> NodeClock {
-        self.cluster.nodes().into_iter().for_each(|id| self.cluster.clock(id).jump(0, 0));
+    /// A clock that follows log time. Log time cannot go back, so it stands still until the corrected clocks have caught up with it.
+    fn client_clock(&self) -> NodeClock {
         let log_time = self.cluster.replicas().iter().map(|(_, it)| it.state().head().log_time.unix_millis()).max();
-        let clock = NodeClock::exact(&self.world);
-        let lead = log_time.unwrap_or_default().saturating_sub(clock.unix_millis());
-        clock.jump(i64::try_from(lead).unwrap_or_default(), i64::MAX);
-        clock
+        NodeClock::exact(&self.world).not_before(log_time.unwrap_or_default())
     }
 
     fn must_be_available(&self, faults: &[SustainedFault]) -> bool {
