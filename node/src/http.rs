@@ -1,5 +1,5 @@
-//! HTTP: JSON for people and scripts, health for orchestrators, metrics for Prometheus. This module only translates;
-//! [`crate::api`] has the answers.
+//! The HTTP interface: a JSON API, health probes and Prometheus metrics. This module only converts requests and
+//! responses; [`crate::api`] implements the operations.
 //!
 //! Every error is returned as `application/problem+json` (RFC 9457), with the number that `seriatim explain` describes.
 

@@ -1,8 +1,8 @@
-//! Incoming messages, limited in memory and in time.
+//! Memory limits and timeouts for incoming messages.
 //!
-//! A message has to be collected before it can be checked. So all incomplete messages of a process share one memory limit, and a
-//! message that has begun must be complete in time. The first bytes of each message are not counted, so clients that send little
-//! are not shut out by those that send much.
+//! A message has to be buffered before it can be checked. All incomplete messages of a process therefore share one
+//! memory limit, and each must arrive within a timeout. The first bytes of each message are exempt, so that large
+//! messages cannot starve small messages.
 
 use std::error::Error;
 use std::fmt;
@@ -23,7 +23,7 @@ use tonic::Status;
 pub const REQUEST_BYTES_MAX: usize = 9 * 1024 * 1024;
 /// Memory for all incomplete messages together, in bytes.
 pub(crate) const INCOMPLETE_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Bytes of each message that are not counted: enough for a few settlements.
+/// The bytes of each message that are exempt from the memory limit, enough for a few settlements.
 const FREE_BYTES: usize = 16 * 1024;
 const _: () = assert!(
     REQUEST_BYTES_MAX > 2 * ledger::Limits::V1.bundle_bytes_max,
@@ -37,7 +37,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The prefix of a gRPC message: a flag and the length in 4 bytes.
 const PREFIX_BYTES: usize = 5;
 
-/// The memory held by the incomplete messages of a process. Clones share it.
+/// Tracks the memory held by the incomplete messages of a process. Clones share the counter.
 #[derive(Debug, Clone, Default)]
 pub struct Intake {
     held: Arc<AtomicUsize>,
@@ -54,7 +54,7 @@ impl Intake {
         self.meter(body, Some(Framing::default()))
     }
 
-    /// Bytes of incomplete messages, without the free part of each.
+    /// Returns the total size of incomplete messages, excluding the exempt bytes of each.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.held.load(Ordering::Acquire)
@@ -105,21 +105,21 @@ impl Framing {
     }
 }
 
-/// A body that enforces the limits.
+/// An HTTP body that enforces the memory limit and the timeout for incomplete messages.
 #[derive(Debug)]
 pub struct Metered<B> {
     body: B,
     framing: Option<Framing>,
-    /// Bytes of the message that is being collected.
+    /// The bytes received so far for the current message.
     incomplete: usize,
-    /// The part of `incomplete` that is charged to the intake.
+    /// The part of `incomplete_bytes` that counts towards the shared memory limit.
     charged: usize,
     deadline: Option<Pin<Box<Sleep>>>,
     intake: Intake,
 }
 
 impl<B> Metered<B> {
-    /// Counts received bytes.
+    /// Charges received bytes to the shared memory limit, and fails if the limit is exceeded.
     fn count(&mut self, bytes: &[u8]) -> Result<(), Status> {
         self.incomplete = match &mut self.framing {
             Some(framing) => framing.read(self.incomplete, bytes),
@@ -187,7 +187,7 @@ fn too_slow() -> Status {
     Problem::bad_request("message", format!("was not received completely within {MESSAGE_TIMEOUT:?}")).into()
 }
 
-/// The problem behind a failure to collect a message, found anywhere in the error's source chain.
+/// Converts a failure to receive a message into a `Problem`, searching the error's source chain for the cause.
 #[must_use]
 pub fn problem(fault: &(dyn Error + 'static)) -> Problem {
     let mut next = Some(fault);
@@ -214,7 +214,7 @@ mod tests {
 
     use super::*;
 
-    /// A body in chunks of `piece` bytes. With `open`, it never ends.
+    /// Returns a body in chunks of `chunk_bytes` bytes, which never ends if `stays_open` is set.
     fn body(bytes: &[u8], piece: usize, open: bool) -> impl Body<Data = Bytes, Error = Infallible> + Unpin + use<> {
         let pieces: Vec<_> = bytes.chunks(piece).map(|piece| Ok(Frame::data(Bytes::copy_from_slice(piece)))).collect();
         let rest = if open { stream::pending().boxed() } else { stream::empty().boxed() };

@@ -43,7 +43,8 @@ pub(crate) use self::survey::{MARK as SURVEY, SurveyRequest, answer_survey};
 /// Shortest time between two log lines about what a repair is waiting for.
 const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
-/// What a node knows about the integrity of its disk. It outlives the restarts of the replica within one process. Clones share it.
+/// A node's corruption findings, scrub progress and repair state. The state survives restarts of the replica within one
+/// process, and clones share it.
 #[derive(Debug, Clone)]
 pub struct Integrity(Arc<IntegrityInner>);
 
@@ -69,7 +70,7 @@ struct IntegrityState {
     /// How often each kind of data was reported as corrupt, including repetitions.
     reports: BTreeMap<DataKind, u64>,
     scrub: ScrubProgress,
-    /// `None` in the simulator, which has no such files.
+    /// The files that are read only at startup. `None` in the simulator, which has no such files.
     startup_files: Option<StartupFiles>,
     startup_findings: Vec<String>,
     /// What the repair is doing or waiting for.
@@ -78,23 +79,23 @@ struct IntegrityState {
     tables: Option<Weak<dyn KvStore>>,
     /// Planned repairs that were abandoned since the last successful one.
     abandoned: u32,
-    /// The node that may stop for a repair, and until when.
+    /// The node that holds the lease to stop for a repair, and the lease's expiry time.
     lease: Option<(NodeId, Instant)>,
-    /// Answers the probes of other nodes while a repair runs.
+    /// Responds to the probes of other nodes while a repair runs.
     repair_peers: Option<Peers>,
 }
 
-/// Why the replica restarts.
+/// The kind of repair for which the replica restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RepairMode {
     /// The node can still apply entries, and returns to its old tables if the repair does not succeed.
     Planned,
-    /// The node cannot run on its tables, and waits for a source.
+    /// The node cannot run on its tables, and waits for a peer to supply new tables.
     Forced,
 }
 
 impl Integrity {
-    /// Loads a node's record. A corrupt record is itself a finding.
+    /// Loads a node's integrity record. A corrupt record is itself reported as an incident.
     ///
     /// # Errors
     /// If the record cannot be read, or a newer release wrote it.
@@ -117,8 +118,9 @@ impl Integrity {
         })))
     }
 
-    /// To be called when the replica has stopped, or failed to start, for this reason. If it returns true, the owner ends the
-    /// replica's tasks and starts a new one, which repairs the tables. Otherwise the node has to exit.
+    /// Decides whether a replica that stopped, or failed to start, for `reason` restarts for a repair. If so, the
+    /// caller must stop the replica's tasks and start a new replica, which repairs the tables. Otherwise the node has
+    /// to exit.
     #[must_use]
     pub fn restarts_for_repair(&self, reason: &StopReason) -> bool {
         if self.can_repair(reason) {
@@ -178,14 +180,14 @@ impl Integrity {
         record.write(&*self.0.volume)
     }
 
-    /// A record that cannot be written does not stop the node: after a restart, the scrubber finds the corruption again.
+    /// Saves the integrity record, and only logs a failure. After a restart, the scrubber finds the corruption again.
     fn save_or_warn(&self) {
         if let Err(fault) = self.save() {
             tracing::warn!(%fault, "the record of scrubs and findings could not be written");
         }
     }
 
-    /// Runs a call that blocks.
+    /// Runs a blocking call outside the async runtime.
     async fn offload<T: Send + 'static>(
         &self,
         compute: &dyn Compute,

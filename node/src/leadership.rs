@@ -1,10 +1,10 @@
 //! Decides when a leader hands over, and to which voter.
 //!
-//! A leader that cannot commit gives way, whatever the cause: the [`monitor`] observes it, [`decision`] has the rules, and
-//! [`demotion`] keeps it from returning too soon.
+//! A leader that cannot commit steps down, whatever the cause. The [`monitor`] observes its progress, [`decision`]
+//! contains the rules, and [`demotion`] prevents its early re-election.
 //!
-//! A leader that can commit leaves through [`hand_over`], for example for a [`preference`]. That has [`successor`] check the voters
-//! first, because a failed transfer pauses commits until the next election.
+//! A leader that can commit transfers leadership with [`hand_over`], for example because of a [`preference`]. The
+//! [`successor`] module checks the voters first, because a failed transfer pauses commits until the next election.
 //!
 //! Every voter sees every transfer and records its [`history`], so a back-off survives a change of leader.
 
@@ -56,7 +56,7 @@ impl HandoverReason {
     }
 }
 
-/// Never returns.
+/// Runs the background tasks that manage leadership. Never returns.
 pub(crate) async fn run(replica: Replica) {
     let (history, demotion) = (replica.transfer_history().record(&replica), replica.demotion().recover(&replica));
     futures::future::join4(history, demotion, Box::pin(monitor::run(&replica)), preference::run(&replica)).await;
@@ -81,7 +81,8 @@ pub(crate) async fn hand_over(replica: &Replica, reason: HandoverReason) -> Resu
     transfer.unwrap_or(Err(MemberFault::InProgress)).map(drop)
 }
 
-/// How long work may wait: two election timeouts, but longer than the leader may take to accept a bundle.
+/// Returns how long work may wait before the leader counts as stalled. This is two election timeouts, and always longer
+/// than the leader may take to accept a bundle.
 fn patience(replica: &Replica) -> Duration {
     (replica.sequencer().options().election_timeout_max * 2).max(Duration::from_millis(1_500))
 }

@@ -1,4 +1,4 @@
-//! The fixed limits that clients can meet, collected from the code that enforces them, for `seriatim explain --limits`.
+//! The fixed limits that apply to clients, collected from the code that enforces them for `seriatim explain --limits`.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ pub struct Limit {
     pub name: &'static str,
     /// The largest permitted value.
     pub value: LimitValue,
-    /// The thing that is limited.
+    /// A description of the limited quantity.
     pub meaning: &'static str,
 }
 
 /// A number with its unit.
 #[derive(Debug, Clone, Copy)]
 pub enum LimitValue {
-    /// A number of things.
+    /// A count without a unit.
     Count(usize),
     /// A size in bytes.
     Bytes(usize),

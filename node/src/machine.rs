@@ -29,9 +29,9 @@ use self::lookahead::Lookahead;
 use crate::peers::AppliedCluster;
 use crate::transaction_metrics::TransactionMetrics;
 
-/// Is notified of every applied entry, in order, on the applying thread: it must not block.
+/// Receives every applied entry in log order. An observer runs on the applying thread, and must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// The entry at `index` of the log was applied; applying it started at `began`.
+    /// Called after the log entry at `index` was applied. `began` is the time at which applying started.
     fn applied(&self, index: u64, entry: &AppliedEntry, began: Instant);
 }
 
@@ -54,16 +54,18 @@ pub struct LedgerMachine {
 
 #[derive(Debug)]
 struct BackgroundFlush {
-    /// The fill at which the next flush starts, in percent of the usual one.
+    /// The amount of unflushed changes at which the next flush starts, as a percentage of the nominal flush threshold.
     threshold: AtomicUsize,
     running: AtomicBool,
     fault: Mutex<Option<MachineFault>>,
 }
 
-/// The fill at which a flush starts, in percent of the usual one. Each flush draws it at random. Otherwise all replicas, which
-/// gather the same rows at the same time, would write at once, and none would be left to continue at full speed.
+/// The range from which each flush threshold is drawn at random, as a percentage of the nominal threshold. All replicas
+/// accumulate the same rows, so with a fixed threshold they would flush simultaneously and none would run at full
+/// speed.
 const FLUSH_THRESHOLD: std::ops::Range<usize> = 70..130;
-/// The fill of memory at which the order waits for the running flush, in percent of the usual one.
+/// The amount of unflushed changes at which applying waits for the running flush, as a percentage of the nominal flush
+/// threshold.
 const FILL_PERCENT_MAX: usize = 220;
 const _: () = assert!(
     FLUSH_THRESHOLD.end < FILL_PERCENT_MAX,
@@ -72,11 +74,12 @@ const _: () = assert!(
 /// An entry up to this size, a full bundle of unbatched transactions, is applied by one thread. Preparing, resolving and hashing
 /// in parallel would each wake other threads for less than a millisecond of work.
 const SERIAL_BYTES_MAX: usize = 96 * 1024;
-/// An entry up to this size, about forty transactions, is not worth handing to a worker before its turn.
+/// An entry up to this size, about forty transactions, is not worth preparing in advance on a worker thread.
 pub const INLINE_BYTES_MAX: usize = 16 * 1024;
-/// The delay of each bundle just before applying would have to wait for a flush.
+/// The maximum admission delay per bundle, reached just before applying would have to wait for a flush.
 const ADMISSION_DELAY_MAX: Duration = Duration::from_millis(400);
-/// Entries whose certificates are verified together. Few enough for the state to remember those of several validators.
+/// The maximum number of entries whose certificates are verified together. It is small enough for the state to cache
+/// the certificates of several validators.
 const VERIFIED_TOGETHER_MAX: usize = 32;
 /// A replica that gets this many entries at once is catching up. It applies them at a reduced priority, because commits need only
 /// its log.
@@ -90,7 +93,7 @@ pub(crate) fn admission_delay(memory_percent: usize) -> Option<Duration> {
     Some(ADMISSION_DELAY_MAX * percent.pow(3) / 1_000_000)
 }
 
-/// Runs work on an entry of this size with the threads that it is worth.
+/// Runs `work` serially for a small entry, and in parallel for a large entry.
 fn with_threads<T>(compute: &dyn Compute, entry_bytes: usize, work: impl FnOnce(&dyn Parallel) -> T) -> T {
     if entry_bytes <= SERIAL_BYTES_MAX { work(&Serial) } else { work(&Cores(compute)) }
 }
@@ -168,7 +171,7 @@ impl LedgerMachine {
         self.attestations.subscribe()
     }
 
-    /// Watches what the applied entries say about the cluster.
+    /// Watches the cluster configuration as of the last applied entry.
     #[must_use]
     pub fn cluster(&self) -> watch::Receiver<Arc<AppliedCluster>> {
         self.cluster.subscribe()
@@ -179,8 +182,8 @@ impl LedgerMachine {
         Ok(())
     }
 
-    /// Under governors, the members may only come closer to the voters that they have signed. Raft has used the entry since it
-    /// was appended, so a replica cannot skip it: it stops.
+    /// Checks that a membership change on a governed ledger only moves towards the voters that the governors signed.
+    /// Raft has used the entry since it was appended, so a replica cannot skip an invalid change and stops instead.
     fn check_members(&self, next: Applied) -> Result<(), MachineFault> {
         let Some(settings) = self.state.governed_settings().filter(|_| !is_planted(Flaw::VotersUnchecked)) else {
             return Ok(());
@@ -205,7 +208,7 @@ impl LedgerMachine {
                 );
             }
             for step in group.chunks(if is_catching_up { ahead } else { 1 }) {
-                // a node that restarts or lags has not prepared these when they were appended
+                // a node that restarts or lags did not prepare these entries when they were appended
                 for later in entries.iter().skip(answers.len() + 1).take(step.len() - 1 + ahead) {
                     if let EntryKind::Entry(bytes) = &later.kind {
                         self.lookahead.schedule(later.id.index, bytes);
@@ -270,7 +273,7 @@ impl LedgerMachine {
         Applied { last, membership: self.membership.lock().expect("no holder panics").clone() }.encode()
     }
 
-    /// Tells everybody who waits for an entry. Returns the answer to its proposer.
+    /// Notifies the watchers and the observer of an applied entry. Returns the response for the entry's proposer.
     fn publish(&self, index: u64, before: &Head, applied: &AppliedEntry, began: Instant) -> Bytes {
         assert_advances(before, applied);
         self.next_index.store(index + 1, Ordering::Relaxed);
@@ -288,7 +291,8 @@ impl LedgerMachine {
             *head = applied.head;
             changed
         });
-        // the head is published before the observer answers clients, because a client may submit again at once and rely on it
+        // the head is published before the observer responds to clients, because a client may submit again immediately
+        // and rely on that head
         self.observer.applied(index, applied, began);
         answer(applied)
     }
@@ -307,13 +311,14 @@ impl LedgerMachine {
         }
     }
 
-    /// Waits until the running flush has ended and the next one has begun. Another thread writes that one, too.
+    /// Blocks until the running flush has finished and the next flush has begun. The next flush also runs on another
+    /// thread.
     fn await_room(&self) {
         let _activity = Stage::Apply.activity("waiting for a flush");
         let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
         let (made_room, room) = mpsc::channel();
         self.compute.execute(Box::new(move || {
-            // nobody receives once the order has gone on
+            // the receiver is dropped once applying has resumed
             if let Err(fault) = state.flush_for_room(&|| made_room.send(()).unwrap_or_default()) {
                 *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
             }
@@ -333,7 +338,7 @@ impl LedgerMachine {
             self.flush.threshold.store(draw_threshold(&*self.entropy), Ordering::Relaxed);
             let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
             self.compute.execute(Box::new(move || {
-                // the order or a snapshot may have flushed since
+                // the applying thread or a snapshot may have flushed in the meantime
                 let is_due = state.fill_percent() >= FLUSH_THRESHOLD.start || state.is_sealed();
                 // a flush that starts late already delays admission, so it does not yield
                 let is_late = state.memory_percent() >= FLUSH_THRESHOLD.end;
@@ -348,7 +353,7 @@ impl LedgerMachine {
     }
 }
 
-/// The bytes of an ordinary entry that is no longer than this.
+/// Returns the payload of an ordinary entry, unless it is longer than `bytes_max`.
 fn content(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
     match &entry.kind {
         EntryKind::Entry(bytes) if bytes.len() <= bytes_max => Some(bytes),
@@ -356,7 +361,7 @@ fn content(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
     }
 }
 
-/// The first change of the members that does not lead to these voters, in words.
+/// Describes the first membership change that does not move towards the signed set of voters.
 fn unsigned_difference(before: &Members, after: &Members, signed: &BTreeMap<NodeId, Party>) -> Option<String> {
     let gains = |node: &NodeId| {
         before.address(*node).is_none() || (after.voters.contains_key(node) && !before.voters.contains_key(node))
@@ -366,7 +371,7 @@ fn unsigned_difference(before: &Members, after: &Members, signed: &BTreeMap<Node
     admitted.map(|node| format!("admits node {node}")).or_else(|| Some(format!("removes voter {}", removed?)))
 }
 
-/// Checks the head after an entry before anybody sees it.
+/// Asserts that an entry's head is consistent and has not moved backwards, before the head is published.
 fn assert_advances(before: &Head, applied: &AppliedEntry) {
     let after = &applied.head;
     assert!(after.batch >= before.batch && after.size >= before.size, "an entry never takes the head back");
@@ -377,7 +382,7 @@ fn assert_advances(before: &Head, applied: &AppliedEntry) {
     }
 }
 
-/// The answer to the proposer: one byte, 1 if the entry changed anything.
+/// Encodes the response to the proposer as one byte, which is 1 if the entry changed anything.
 fn answer(applied: &AppliedEntry) -> Bytes {
     let changed = match &applied.result {
         EntryResult::Applied { batch, .. } => batch.is_some(),

@@ -1,4 +1,4 @@
-//! Several kinds of messages between nodes share [`seams::Method::Status`]. Each kind begins with its own mark.
+//! Several kinds of messages between nodes share [`seams::Method::Status`]. Each kind begins with its own prefix.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -19,7 +19,8 @@ impl Mark {
         bytes.into()
     }
 
-    /// `None` for another kind of message, such as the response of a release that does not know this kind.
+    /// Decodes a message with this prefix. Returns `None` for any other message, such as the response of a release that
+    /// does not support this kind.
     pub(crate) fn decode<T: BorshDeserialize>(self, message: &[u8]) -> Option<T> {
         T::try_from_slice(message.strip_prefix(self.0)?).ok()
     }

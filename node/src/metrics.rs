@@ -14,7 +14,7 @@ use self::node::NodeMetrics;
 use self::validator::ValidatorMetrics;
 use crate::api::Api;
 
-/// The metrics of a node. While it is starting, only those that need no replica.
+/// Renders a node's metrics. While the node is starting, the metrics that need a running replica are omitted.
 ///
 /// # Errors
 /// Never, because the text is written to memory.

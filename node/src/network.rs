@@ -27,17 +27,18 @@ pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The slowest link between two nodes that the manual allows, in bytes per second.
 const BYTES_PER_SECOND_MIN: u32 = 64_000;
 
-/// The time that this many bytes take on the slowest link.
+/// Returns the time needed to transfer `bytes` on the slowest supported link.
 pub(crate) fn slowest_transfer(bytes: impl TryInto<u32>) -> Duration {
     Duration::from_secs(bytes.try_into().unwrap_or(u32::MAX).into()) / BYTES_PER_SECOND_MIN
 }
 
-/// The time that this many bytes take on a connection that shares the slowest link with those to three other peers.
+/// Returns the time needed to transfer `bytes` when connections to four peers share the slowest supported link.
 pub(crate) fn useful_transfer(bytes: impl TryInto<u32>) -> Duration {
     slowest_transfer(bytes) * 4
 }
 
-/// HTTP/2 window of a stream: holds several entries on a connection of any distance, without one stream starving the others.
+/// The HTTP/2 window of a stream. It holds several entries at any latency, without letting one stream starve the
+/// others.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// The largest HTTP/2 frame that servers accept, in bytes. Bundles are megabytes long and each frame has a fixed cost, but every
 /// connection can make a server buffer one incomplete frame.

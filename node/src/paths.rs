@@ -1,4 +1,4 @@
-//! The two paths that a node needs in order to settle: to the leader, and to enough validators.
+//! Monitors the connectivity that a node needs in order to settle: to the leader, and to enough validators.
 //!
 //! Heartbeats show only that the leader can connect to this node. So every node probes the other members once a second, and keeps
 //! the results in [`links`]. While the leader does not respond, [`relay`] sends writes and linearizable reads through a member
@@ -35,7 +35,7 @@ use crate::replica::Replica;
 
 pub(crate) use self::detector::{Impact, PathFault, PathFaults};
 
-/// The mark of a [`PathRequest`] and of its response.
+/// The prefix of a [`ConnectivityRequest`] and of its response.
 pub(crate) const MARK: Mark = Mark(b"\xffpaths\xff\x01");
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a probe, unless the timers allow for very long round trips.
@@ -58,7 +58,8 @@ struct PathReport {
     reaches: Vec<NodeId>,
 }
 
-/// The state of one node's paths, and the [`Transport`] that routes around a broken link to the leader. Clones share it.
+/// A node's connectivity state, and the [`Transport`] that routes around a broken link to the leader. Clones share the
+/// state.
 #[derive(Debug, Clone)]
 pub struct Paths(Arc<PathsInner>);
 
@@ -93,12 +94,12 @@ impl Paths {
         self.0.links.borrow().silence(node).saturating_sub(PROBE_INTERVAL)
     }
 
-    /// The sustained faults.
+    /// Returns the connectivity faults that have lasted long enough to be reported.
     pub(crate) fn faults(&self) -> PathFaults {
         self.detector().faults(Instant::now())
     }
 
-    /// The response to an unknown request is empty.
+    /// Responds to a probe or a relay request. The response to an unknown request is empty.
     pub(crate) async fn answer(&self, request: Option<PathRequest>) -> Bytes {
         match request {
             Some(PathRequest::Probe { can_settle }) => {
@@ -126,7 +127,7 @@ impl Replica {
     }
 }
 
-/// Probes both paths, and measures the round trips to the members. Never returns.
+/// Monitors connectivity to the leader and the validators, and measures the round trips to the members. Never returns.
 pub(crate) async fn monitor(replica: Replica) {
     let sampling = async {
         loop {
@@ -144,7 +145,7 @@ async fn probe_members(replica: &Replica) {
         replica.round_trips().retain(&members);
         replica.paths().0.links.send_modify(|links| links.retain(&members));
         for (node, at) in members.all().filter(|(node, _)| *node != replica.id()) {
-            // not awaited, so that a silent member delays neither the other probes nor its own next one
+            // not awaited, so that an unresponsive member delays no other probe
             drop(seams::tasks::spawn(probe(replica.clone(), node, at.clone())));
         }
         sleep(PROBE_INTERVAL).await;
@@ -166,7 +167,7 @@ async fn probe(replica: Replica, node: NodeId, at: Address) {
     }
 }
 
-/// Has the pool check its validators, and returns the state of both paths. `None` if this node is not expected to settle.
+/// Samples connectivity to the leader and the validators. Returns `None` if this node is not expected to settle.
 fn sample(replica: &Replica) -> Option<PathSample> {
     let (sequencer, configuration) = (replica.sequencer(), replica.state().configuration());
     replica.pool().set_standbys(standbys(replica, configuration.nodes));

@@ -1,7 +1,8 @@
 //! The kinds of request that other nodes and validators send.
 //!
-//! [`Method`] cannot grow, so several kinds share [`Method::Status`] and begin with a [mark](crate::marked). Only this module tells
-//! them apart. An unknown mark is a plain probe, which is how a newer release detects that a peer lacks a feature.
+//! [`Method`] cannot gain variants, so several kinds of request share [`Method::Status`] and begin with a
+//! [prefix](crate::marked). Only this module distinguishes them. A request with an unknown prefix is treated as a plain
+//! probe, which is how a newer release detects that a peer does not support a feature.
 
 use bytes::Bytes;
 use seams::Method;
@@ -32,13 +33,13 @@ pub(crate) enum PeerRequest {
     Lineage,
     /// Checks that a member responds.
     Probe,
-    /// Asks which members this node reaches, or has it relay a call.
+    /// Asks which members this node can reach, or asks it to relay a call.
     Paths(Option<PathRequest>),
     StateTransfer(Option<VouchRequest>),
     RepairSurvey(SurveyRequest),
     /// Asks whether this node can take over. It holds the leader's list of preferred leaders.
     LeadershipOffer(Option<Vec<NodeId>>),
-    /// Asks what waits at this node, or has it take part in a trial.
+    /// Asks this node to report its undelivered work, or to take part in a replication trial.
     Progress(Option<ProgressRequest>),
     /// The data of a trial, which this node acknowledges after a sync.
     TrialData,
@@ -86,8 +87,8 @@ impl PeerRequest {
         }
     }
 
-    /// Whether the sender has to be admitted as a member. Validators have no node id, and the other exceptions are asked by nodes
-    /// that do not know their cluster yet.
+    /// Whether the sender must be admitted as a member. Validators are exempt because they have no node id. The other
+    /// exempt requests come from nodes that do not know their cluster yet.
     pub(crate) const fn needs_envelope(&self) -> bool {
         !matches!(self, Self::Validate | Self::AnnounceValidator | Self::Greeting | Self::Governed | Self::Lineage)
     }

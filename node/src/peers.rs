@@ -1,14 +1,16 @@
-//! The other nodes, known by number and never by address.
+//! Tracks the other nodes, which are identified by node id and never by address.
 //!
-//! Every message between nodes travels in an [`envelope`] that says which cluster it belongs to, whom it is from and for, and
-//! which disk its sender started on. [`admission`] decides whether to take it, on both ends. [`search`] finds the process behind
-//! a number, and the leader writes what it has seen into the order ([`registrar`]). A node's own [`record`] lies beside its log.
+//! Every message between nodes has an [`envelope`] that identifies the cluster, the sender, the recipient and the
+//! sender's disk. [`admission`] checks the envelopes of both requests and responses. [`search`] finds the process for a
+//! node id, and the leader records the members' disks in the log ([`registrar`]). Each node stores its own [`record`]
+//! with its log.
 //!
-//! Invariants: nothing reaches Raft from another ledger, another incarnation, a removed node, or a disk that this node can prove
-//! stale. A number stands for one process at a time. A node that is proved not to be the member never takes part again. No single peer
-//! can prove a [`removal`].
+//! Invariants: nothing reaches Raft from another ledger, another incarnation, a removed node, or a disk that this node
+//! can prove stale. A node id belongs to one process at a time. A node that is proved not to be the member never takes
+//! part again. No single peer can prove a [`removal`].
 //!
-//! Before protocol 6, a peer may be a program that knows no envelopes. Messages to and from it go unchecked.
+//! Before protocol 6, a peer may run a binary that does not support envelopes. Messages to and from such a peer are not
+//! checked.
 
 mod envelope;
 mod refusal;
@@ -50,25 +52,26 @@ pub use self::refusal::Exclusion;
 pub(crate) use self::removal::MARK as REMOVAL_INQUIRY;
 pub use self::undo::undo_removal;
 
-/// How long an unconfirmed claim against this node is shown. Longer than the time between two probes of a peer.
+/// How long a warning is shown for a peer's unconfirmed claim that this node is excluded. It exceeds the interval
+/// between probes.
 const CLAIM_SHOWN_FOR: Duration = Duration::from_secs(40);
 
-/// Where a node is, and where it was told that the others are.
+/// The configured addresses of a node and its peers.
 #[derive(Debug, Clone)]
 pub struct PeerOptions {
     /// The address at which other nodes reach this one.
     pub address: Address,
-    /// Whether the operator has chosen that address. Otherwise it is the listening address.
+    /// Whether the operator configured `address`. Otherwise it defaults to the listening address.
     pub is_address_configured: bool,
-    /// The address of its HTTP server for others.
+    /// The advertised address of this node's HTTP server.
     pub http_address: Option<String>,
-    /// The members that it was started with.
+    /// The members listed in `--members`.
     pub listed: BTreeMap<NodeId, Address>,
-    /// How long its first election waits for voters that do not answer.
+    /// How long the first election after startup waits for voters that do not respond.
     pub first_election_grace: Duration,
 }
 
-/// What [`Peers`] are made of.
+/// The dependencies of [`Peers`].
 pub(crate) struct PeersDependencies {
     pub(crate) node: NodeId,
     pub(crate) identity: LedgerIdentity,
@@ -79,24 +82,24 @@ pub(crate) struct PeersDependencies {
     pub(crate) applied: watch::Receiver<Arc<AppliedCluster>>,
 }
 
-/// A node's view of the others, and its [`Transport`] to them. Clones share it.
+/// A node's view of the other nodes, and its [`Transport`] to them. Clones share the state.
 #[derive(Clone)]
 pub struct Peers(Arc<PeersInner>);
 
 struct PeersInner {
     options: PeerOptions,
     dependencies: PeersDependencies,
-    /// This process's disk, and the last vote that it found there.
+    /// The history of node starts on this process's disk.
     disk: DiskLineage,
     vote: (u64, NodeId),
-    /// Unset until the sequencer runs.
+    /// The Raft status, which is set once the sequencer runs.
     status: OnceLock<watch::Receiver<Status>>,
     state: Mutex<PeersState>,
-    /// Why the node has to end: its exclusion, once that is on disk, or a fault of the disk.
+    /// Why the node has to exit: a durably recorded exclusion, or a disk fault.
     ended: watch::Sender<Option<String>>,
-    /// A member was seen with a new start.
+    /// Notified when a new process is seen for a member.
     started: Notify,
-    /// A member was found at a new address.
+    /// Notified when a member is found at a new address.
     moved: Notify,
     refusals: RefusalLog,
     tasks: TaskGroup,
@@ -119,33 +122,36 @@ impl PeersState {
     }
 }
 
-/// What this process knows of one node number.
+/// The state that this process tracks for one peer's node id.
 #[derive(Debug, Default)]
 struct PeerState {
-    /// The disk of the process that counts as this node, and the index before which it has acknowledged all entries.
+    /// The disk of the process that is accepted as this peer, and the index before which it has acknowledged all
+    /// entries.
     seen: Option<(DiskLineage, u64)>,
-    /// The last start that has exchanged votes or entries with this process.
+    /// Identifies the peer's latest process that has exchanged votes or entries with this process.
     took_part: Option<Start>,
-    /// What it last held against this node without proof, and when.
+    /// The peer's last unconfirmed claim that this node is excluded, and the time of that claim.
     claim: Option<(Exclusion, Instant)>,
-    /// Where the process that counts has answered.
+    /// The address at which the peer's accepted process has responded.
     answered_at: Option<Address>,
-    /// The address that the process in `seen` advertises.
+    /// The address that the peer's accepted process advertises.
     advertised: Option<Address>,
-    /// The start of a process that wants its advertised address in the membership, even if the old address works.
+    /// Identifies a process that requests its advertised address in the membership, even if the old address still
+    /// works.
     requests_move: Option<Start>,
     /// The address in the membership, and the one at which the node was found instead.
     moved: Option<(Address, Address)>,
-    /// The nonce of a process that cannot be reached, and whose messages count because no other answers as this node.
+    /// The nonce of an unreachable process whose messages are accepted because no other process responds with this node
+    /// id.
     unreachable: Option<u64>,
     /// The nonce of a process that must not take part, and why.
     excluded: Option<(u64, Exclusion)>,
-    /// Where it may be, by the member that said so.
+    /// Possible addresses of the peer, keyed by the member that reported each.
     hints: BTreeMap<NodeId, Address>,
     is_searching: bool,
-    /// Whether its program knows no envelopes.
+    /// Whether the peer runs an older binary that does not support envelopes.
     is_older_program: bool,
-    /// Empty if it has none.
+    /// The peer's HTTP address, once known. The string is empty if the peer has none.
     http_address: Option<String>,
 }
 
@@ -156,8 +162,8 @@ impl std::fmt::Debug for Peers {
 }
 
 impl Peers {
-    /// Writes this start to the disk, before any message names it. `applied_end` is the index after the state's last entry.
-    /// The inner error is the proof that this disk is not the member's.
+    /// Records this process start on disk before any message refers to it. `applied_end` is the index after the last
+    /// applied entry. The inner error says why this disk is excluded from the cluster.
     pub(crate) async fn start(
         options: PeerOptions,
         dependencies: PeersDependencies,
@@ -211,19 +217,20 @@ impl Peers {
         self.incarnation_in(&self.state())
     }
 
-    /// Whether the cluster has recorded this start, so that an older copy of the disk is known as such. True before protocol 6.
+    /// Whether the cluster has registered this process start, so that an older copy of the disk can be detected. Always
+    /// true before protocol 6.
     #[must_use]
     pub fn is_registered(&self) -> bool {
         self.incarnation().is_none() || self.applied().start_of(self.id()) == Some(self.0.disk.start)
     }
 
-    /// The proof that this process must not take part, once there is one.
+    /// Returns the reason why this process is excluded from the cluster, if it is.
     #[must_use]
     pub fn exclusion(&self) -> Option<Exclusion> {
         self.state().record.excluded
     }
 
-    /// Watches for a reason why the node has to end.
+    /// Watches for a reason why the node has to exit.
     pub(crate) fn ended(&self) -> watch::Receiver<Option<String>> {
         self.0.ended.subscribe()
     }
@@ -237,20 +244,20 @@ impl Peers {
         self.state().peers.get(&node)?.http_address.clone().filter(|address| !address.is_empty())
     }
 
-    /// Where a member is now.
+    /// Returns a member's current address.
     #[must_use]
     pub fn address_of(&self, node: NodeId) -> Option<Address> {
         let known = self.membership_address(node)?;
         Some(self.state().peers.get(&node).and_then(|peer| peer.moved_from(&known)).unwrap_or(known))
     }
 
-    /// Where a node that this one's log does not name has last said that it listens. That proves nothing.
+    /// Returns the unverified address last advertised by a node that is not in this node's membership.
     pub(crate) fn claimed_address_of(&self, node: NodeId) -> Option<Address> {
         self.state().peers.get(&node)?.hints.get(&node).cloned()
     }
 
-    /// A sentence for each member in whose name a process was refused, for each unconfirmed claim against this node, and for a
-    /// pending change of its address.
+    /// Returns a warning for each refused process that used a member's id, for each unconfirmed claim that this node is
+    /// excluded, and for a pending change of this node's address.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let state = self.state();
@@ -337,7 +344,8 @@ impl Peers {
         state.first_election.admits(candidate, (self.id(), self.log_end()), self.other_voters().into_iter())
     }
 
-    /// Queues the record for the disk. If it holds an exclusion, or cannot be written, the node ends.
+    /// Writes the node record in the background. The node exits if the record contains an exclusion or cannot be
+    /// written.
     fn save(&self, record: &NodeRecord) {
         let (written, excluded, peers) = (record.write(&*self.0.dependencies.log), record.excluded, self.clone());
         drop(self.0.tasks.spawn(async move {
@@ -353,7 +361,7 @@ impl Peers {
         }));
     }
 
-    /// Ends this node's part in the cluster, now and at every later start.
+    /// Permanently excludes this node from the cluster, also after restarts.
     fn exclude_self(&self, state: &mut PeersState, exclusion: Exclusion) {
         if !state.has_ended() {
             state.record.excluded = Some(exclusion);

@@ -49,7 +49,7 @@ pub struct DiskUsage {
     pub tables: Vec<(Table, u64)>,
 }
 
-/// A running replica. Clones share it. It ends with the task group in which it started.
+/// A shared handle to a running replica. The replica stops with the task group in which it started.
 #[derive(Clone)]
 pub struct Replica(OpaqueArc<ReplicaInner>);
 
@@ -98,7 +98,7 @@ impl Replica {
         &self.0.peers
     }
 
-    /// This node's paths to the leader and to the validators.
+    /// Returns this node's connectivity to the leader and the validators.
     #[must_use]
     pub fn paths(&self) -> &Paths {
         &self.0.paths
@@ -116,7 +116,7 @@ impl Replica {
         &self.0.dependencies.round_trips
     }
 
-    /// What to set if a member is further away than the timers allow.
+    /// Returns a warning, with the setting to change, if the round trip to a member is longer than the timers allow.
     #[must_use]
     pub fn round_trip_warning(&self) -> Option<String> {
         self.round_trips().warning(self.sequencer().options().rtt_max())
@@ -148,7 +148,8 @@ impl Replica {
         self.0.dependencies.restore_guard.obstacle()
     }
 
-    /// How far this node's clock has leapt ahead of log time, if it is the only voter and orders nothing for that reason.
+    /// Returns how far this node's clock has jumped ahead of log time, if the node is the only voter and has stopped
+    /// sequencing for that reason.
     #[must_use]
     pub fn clock_leap(&self) -> Option<ClockLeap> {
         self.clocks().stamp(&self.0.dependencies.heads.borrow()).err()
@@ -225,7 +226,7 @@ impl Replica {
         let verified_snapshot = move || {
             integrity.require_intact_tables()?;
             let made = state.snapshot_with_head()?;
-            // making it has verified the new files
+            // taking the snapshot verified the new files, and may have found corruption
             integrity.require_intact_tables()?;
             Ok(made)
         };
@@ -256,7 +257,7 @@ impl Replica {
         self.0.heads.difference()
     }
 
-    /// What this node waits for that only an operator or the governors can bring about.
+    /// Returns warnings about conditions that only an operator or the governors can resolve.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let unapproved = self.state().governance([]).restored.map(|restored| {
@@ -289,7 +290,7 @@ impl Replica {
         self.0.dependencies.sequencer.initialize(members).await
     }
 
-    /// Orders a change of the replicated configuration.
+    /// Commits a change of the replicated configuration.
     ///
     /// # Errors
     /// If the change is void, or unconfirmed by the deadline.
@@ -309,13 +310,13 @@ impl Replica {
         Ok(())
     }
 
-    /// On the leader: until the guard is dropped, the applied settings are the newest, and no signed change is ordered in the
-    /// term of the returned entry.
+    /// Locks the settings on the leader. Until the guard is dropped, the applied settings are the newest, and no signed
+    /// change is sequenced in the term of the returned entry.
     pub(crate) async fn hold_settings(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, EntryId), MemberFault> {
         gateway::hold_settings(&self.0.dependencies).await
     }
 
-    /// Orders a change of the restore hold.
+    /// Commits a change of the restore hold to the log.
     ///
     /// # Errors
     /// If the change is unconfirmed by the deadline.
@@ -324,7 +325,7 @@ impl Replica {
         gateway::order_update(&self.0.dependencies, gateway::ForwardRequest::Hold(update), deadline).await
     }
 
-    /// Orders a confirmation of the archive.
+    /// Commits an archive confirmation to the log.
     pub(crate) async fn confirm_archive(
         &self,
         confirmation: ArchiveConfirmation,
@@ -333,7 +334,7 @@ impl Replica {
         gateway::order_update(&self.0.dependencies, gateway::ForwardRequest::Archive(confirmation), deadline).await
     }
 
-    /// Orders an attestation.
+    /// Commits an attestation to the log.
     ///
     /// # Errors
     /// If the attestation is not stored, or unconfirmed by the deadline.

@@ -1,8 +1,8 @@
 //! Keeps several restores of one ledger from accepting writes side by side, which would let the same funds be spent in each.
 //!
-//! While a restored node is the only voter, it asks the addresses in `--members` which cluster they belong to. Empty nodes, nodes of
-//! the old cluster and addresses that do not answer are no obstacle. A conflict lasts until that address answers differently or this
-//! node restarts, because a node that has fallen silent may still serve its clients.
+//! While a restored node is the only voter, it asks the addresses in `--members` which cluster they belong to. Empty
+//! nodes, nodes of the old cluster and unresponsive addresses do not block writes. A conflict lasts until that address
+//! responds differently or this node restarts, because a node that has stopped responding may still serve its clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -22,7 +22,8 @@ use crate::greeting::{GREETING_TIMEOUT, Greeting, StartupStage};
 use crate::marked::Mark;
 use crate::peers::Peers;
 
-/// The whole request, and the prefix of the response. It has no envelope, which another cluster would refuse.
+/// The entire lineage request, and the prefix of its response. The request has no envelope, because another cluster
+/// would refuse it.
 pub(crate) const LINEAGE: Mark = Mark(b"\xfflineage?\x01");
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// How long the first check waits for members that are opening their disks.
@@ -37,7 +38,7 @@ struct Lineage {
     learners: BTreeSet<NodeId>,
     /// The registered nodes that have taken part since the last restore. Before protocol 6, only the current members are known.
     current: BTreeSet<(NodeId, Party)>,
-    /// All other registered nodes.
+    /// The registered nodes that are not in `current`, such as the members before the last restore.
     predecessors: BTreeSet<(NodeId, Party)>,
 }
 
@@ -60,7 +61,7 @@ impl Lineage {
         !self.predecessors.is_empty() && self.voters.iter().eq([&self.node.0])
     }
 
-    /// Whether the other node continues the same old cluster as this one, but separately.
+    /// Whether the other node belongs to a separate restore of the same original cluster.
     fn competes_with(&self, other: &Self) -> bool {
         let is_same_cluster = match self.incarnation.zip(other.incarnation) {
             Some((own, other)) => own == other,
@@ -74,7 +75,7 @@ impl Lineage {
     }
 }
 
-/// Answers a request for this node's lineage.
+/// Builds the response to a request for this node's lineage.
 pub(crate) fn answer(peers: &Peers) -> Bytes {
     LINEAGE.encode(&Lineage::of(peers))
 }
@@ -97,17 +98,18 @@ pub enum RestoreObstacle {
         own: NodeId,
         /// The node of the other restore.
         other: NodeId,
-        /// Its address in `--members`.
+        /// The other node's address in `--members`.
         at: Address,
     },
 }
 
-/// The result of the checks. Clones share it.
+/// Blocks writes while another restore of the same ledger may be running. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub struct RestoreGuard(Arc<RwLock<Option<RestoreObstacle>>>);
 
 impl RestoreGuard {
-    /// Its task joins the caller's task group. `transport` carries messages without an envelope.
+    /// Starts checking for competing restores, in the caller's task group. `transport` must send messages without an
+    /// envelope.
     pub(crate) fn start(peers: &Peers, listed: &BTreeMap<NodeId, Address>, transport: Arc<dyn Transport>) -> Self {
         let guard = Self::default();
         let others: Vec<_> = listed.iter().filter(|(node, _)| **node != peers.id()).map(|(_, at)| at.clone()).collect();
@@ -131,7 +133,7 @@ impl RestoreGuard {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = obstacle;
     }
 
-    /// Returns once a second voter has joined.
+    /// Polls the listed members for competing restores until a second voter has joined.
     async fn check(self, peers: Peers, others: Vec<Address>, transport: Arc<dyn Transport>) {
         let (mut conflicts, began) = (BTreeMap::new(), Instant::now());
         while Lineage::of(&peers).is_sole_restored_voter() {
@@ -139,7 +141,7 @@ impl RestoreGuard {
             let answers = join_all(others.iter().map(ask)).await;
             let (own, mut is_opening) = (Lineage::of(&peers), false);
             for (at, answer) in others.iter().zip(answers).filter_map(|(at, answer)| Some((at, answer.ok()?))) {
-                // a node whose replica does not run yet answers with its greeting
+                // a node whose replica is not running yet responds with its handshake
                 if Greeting::try_from_slice(&answer).is_ok_and(|greeting| greeting.stage == StartupStage::Opening) {
                     is_opening = true;
                 } else if let Some(other) = LINEAGE.decode::<Lineage>(&answer).filter(|other| own.competes_with(other))

@@ -19,7 +19,7 @@ pub use validator::RunningValidator;
 pub struct Ready {
     /// `node` or `validator`.
     pub role: String,
-    /// The node's number; `None` for a validator.
+    /// The node id, or `None` for a validator.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
     /// The ledger's name.

@@ -1,6 +1,6 @@
 //! The round-trip time (RTT) to every other member, as measured by the probes of [`crate::paths`].
 //!
-//! The RTT is the minimum of the recent probes, so that queues and busy processors do not count as distance.
+//! The RTT is the minimum of the recent probes, so that queueing and CPU load do not count as distance.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,12 +10,12 @@ use sequencer::{Members, NodeId, Status};
 
 /// The largest value of `--max-rtt-ms`.
 pub(crate) const RTT_MS_MAX: u64 = 500;
-/// The number of probes that are remembered per member.
+/// The number of probe results that are retained per member.
 const SAMPLES: usize = 10;
 /// A member that is at most this far away counts as being in the same region.
 pub(crate) const NEARBY: Duration = Duration::from_millis(10);
 
-/// The latest probes of each member, oldest first. `None` is a probe without an answer.
+/// The latest probe results of each member, oldest first. `None` is a probe without a response.
 type ProbeResults = BTreeMap<NodeId, VecDeque<Option<Duration>>>;
 
 /// The measured round trips of one node. Clones share them.
@@ -38,7 +38,7 @@ impl RoundTrips {
         samples.push_back(round_trip);
     }
 
-    /// The RTT to each member that has answered one of its last two probes.
+    /// Returns the RTT to each member that has responded to one of its last two probes.
     #[must_use]
     pub fn all(&self) -> BTreeMap<NodeId, Duration> {
         let results = self.results();

@@ -8,20 +8,21 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Contract, Intent, OutcomeRecord, Rejection};
 use seams::meters::{Counter, Durations};
 
-/// Durations of the stages that a transaction passes.
+/// The time that transactions spend in each processing stage.
 #[derive(Debug, Default)]
 pub struct StageDurations {
-    /// From a request's arrival until the gateway has room for it.
+    /// The time from a request's arrival until the gateway has room for it.
     pub admission: Durations,
-    /// From admission to the gateway until the submission's bundle is closed.
+    /// The time from admission to the gateway until the submission's bundle is closed.
     pub queueing: Durations,
-    /// From a closed bundle to its certificates.
+    /// The time from closing a bundle until it has its validator certificates.
     pub validation: Durations,
-    /// From the certificates until this replica starts to apply the bundle: forwarding, replication, commit.
+    /// The time from certification until this replica starts to apply the bundle, including forwarding, replication and
+    /// commit.
     pub ordering: Durations,
-    /// Applying a bundle on this replica, whichever gateway admitted it.
+    /// The time to apply a bundle on this replica, whichever gateway admitted it.
     pub apply: Durations,
-    /// From admission to the gateway until the response.
+    /// The time from admission to the gateway until the response.
     pub response: Durations,
 }
 
@@ -40,7 +41,7 @@ impl StageDurations {
     }
 }
 
-/// Races lost to another transaction, by the kind of input that it had consumed first.
+/// Counts rejections caused by a conflict with an earlier transaction, by the kind of input that was already spent.
 #[derive(Debug, Default)]
 pub struct LostRaces {
     position: Counter,
@@ -61,7 +62,7 @@ impl LostRaces {
         ]
     }
 
-    /// Counts the lost race, if that is what the rejection reports.
+    /// Counts the rejection if it reports an input or a reference input that was already spent.
     fn count(&self, rejection: &Rejection, transaction: &[u8]) {
         if matches!(rejection, Rejection::ReferenceSpent { .. }) {
             return self.reference.add(1);
@@ -108,7 +109,7 @@ impl PolicyRefusalCounts {
             PolicyRefusal::Signer { fault: AuthorizationFault::ForeignKey(_), .. } => self.foreign_key.add(1),
             PolicyRefusal::Signer { fault: AuthorizationFault::ShortQuorum(_), .. } => self.short_quorum.add(1),
             PolicyRefusal::Change(_) => self.change.add(1),
-            // only the member at fault counts
+            // in an atomic group, only the transaction at fault is counted
             PolicyRefusal::GroupMember(_) => {}
         }
     }
@@ -170,7 +171,7 @@ pub struct TransactionMetrics {
     pub stages: StageDurations,
     /// Rejections returned by this gateway.
     pub rejections: RejectionCounts,
-    /// Lost races among those rejections.
+    /// The rejections caused by a conflict with an earlier transaction.
     pub lost_races: LostRaces,
     /// Transactions of this gateway that the signing policies did not admit.
     pub policy_refusals: PolicyRefusalCounts,

@@ -1,11 +1,13 @@
-//! Under governors, a node takes no state on one member's word (docs/decisions/0015-two-members-vouch-for-a-state.md).
+//! Transfers ledger state between nodes. On a governed ledger, a node does not trust a state that only one member has
+//! signed (docs/decisions/0015-two-members-vouch-for-a-state.md).
 //!
-//! The [`gate`] defers the leader's snapshot, and its log if this node has none. The node then finds the members that it trusts
-//! ([`witnesses`]) and has the leader order a copy of the state. Each member hashes its copy and signs the hashes ([`serve`]), and the
-//! node [`fetch`]es the rows for which two of them vouch. A repair of corrupt tables uses the same transfer.
+//! The [`gate`] defers the leader's snapshot, and also its log entries if this node is empty. The node then finds the
+//! members that it trusts ([`witnesses`]), and asks the leader to have all members export their state. Each member
+//! hashes its export and signs the hashes ([`serve`]), and the node [`fetch`]es the rows that two members have
+//! co-signed. A repair of corrupt tables uses the same transfer.
 //!
-//! Invariant: whom a node trusts follows from its own state, from the governors' signatures and from its settings, never from
-//! what it is offered.
+//! Invariant: a node derives its trusted peers from its own state, the governors' signatures and its settings, and
+//! never from an offered state.
 
 mod messages;
 mod gate;
@@ -33,10 +35,10 @@ use crate::integrity::Integrity;
 use crate::peers::Peers;
 use crate::replica::StopReason;
 
-/// Members that have to vouch for a state, so that one stolen key is not enough.
+/// The number of members that must co-sign a state, so that one stolen key is not enough.
 pub(crate) const VOUCHERS_MIN: usize = 2;
 
-/// What [`Vouching`] is made of.
+/// The dependencies of [`StateTransfer`].
 pub(crate) struct VouchingDependencies {
     pub(crate) fetcher: Fetcher,
     pub(crate) integrity: Integrity,
@@ -49,25 +51,26 @@ pub(crate) struct VouchingDependencies {
     pub(crate) compute: Arc<dyn Compute>,
 }
 
-/// A node's part in vouching, on both sides.
+/// Fetches co-signed states for this node, and serves this node's state to its peers.
 pub(crate) struct Vouching {
     dependencies: VouchingDependencies,
-    /// The newest offer that was deferred.
+    /// The leader's newest deferred offer of a snapshot or of initial log entries.
     deferred: watch::Sender<Option<StateOffer>>,
-    /// When the members were last asked whether there are governors, and what they said. Locked while they are asked.
+    /// The time and result of the last query to the members about whether the ledger has governors. The lock is held
+    /// during a query.
     heard: tokio::sync::Mutex<Option<(Instant, bool)>>,
-    /// When this node last had a copy made. Locked while it does.
+    /// When this node last proposed a cluster-wide state export. The lock is held while any export is prepared.
     prepared: tokio::sync::Mutex<Option<Instant>>,
-    /// The indexes of the copies that are being hashed.
+    /// The log indexes of the state exports that are being hashed.
     hashing: Mutex<BTreeSet<u64>>,
-    /// When a node last asked about a copy.
+    /// When a peer last sent a state transfer request.
     asked: Mutex<Instant>,
-    /// The fault of the disk at which the node has to stop. Otherwise a node that needs a state would wait for ever.
+    /// A disk fault that must stop the node, which would otherwise wait for a state indefinitely.
     fatal: watch::Sender<Option<StopReason>>,
 }
 
 impl Vouching {
-    /// Its tasks join the caller's task group.
+    /// Starts the state transfer tasks in the caller's task group.
     pub(crate) fn start(dependencies: VouchingDependencies) -> Arc<Self> {
         let vouching = Arc::new(Self {
             dependencies,
@@ -93,7 +96,7 @@ impl Vouching {
         ))
     }
 
-    /// Watches the reason why this node cannot go on.
+    /// Watches for a fault that must stop this node.
     pub(crate) fn fatal(&self) -> watch::Receiver<Option<StopReason>> {
         self.fatal.subscribe()
     }
@@ -106,7 +109,7 @@ impl Vouching {
         self.deferred.borrow().clone().filter(|offer| self.dependencies.sequencer.needs(offer))
     }
 
-    /// Runs a call that blocks.
+    /// Runs a blocking call on the ledger state, outside the async runtime.
     async fn with_state<T: Send + 'static>(&self, call: impl FnOnce(&LedgerState) -> T + Send + 'static) -> T {
         let state = Arc::clone(&self.dependencies.state);
         offload(&*self.dependencies.compute, move || call(&state)).await

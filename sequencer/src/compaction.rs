@@ -20,7 +20,8 @@ use crate::state_machine::Raft;
 use crate::status::Status;
 use crate::transfers::Transfers;
 
-/// Pause between two attempts. Long compared with the cost of a snapshot, short compared with the growth of the log.
+/// The pause between compaction attempts. It is long relative to the cost of a snapshot, and short relative to the
+/// growth of the log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two warnings about a snapshot that takes long.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -50,7 +51,7 @@ impl Compaction {
         }
     }
 
-    /// Makes one attempt. `excess` is the number of bytes by which the log exceeds its limit. `None` if the node has
+    /// Makes one attempt to compact a log that exceeds its limit by `excess` bytes. Returns `None` if the node has
     /// stopped.
     async fn compact(&self, excess: u64) -> Option<()> {
         let (log, keep) = (Arc::clone(&self.log), self.options.log_bytes_keep);
@@ -58,7 +59,7 @@ impl Compaction {
         let Ok(Some(position)) = position else { return Some(()) };
         let position = {
             let status = self.status.borrow();
-            // a snapshot cannot include what is not applied, and such entries may never be
+            // a snapshot includes only applied entries, and later entries may never be applied
             let Some(applied) = status.applied else { return Some(()) };
             let purge_limit = self.transfers.purge_limit(position, &status.replicated, excess).min(applied.index);
             if Some(purge_limit) <= status.purged {

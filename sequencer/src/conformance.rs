@@ -26,7 +26,7 @@ impl Default for RaftNode {
     }
 }
 
-/// The suite asks for snapshots of machines that have applied nothing.
+/// The position of an empty state machine, which openraft's test suite also snapshots.
 const NOTHING: Applied = Applied { last: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
 
 /// A machine whose only state is its position.
@@ -54,7 +54,7 @@ impl Machine for PositionMachine {
         Ok(vec![Bytes::new(); entries.len()])
     }
 
-    /// The suite purges entries that it never applied.
+    /// Reports every entry as durable, because openraft's test suite purges entries that it never applied.
     fn durable_index(&self) -> Option<u64> {
         Some(u64::MAX)
     }

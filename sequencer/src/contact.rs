@@ -56,7 +56,7 @@ impl Contact {
         self.state().resigned_term == Some(vote.leader_id.term)
     }
 
-    /// Fails if the leader with this vote has to be silent.
+    /// Fails if the leader with this vote must not send, because it has resigned or is pausing to allow an election.
     pub(crate) fn permit(&self, vote: Vote) -> Result<(), CallError> {
         let state = self.state();
         if [state.quiet_term, state.resigned_term].contains(&Some(vote.leader_id.term)) {
@@ -80,7 +80,7 @@ pub(crate) struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Ends with openraft.
+    /// Triggers heartbeats whenever this node leads. Returns when openraft stops.
     pub(crate) async fn run(self, mut leadership: watch::Receiver<Leadership>) {
         let (mut known, mut unanswered) = ((0, None), Duration::ZERO);
         while leadership.wait_for(|now| now.leader == Some(self.options.id)).await.is_ok() {

@@ -1,6 +1,6 @@
 //! Tests that votes and truncations wait for the disk, and that old data never replaces newer data. In a simulation,
-//! violations cause harm only if a crash hits a window of milliseconds. Here the disk stalls until the test has
-//! looked.
+//! violations cause harm only if a crash hits a window of milliseconds. These tests instead stall the disk until they
+//! have made their checks.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -271,7 +271,7 @@ async fn a_log_that_lacks_committed_entries_is_refused() {
     assert!(matches!(refused, StartFault::CommittedMissing { committed: 3, end: 0 }), "{refused}");
 }
 
-/// The tests above detect the planted bugs.
+/// Checks that the durability tests detect the injected bugs.
 #[cfg(feature = "planted")]
 #[tokio::test(start_paused = true)]
 async fn planted_bugs_are_found_here() {

@@ -1,4 +1,4 @@
-//! Adapts the pace of elections to the time that they take.
+//! Backs off between elections, according to how long they take.
 //!
 //! openraft's timers are fixed, and start before a vote is synced. On slow disks, each election would be interrupted by the next.
 //! So after it has stored a vote, a node ignores the pre-votes that it is granted for a while. That wait doubles with each term
@@ -15,7 +15,8 @@ use tokio::time::Instant;
 
 use crate::SequencerOptions;
 
-/// With the default timers, this allows for syncs of about a minute.
+/// The maximum number of times that the election back-off doubles. With the default timers, this allows for syncs of
+/// about a minute.
 const DOUBLINGS_MAX: u32 = 8;
 /// The head start that a last-resort candidate gives the others, in election timeouts. A voter that has seen a longer log
 /// delays its own campaign by one.
@@ -32,7 +33,7 @@ pub(crate) struct ElectionPace {
 #[derive(Debug, Default)]
 struct PaceState {
     term: u64,
-    /// The terms in which this node has stored a vote since the last commit.
+    /// The number of terms in which this node has stored a vote since the last commit.
     attempts: u32,
     /// When the last vote was stored, and the wait that follows it.
     backoff: Option<(Instant, Duration)>,
@@ -54,7 +55,7 @@ impl ElectionPace {
         }
     }
 
-    /// Records that a vote became durable after the time `sync`.
+    /// Records that storing a vote took `sync`, and starts the back-off.
     pub(crate) fn record_vote(&self, term: u64, sync: Duration) {
         let mut state = self.state();
         let is_new_term = std::mem::replace(&mut state.term, term) != term;

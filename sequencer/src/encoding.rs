@@ -187,7 +187,7 @@ impl Applied {
         Some(Members { committed: true, ..status::members(&self.stored_membership()?) })
     }
 
-    /// The index of the log entry that set those members.
+    /// Returns the index of the log entry that set the membership.
     #[must_use]
     pub fn membership_index(&self) -> Option<u64> {
         self.stored_membership()?.log_id().map(|id| id.index)
@@ -243,8 +243,8 @@ pub(crate) fn entry_bytes(entry: &RaftEntry) -> usize {
     }
 }
 
-/// An entry as stored in the log. `written` is the total number of bytes ever written to the log, up to and including
-/// this entry. So the size of any range is known without reading the entries in it.
+/// An entry as stored in the log. `written_bytes` is the total number of bytes ever written to the log, up to and
+/// including this entry. The size of any range is therefore known without reading its entries.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
     pub(crate) written: u64,
@@ -354,7 +354,7 @@ pub(crate) fn last_log_id(request: &AppendEntriesRequest<TypeConfig>) -> Option<
 }
 
 impl AppendResponse {
-    /// `last` is the request's [`last_log_id`].
+    /// Converts openraft's append result to a response. `last` is the request's [`last_log_id`].
     pub(crate) fn new(result: &AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
         match result {
             Ok(matched) if *matched == last => Self::Success,
@@ -364,7 +364,7 @@ impl AppendResponse {
         }
     }
 
-    /// Fails if no follower could respond like this to the request.
+    /// Converts the response to openraft's append result. Fails if the response is impossible for this request.
     pub(crate) fn into_result(
         self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -515,7 +515,7 @@ impl EncodedForm for TransferLeaderResponse<TypeConfig> {
 
 // ---- reads ----
 
-/// A node's answer to a request for the index of a linearizable read.
+/// A node's response to a request for the index of a linearizable read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ReadAnswer {
     Index(u64),
@@ -553,7 +553,7 @@ impl EncodedForm for ReadAnswer {
     }
 }
 
-/// The time that the called node may take.
+/// Encodes a read index request, which consists of the timeout in milliseconds.
 impl EncodedForm for Duration {
     type Form = u64;
     const NAME: &'static str = "read index request";
@@ -570,7 +570,7 @@ impl EncodedForm for Duration {
 /// One step of a snapshot transfer. A transfer is identified by the digest of its manifest.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TransferRequest {
-    /// Offers a snapshot. The answer contains the position from which to continue.
+    /// Offers a snapshot. The response contains the position from which to continue.
     Begin { vote: Vote, manifest: Bytes },
     /// A piece of the file with this number in the manifest.
     Piece { transfer: [u8; 32], file: u32, offset: u64, bytes: Bytes },
@@ -644,7 +644,7 @@ pub fn sender(method: Method, body: &[u8]) -> Option<NodeId> {
     Some(vote.node)
 }
 
-/// The receiver's answer to a step.
+/// The receiver's response to one step of a snapshot transfer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TransferAnswer {
     /// The receiver has everything before this position.

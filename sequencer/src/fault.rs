@@ -1,4 +1,4 @@
-//! Faults of the order, grouped by what the caller can do about them.
+//! The sequencer's errors, grouped by what the caller can do about them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +67,7 @@ pub enum StartFault {
     Recovery(FatalFault),
 }
 
-/// Why the first members could not be written.
+/// Why the cluster's initial membership could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum InitializeFault {
     /// The node already has a log, so the cluster was initialized before. Nothing was changed.
@@ -176,7 +176,7 @@ impl FatalSwitch {
         FatalSwitch(Arc::new(watch::Sender::new(None)))
     }
 
-    /// Later reasons are ignored, because they follow from the first.
+    /// Records the first fatal fault. Later faults are ignored, because they follow from the first.
     pub(crate) fn raise(&self, reason: FatalFault) {
         self.0.send_if_modified(|first| {
             if first.is_some() {

@@ -54,7 +54,7 @@ pub(crate) struct LogStoreInner {
     state: Mutex<LogStoreState>,
     /// Bytes of entries in the log. Compaction watches this.
     live_bytes: watch::Sender<u64>,
-    /// Follows the votes and commits that are stored here.
+    /// The election back-off, which is updated whenever a vote or a commit is stored.
     pub(crate) election_pace: Arc<ElectionPace>,
 }
 
@@ -69,9 +69,9 @@ struct LogStoreState {
     last: Option<LogId>,
     /// Total bytes ever written to the log, up to and including `last`.
     written: u64,
-    /// The same, up to and including `purged`.
+    /// Total bytes ever written to the log, up to and including `purged`.
     written_purged: u64,
-    /// The same, up to an entry that is committed.
+    /// Total bytes ever written to the log, up to and including an entry that is known to be committed.
     written_committed: u64,
     /// Every entry before this index is durable.
     durable_end: u64,
@@ -182,7 +182,7 @@ pub(crate) fn open(
     Ok((LogStore { shared: Arc::clone(&shared), pending }, shared))
 }
 
-/// What a log holds.
+/// The index range, commit position and last vote of a stored log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogExtent {
     /// The index of the first entry that is not purged.
@@ -196,7 +196,7 @@ pub struct LogExtent {
 }
 
 impl LogExtent {
-    /// Reads it from a log that is not in use.
+    /// Reads the extent of a log that is not in use.
     ///
     /// # Errors
     /// As [`crate::Sequencer::start`].
@@ -253,7 +253,7 @@ fn meta<T: EncodedForm>(engine: &dyn LogEngine, key: MetaKey) -> Result<Option<T
     encoding::decode(&bytes).map(Some).map_err(|Malformed(what)| StartFault::Encoding(what))
 }
 
-/// A record and its length.
+/// Reads the log record at `index`, and returns it with its length in bytes.
 pub(crate) fn record(engine: &dyn LogEngine, index: u64) -> Result<(encoding::Record, u64), StartFault> {
     let found = engine.read(index..index.saturating_add(1), 1)?.pop();
     let (_, bytes) = found.ok_or(StartFault::Hole { first: index, purged: None })?;

@@ -1,4 +1,4 @@
-//! The state machine that the order drives: it takes bytes in order and responds with bytes.
+//! The interface of the replicated state machine, which takes opaque entries in log order and returns opaque responses.
 
 use std::error::Error;
 use std::fmt::{self, Debug};
@@ -10,12 +10,12 @@ use storage::{Manifest, SnapshotSink, SnapshotSource, StorageFault};
 
 use crate::NodeId;
 
-/// Id of an entry, unique in a cluster's life. Ids increase along the log.
+/// The id of a log entry, which is never reused in a cluster. Ids increase along the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
 pub struct EntryId {
-    /// Term of the leader that proposed it.
+    /// The term of the leader that proposed the entry.
     pub term: u64,
-    /// The leader that proposed it.
+    /// The leader that proposed the entry.
     pub node: NodeId,
     /// Position in the log. The first entry has 0, and there are no gaps.
     pub index: u64,
@@ -49,7 +49,7 @@ pub struct CommittedEntry {
 /// The content of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryKind {
-    /// Empty. A new leader begins its term with it.
+    /// The empty entry with which a new leader begins its term.
     Blank,
     /// A change of the cluster's members. Opaque; the machine keeps it for [`Applied::membership`].
     Membership(Bytes),
@@ -65,9 +65,6 @@ pub enum EntryKind {
 pub trait Machine: Send + Sync + Debug + 'static {
     /// The progress of the machine. After a start, this is the progress on its own disk. `None` if nothing is
     /// applied.
-    ///
-    /// # Errors
-    /// The state cannot be read.
     fn applied(&self) -> Result<Option<Applied>, MachineFault>;
 
     /// Applies entries that follow the last applied one, in order, and returns a response for each. A response goes
@@ -92,34 +89,25 @@ pub trait Machine: Send + Sync + Debug + 'static {
     /// Index of the last entry whose effects survive a power cut without the log. The log keeps every later entry.
     fn durable_index(&self) -> Option<u64>;
 
-    /// Makes a durable and consistent copy of everything applied so far, labelled with [`Applied::encode`].
-    /// Afterwards, [`Machine::durable_index`] is at least at that position.
-    ///
-    /// # Errors
-    /// The copy cannot be made.
+    /// Takes a durable and consistent snapshot of the applied state, labelled with [`Applied::encode`]. Afterwards,
+    /// [`Machine::durable_index`] is at least at that position.
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault>;
 
-    /// The newest stored copy, even if it is from before a restart.
-    ///
-    /// # Errors
-    /// The copies cannot be read.
+    /// Returns the newest stored snapshot, even if it was taken before a restart.
     fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, MachineFault>;
 
-    /// Starts to receive another node's copy. The present state stays in use.
-    ///
-    /// # Errors
-    /// Faults of the disk.
+    /// Starts receiving another node's snapshot. The current state stays in use.
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, MachineFault>;
 
-    /// Verifies the received copy and replaces the whole state with it, including the position. This is atomic and
-    /// durable. Returns the new position, read from the new state.
+    /// Verifies the received snapshot and replaces the whole state with it, including the position. The replacement is
+    /// atomic and durable. Returns the new position, read from the new state.
     ///
     /// # Errors
-    /// The copy differs from its manifest, or the disk fails.
+    /// If the snapshot differs from its manifest, or the disk fails.
     fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault>;
 }
 
-/// The machine cannot continue. The node stops.
+/// A state machine failure, which stops the node.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{what}")]
 pub struct MachineFault {

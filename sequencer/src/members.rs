@@ -23,17 +23,11 @@ type MembershipChange = ChangeMembers<NodeId, RaftNode>;
 impl Sequencer {
     /// Adds a node that receives entries but does not vote. Returns when the change is committed. For an existing
     /// member, this succeeds only if it already has this address.
-    ///
-    /// # Errors
-    /// [`MemberFault`].
     pub async fn add_learner(&self, id: NodeId, address: Address) -> Result<(), MemberFault> {
         self.add_learner_since(id, address, None).await
     }
 
     /// Like [`Self::add_learner`], but only if no other node has led since this one proposed the entry `since`.
-    ///
-    /// # Errors
-    /// [`MemberFault`].
     #[compiled_once]
     pub async fn add_learner_since(
         &self,
@@ -52,9 +46,6 @@ impl Sequencer {
     }
 
     /// Records a member's new address. The caller must have verified that the member is there.
-    ///
-    /// # Errors
-    /// [`MemberFault`].
     #[compiled_once]
     pub async fn move_member(&self, id: NodeId, address: Address) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
@@ -75,9 +66,6 @@ impl Sequencer {
     }
 
     /// Like [`Self::promote`], but only if no other node has led since this one proposed the entry `since`.
-    ///
-    /// # Errors
-    /// [`MemberFault`].
     #[compiled_once]
     pub async fn promote_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
@@ -100,15 +88,12 @@ impl Sequencer {
     /// Removes a voter or a learner. A leader cannot remove itself; it has to transfer leadership first.
     ///
     /// # Errors
-    /// [`MemberFault`]. Refused unless a majority of the remaining voters answers.
+    /// Refused unless a majority of the remaining voters responds.
     pub async fn remove(&self, id: NodeId) -> Result<(), MemberFault> {
         self.remove_since(id, None).await
     }
 
     /// Like [`Self::remove`], but only if no other node has led since this one proposed the entry `since`.
-    ///
-    /// # Errors
-    /// [`MemberFault`].
     #[compiled_once]
     pub async fn remove_since(&self, id: NodeId, since: Option<EntryId>) -> Result<(), MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
@@ -221,7 +206,8 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Counts the voters that answer. A new leader has no answers yet, so this waits a moment for a majority.
+    /// Counts the voters that respond. A new leader has no responses yet, so this waits up to an election timeout for a
+    /// majority.
     async fn await_majority(&self, voters: &BTreeSet<NodeId>) -> usize {
         let deadline = Instant::now() + self.options().election_timeout_max;
         loop {
@@ -234,7 +220,7 @@ impl Sequencer {
         }
     }
 
-    /// Whether a voter has answered this leader within the given time.
+    /// Whether a voter has responded to this leader within `time`.
     pub(crate) fn answers(&self, id: NodeId, time: Duration) -> bool {
         if id == self.id() || self.contact().response(id).is_some_and(|it| it.received.elapsed() <= time) {
             return true;

@@ -1,7 +1,7 @@
-//! For a node that does not take its state on the leader's word: it defers the leader's offer, and installs a state from elsewhere.
+//! Lets a node defer the leader's offer of a state, and install an independently verified state instead.
 //!
-//! The leader repeats a deferred offer, and keeps its log meanwhile. Once the node has a state at least as new, the offer is
-//! answered like any snapshot that is not needed.
+//! The leader repeats a deferred offer, and retains its log in the meantime. Once the node has a state that is at least
+//! as new, it treats the offer like any snapshot that it does not need.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -22,20 +22,20 @@ use crate::{Applied, Members, NodeId, Sequencer};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateOffer {
     vote: Vote,
-    /// A state that takes its place has to reach this entry.
+    /// The log index that a state must include in order to replace the offered state.
     pub index: u64,
     /// The members that the snapshot claims.
     pub members: Members,
 }
 
 impl StateOffer {
-    /// The node that has made it.
+    /// Returns the leader that made the offer.
     #[must_use]
     pub const fn leader(&self) -> NodeId {
         self.vote.leader_id.node_id
     }
 
-    /// The answer that defers an offer.
+    /// Returns the refusal that defers an offer.
     #[must_use]
     pub fn deferral() -> CallError {
         refused(DEFERRED, "this node is fetching a state co-signed by other members")
@@ -50,14 +50,15 @@ impl StateOffer {
         )
     }
 
-    /// The offer of an append, which is one only to a node without a log. Also returns whether it has entries.
+    /// Interprets an append as a state offer, which applies only to a node without a log. Also returns whether the
+    /// append has entries.
     #[must_use]
     pub fn of_append(body: &Bytes) -> Option<(Self, bool)> {
         let request = encoding::decode_append(body.clone()).ok()?;
         Some((Self { vote: request.vote, index: 0, members: Members::default() }, !request.entries.is_empty()))
     }
 
-    /// The offer of a message of [`seams::Method::RaftSnapshotChunk`] that begins a transfer.
+    /// Returns the offer in a [`seams::Method::RaftSnapshotChunk`] message, if that message begins a transfer.
     #[must_use]
     pub fn of_snapshot(body: &Bytes) -> Option<Self> {
         let Ok(TransferRequest::Begin { vote, manifest }) = encoding::decode_transfer(body.clone()) else {
@@ -69,17 +70,14 @@ impl StateOffer {
 }
 
 impl Sequencer {
-    /// Whether this node would take the offer. If not, it never will.
+    /// Whether this node still needs the offered state. Once false, the result stays false.
     #[must_use]
     pub fn needs(&self, offer: &StateOffer) -> bool {
         let own = self.raft().metrics().borrow_watched().vote;
         offer.vote.partial_cmp(&own).is_some_and(Ordering::is_ge) && *self.watch_applied().borrow() < Some(offer.index)
     }
 
-    /// Replaces the machine's state by a committed one at this position, in place of an offer.
-    ///
-    /// # Errors
-    /// Why it is not installed.
+    /// Installs a committed state at `position` in the state machine, instead of the offered state.
     #[compiled_once]
     pub async fn install(
         &self,
@@ -90,7 +88,7 @@ impl Sequencer {
         let metrics = self.raft().metrics().borrow_watched().clone();
         let vote = if metrics.vote.committed && metrics.vote > offer.vote { metrics.vote } else { offer.vote };
         let (last, committed) = (position.last, self.status().committed);
-        // openraft asserts these
+        // check the preconditions that openraft would assert
         let is_led = vote.committed && (last.term, last.node) <= (vote.leader_id.term, vote.leader_id.node_id);
         if !is_led || committed.is_some_and(|committed| last.index <= committed.index) {
             return Err(format!("entry {last} does not continue this node's log under its leader"));

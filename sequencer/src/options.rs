@@ -20,10 +20,11 @@ pub struct SequencerOptions {
     /// and half of the maximum. It waits longer after failed elections. This has to be at least three quarters of the
     /// maximum, which leaves at least a quarter of it for the first round of votes.
     pub election_timeout_min: Duration,
-    /// The longest such time. For half of it after a heartbeat, a node rejects the vote requests of others. So a
-    /// leader that stalls for longer than that, but for less than [`Self::election_timeout_min`], can be replaced
-    /// only by a node that had already missed its heartbeats. A leader that runs for the minimum without a response
-    /// from a majority stops sending, so that the others can elect a leader that receives their responses.
+    /// The longest election timeout. For half of this time after a heartbeat, a node rejects vote requests. A leader
+    /// that stalls for longer than that, but for less than [`Self::election_timeout_min`], can therefore be replaced
+    /// only by a node that had already missed its heartbeats. A leader that runs for the minimum timeout without a
+    /// response from a majority stops sending, so that the other nodes can elect a leader that receives their
+    /// responses.
     pub election_timeout_max: Duration,
     /// Whether a candidate first asks if it could win, so that a node that returns after a network failure does not
     /// depose the leader.
@@ -42,17 +43,18 @@ pub struct SequencerOptions {
     pub append_bytes_max: usize,
     /// Approximate size of the entries passed to the machine together, in bytes.
     pub apply_bytes_max: usize,
-    /// Most entries passed to the machine together.
+    /// The maximum number of entries passed to the state machine together.
     pub apply_entries_max: usize,
     /// Total size of pending proposals, in bytes. Further ones are refused.
     pub proposal_bytes_max: usize,
-    /// Size of the recent entries kept in memory, in bytes. Entries that are not synced yet are kept in addition.
+    /// The size limit of the cache of recent entries, in bytes. Entries that are not synced yet stay cached beyond this
+    /// limit.
     pub cache_bytes_max: usize,
     /// The log is compacted when it holds more than this many bytes.
     pub log_bytes_max: u64,
     /// Bytes that compaction keeps for followers that lag behind.
     pub log_bytes_keep: u64,
-    /// Most entries by which a learner may lag behind when it becomes a voter.
+    /// The maximum number of entries by which a learner may lag when it is promoted to a voter.
     pub promote_lag_entries_max: u64,
 }
 

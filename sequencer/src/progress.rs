@@ -1,4 +1,4 @@
-//! What the owner of a sequencer needs in order to replace a leader that makes no progress.
+//! Methods for detecting and replacing a leader that makes no progress.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl Sequencer {
         Backlog { bytes: self.log().uncommitted_bytes(), is_confirmed }
     }
 
-    /// The time that each of the latest writes to the log took at least. `None` if there are no recent writes.
+    /// Returns the shortest sync duration among the latest log writes, or `None` if there are no recent writes.
     #[must_use]
     pub fn sync_time(&self) -> Option<Duration> {
         self.log().sync_time()

@@ -15,8 +15,8 @@ use crate::sequencer::Sequencer;
 use crate::status::Leader;
 
 impl Sequencer {
-    /// Returns an index. A state that has applied it reflects everything acknowledged before this call. The leader
-    /// confirms with a majority that it still leads; any other node asks the leader.
+    /// Returns the read index. A state that has applied this index reflects everything acknowledged before this call.
+    /// The leader confirms with a majority that it still leads; any other node asks the leader.
     ///
     /// # Errors
     /// [`ReadFault`]. A retry is safe.
@@ -34,7 +34,7 @@ impl Sequencer {
                     ReadAnswer::NotLeader(Some(leader)) if leader.id != self.id() => leader,
                     ReadAnswer::NotLeader(_) => return Err(ReadFault::NotLeader { leader: None }),
                 };
-                // a frozen leader never answers; giving up its answer loses nothing
+                // a frozen leader never responds, and cancelling the request loses nothing
                 tokio::select! {
                     () = self.successor_of(&leader) => {}
                     index = self.ask_leader(&leader, timeout) => return index,
@@ -81,7 +81,7 @@ impl Sequencer {
         }
     }
 
-    /// Answers without asking another node for its index. Only the leader has one.
+    /// Gets the read index locally, without forwarding the request. Only the leader can return an index.
     ///
     /// # Errors
     /// [`ReadFault::Stopped`].

@@ -1,4 +1,4 @@
-//! A node of the order, as the rest of the system uses it.
+//! The public interface of one Raft member.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -59,7 +59,7 @@ pub struct ProposeResult {
     pub response: Bytes,
 }
 
-/// Size and speed of the order on one node.
+/// The log size, pending proposals and snapshot durations of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SequencerMetrics {
     /// Bytes of entries in the log that are not purged.
@@ -70,8 +70,8 @@ pub struct SequencerMetrics {
     pub snapshots: Distribution,
 }
 
-/// A node of the order. Clones refer to the same node. It runs until [`Sequencer::shutdown`], until the task group in
-/// which it was started ends, or until a fault stops it ([`Sequencer::fatal`]).
+/// A shared handle to one Raft member. The member runs until [`Sequencer::shutdown`] is called, its task group ends, or
+/// a fault stops it ([`Sequencer::fatal`]).
 #[derive(Clone)]
 pub struct Sequencer(OpaqueArc<SequencerInner>);
 
@@ -102,9 +102,9 @@ impl fmt::Debug for Sequencer {
 }
 
 impl Sequencer {
-    /// Starts a node from its log and its machine. It first applies the committed entries that the machine's durable
-    /// state lacks, and then joins the cluster. Its tasks run in the caller's task group. A new node waits until it
-    /// is initialized or added to a cluster.
+    /// Starts a node from its log and its state machine. The node first applies the committed entries that are missing
+    /// from the durable state, and then joins the cluster. Its tasks run in the caller's task group. A new node waits
+    /// until it is initialized or added to a cluster.
     ///
     /// # Errors
     /// [`StartFault`] if the log, the machine or the options do not allow a start.
@@ -191,8 +191,7 @@ impl Sequencer {
         }
     }
 
-    /// Writes the first members, once in a cluster's life. Call it on one of them, or on several with the same
-    /// members.
+    /// Writes a new cluster's initial membership. Call this on one of the members, or on several with the same list.
     ///
     /// # Errors
     /// [`InitializeFault::AlreadyInitialized`] if the node already has a log. Nothing is changed.
@@ -253,7 +252,7 @@ impl Sequencer {
         self.0.options.id
     }
 
-    /// The present size and speed of the order on this node.
+    /// Returns this node's current sequencer metrics.
     #[must_use]
     pub fn metrics(&self) -> SequencerMetrics {
         let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
@@ -299,7 +298,8 @@ impl Sequencer {
         self.0.state_machine.watch_applied()
     }
 
-    /// Watches for the first fault of the disk or of the machine, which stops the node. The owner then has to end it.
+    /// Watches for the first disk or state machine fault, which stops the node. The caller must then shut the node
+    /// down.
     #[must_use]
     pub fn fatal(&self) -> watch::Receiver<Option<FatalFault>> {
         self.0.fatal.watch()
@@ -320,14 +320,15 @@ impl Sequencer {
         drop(self.0.transfers.begin(member, index, bytes));
     }
 
-    /// The state of the snapshot transfer to a member. It counts as stalled after `patience` without progress.
+    /// Returns the state of the snapshot transfer to a member. The transfer counts as stalled after `stall_timeout`
+    /// without progress.
     #[must_use]
     pub fn snapshot_progress(&self, member: NodeId, patience: Duration) -> SnapshotProgress {
         self.0.transfers.progress(member, patience)
     }
 
-    /// Makes sure that this node applies again, as soon as it restarts and without a leader, what it has applied so far. A fault
-    /// of the disk stops the node.
+    /// Syncs the committed position to disk, so that after a restart this node reapplies its applied entries without
+    /// waiting for a leader. A disk fault stops the node.
     pub async fn remember_applied(&self) {
         if let Err(fault) = self.0.log.write_committed().await {
             self.0.fatal.raise(FatalFault::Log(fault));
@@ -349,7 +350,7 @@ impl Sequencer {
         snapshot_transfer::message_bytes_max(options)
     }
 
-    /// Leaves the cluster and waits until the node has ended. Pending proposals get no answer.
+    /// Stops taking part in Raft, and waits until the node has stopped. Pending proposals get no response.
     #[compiled_once]
     pub async fn shutdown(&self) {
         if let Err(error) = self.0.raft.shutdown().await {
@@ -357,9 +358,9 @@ impl Sequencer {
         }
     }
 
-    /// Whether the node in [`Status::leader`] has recently proved that it leads. A follower needs a message from it;
-    /// the leader itself needs answers from a majority. Without this check, a node that is cut off, or that was
-    /// removed while it was offline, would keep naming its last leader.
+    /// Whether the node in [`Status::leader`] has recently proved that it leads. A follower needs a message from the
+    /// leader, and the leader needs responses from a majority. Without this check, a node that is cut off, or that was
+    /// removed while offline, would keep reporting its last leader.
     #[must_use]
     pub fn is_led(&self) -> bool {
         let silence_max = self.0.options.election_timeout_max * LEADER_LOST_AFTER_TIMEOUTS;
@@ -382,7 +383,7 @@ impl Sequencer {
         contact.is_some_and(|at| openraft::Instant::elapsed(&*at) <= time)
     }
 
-    /// Whether this node leads, and a member has not answered it for an election timeout.
+    /// Whether this node leads, and `member` has not responded for an election timeout.
     #[must_use]
     pub fn is_silent(&self, member: NodeId) -> bool {
         let leads = self.0.status.borrow().role == RaftRole::Leader;

@@ -1,7 +1,8 @@
-//! Asks every member for a signature, and decides when enough have answered.
+//! Requests a signature from every member, and decides when enough members have responded.
 //!
-//! A majority is enough. Voters that are no further away than that majority get a short grace period, so that a healthy cluster still
-//! collects every signature. A voter that misses the grace period gets none until it has answered promptly again.
+//! A majority is enough. Voters that are no further away than that majority get a short grace period, so that a healthy
+//! cluster still collects every signature. A voter that misses the grace period is not waited for until it has
+//! responded promptly again.
 
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
@@ -20,15 +21,15 @@ use crate::round_trips::NEARBY;
 
 const GRACE: Duration = Duration::from_millis(100);
 
-/// One request to all other members.
+/// Tracks the responses to one signature request that was sent to all other members.
 pub(super) struct SignatureCollection<'a> {
     heads: &'a Heads,
     members: &'a Members,
     calls: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Bytes>)>>,
-    /// The members whose answers are still worth waiting for.
+    /// The members whose responses are still worth waiting for.
     awaited: BTreeSet<NodeId>,
     signers: Vec<NodeId>,
-    /// Set once a majority has signed.
+    /// The end of the grace period, which starts when a majority has signed.
     grace_end: Option<Instant>,
 }
 
@@ -44,7 +45,8 @@ impl<'a> SignatureCollection<'a> {
         Self { heads, members, calls, awaited, signers: vec![own], grace_end: None }
     }
 
-    /// The next member that has answered or failed. `None` once the remaining ones are not worth waiting for.
+    /// Returns the next member that has responded or failed, or `None` once the remaining members are not worth waiting
+    /// for.
     pub(super) async fn next_prompt(&mut self) -> Option<(NodeId, Option<Bytes>)> {
         let Some(grace_end) = self.grace_end else { return self.next().await };
         self.awaited.first()?;
@@ -54,7 +56,7 @@ impl<'a> SignatureCollection<'a> {
         })
     }
 
-    /// The next member that has answered or failed, however late. Cancelling loses nothing.
+    /// Returns the next member that has responded or failed, ignoring the grace period. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Option<(NodeId, Option<Bytes>)> {
         let (node, answer) = self.calls.next().await?;
         self.awaited.remove(&node);
@@ -64,7 +66,8 @@ impl<'a> SignatureCollection<'a> {
         Some((node, answer))
     }
 
-    /// Counts a valid signature. Clients may take the keys that they trust from the voters or from all members, so both need a majority.
+    /// Records a valid signature, and starts the grace period once a majority has signed. Clients may trust the keys of
+    /// the voters or of all members, so both sets need a majority.
     pub(super) fn count(&mut self, signer: NodeId) {
         self.signers.push(signer);
         let voters = &self.members.voters;

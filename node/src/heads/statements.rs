@@ -1,7 +1,7 @@
 //! Collects the nodes' signatures of statements for offline proofs: an asset's first description, or a party's policy.
 //!
-//! A peer signs only what its own state confirms. The request shares its method with the exchange of heads, and begins with a tag.
-//! Older binaries refuse it.
+//! A peer signs only statements that its own state confirms. The request uses the same RPC method as the head exchange,
+//! and is distinguished by a leading tag. Older binaries refuse the request.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,14 +20,15 @@ use tokio::time::{Instant, timeout};
 
 use super::{CATCH_UP_TIMEOUT, Heads, IDLE_INTERVAL, SignatureCollection};
 
-/// Anybody can describe assets and set policies, so a cache is cleared when it has this many entries.
+/// The number of entries at which a statement cache is cleared. The limit is needed because any client can describe
+/// assets and set policies.
 const CACHED_MAX: usize = 4_096;
 
 /// A fact about the ledger that nodes co-sign.
 pub(super) trait Statement: Clone + BorshSerialize + BorshDeserialize {
-    /// Takes the place of the node id in a head statement.
+    /// The request prefix that identifies the statement type. A head statement has the node id in these bytes.
     const TAG: &'static [u8];
-    /// One statement is cached per subject.
+    /// The cache key. One statement is cached per subject.
     type Subject: Ord;
 
     fn subject(&self) -> Self::Subject;
@@ -115,20 +116,22 @@ fn lock<T>(cache: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Heads {
-    /// This replica's first description of an asset, with the signatures of the members.
+    /// Collects the members' signatures for the first description of an asset.
     pub(crate) async fn signed_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
         let first = first_description(&self.state, found);
         let collected = self.co_sign(&self.statements.descriptions, first, |_| true).await;
         SignedDescription::new(collected.statement, collected.signatures)
     }
 
-    /// This statement, or a cached one that also covers `sequence`, with the signatures of the members.
+    /// Collects the members' signatures for a policy statement, or returns a cached statement that also covers
+    /// `sequence`.
     pub(crate) async fn signed_policy(&self, statement: PolicyStatement, sequence: Sequence) -> SignedPolicyStatement {
         let collected = self.co_sign(&self.statements.policies, statement, |cached| cached.covers(sequence)).await;
         SignedPolicyStatement::new(collected.statement, collected.signatures)
     }
 
-    /// Has the statement signed by every member that confirms it promptly, unless a cached one suffices.
+    /// Collects signatures from every member that confirms the statement promptly, unless a cached statement can be
+    /// reused.
     async fn co_sign<S: Statement>(
         &self,
         cache: &Cache<S>,
@@ -168,7 +171,7 @@ impl Heads {
         let refused = |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
         let asked = S::try_from_slice(body).ok().ok_or_else(|| refused("the statement cannot be decoded"))?;
         let (mut newest, last) = (self.newest.clone(), asked.last_position());
-        // a replica that does not get there in time refuses below
+        // if the replica does not catch up in time, the check below refuses the request
         drop(timeout(CATCH_UP_TIMEOUT, newest.wait_for(|head| head.size > last)).await);
         if !asked.is_confirmed_by(&self.state) {
             return Err(refused("this node's ledger does not confirm the statement"));

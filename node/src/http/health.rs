@@ -1,4 +1,4 @@
-//! Probes. Liveness never depends on other nodes, so a node without a leader is not restarted.
+//! Health probes. Liveness never depends on other nodes, so a node without a leader is not restarted.
 
 use axum::Router;
 use axum::extract::State;

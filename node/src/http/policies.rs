@@ -1,4 +1,4 @@
-//! Signing policies and their changes.
+//! HTTP handlers for signing policies and their change history.
 
 use axum::extract::State;
 use json::policies::{PolicyChangesView, PolicyStatusView};

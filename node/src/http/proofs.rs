@@ -1,4 +1,4 @@
-//! Evidence and attestations.
+//! HTTP handlers for proof status, batch evidence and attestations.
 
 use std::convert::Infallible;
 

@@ -1,4 +1,4 @@
-//! The parameter that many routes share: how fresh an answer has to be.
+//! The `consistency` query parameter, which many routes share.
 
 use ledger::Sequence;
 use proto::Problem;
@@ -18,7 +18,7 @@ pub(super) struct FreshnessQuery {
     pub(super) consistency: Option<ConsistencyText>,
 }
 
-/// The default is `linearizable`.
+/// Parses the `consistency` parameter, which defaults to `linearizable`.
 pub(super) fn consistency(text: Option<ConsistencyText>) -> Result<Consistency, Problem> {
     let level = match text.as_ref().map(|text| text.0.as_str()) {
         None | Some("linearizable") => Some(Consistency::Linearizable),

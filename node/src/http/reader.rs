@@ -1,4 +1,4 @@
-//! Finds out who reads: by the connection's certificate, and the passes in the request's headers.
+//! Identifies the caller of a read request from its TLS certificate and the read credentials in its headers.
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -10,7 +10,7 @@ use service::access::peer_of;
 
 use crate::api::{Api, Reader};
 
-/// Has passes in hexadecimal, separated by commas. It may be repeated.
+/// The header that carries read credentials in hexadecimal, separated by commas. The header may be repeated.
 pub(super) const PASS_HEADER: &str = "Seriatim-Pass";
 
 impl FromRequestParts<Api> for Reader {

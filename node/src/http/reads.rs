@@ -1,4 +1,4 @@
-//! Reads.
+//! HTTP handlers that read the ledger and the node's status.
 
 use axum::extract::State;
 use bytes::Bytes;
@@ -22,9 +22,9 @@ use super::query::{ConsistencyText, FreshnessQuery, consistency};
 use super::{JsonResult, respond};
 use crate::api::{Api, Reader};
 
-/// Most assets whose descriptions a receipt has, since each may take a call to every peer.
+/// The maximum number of asset descriptions in a receipt. Each description may need a call to every peer.
 const DESCRIPTIONS_MAX: usize = 64;
-/// The most policy statements that one receipt collects at a time.
+/// The maximum number of policy statements that are collected concurrently for one receipt.
 const STATEMENTS_AT_ONCE: usize = 16;
 
 /// Get this node's role, progress and disk usage
@@ -87,7 +87,7 @@ pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParamete
     respond(view.describing(&descriptions).with_policies(&policies))
 }
 
-/// The statements for the signers that signed under a policy.
+/// Collects a signed policy statement for each party that signed the transaction under a signing policy.
 async fn policy_statements(
     api: &Api,
     received: Option<&ReceivedTransaction>,

@@ -1,10 +1,10 @@
-//! Submissions.
+//! The HTTP handler for submitting transactions.
 //!
-//! A single submission (a transaction, or an atomic group in order) is answered with its outcomes, or with a problem if it had no
-//! effect. Several submissions in one request are answered item by item.
+//! The response to a single submission (a transaction, or an atomic group in order) contains its outcomes, or a problem
+//! if it had no effect. A request with several submissions gets one result for each.
 //!
-//! An `Idempotency-Key` that came with another payload before is refused. No response is kept for a repeat: each transaction id has
-//! one outcome, so the repeat finds it again, and is only marked.
+//! Reusing an `Idempotency-Key` with a different payload is refused. Responses are not cached: each transaction id has
+//! one outcome, so a repeated request finds the same outcome, and its response is only marked as a repeat.
 
 use axum::Extension;
 use axum::body::{Body, to_bytes};
@@ -29,7 +29,8 @@ use super::{JsonResult, respond};
 use crate::api::{Api, Subject};
 use crate::intake::{self, REQUEST_BYTES_MAX};
 
-/// Most submissions in a request: more than fit into it, unless they hold no transaction. Each gets a result.
+/// The maximum number of submissions in a request, each of which gets a result. Only empty submissions are small enough
+/// to reach this limit.
 const SUBMISSIONS_MAX: usize = 50_000;
 
 /// One submission, or several.
@@ -138,7 +139,7 @@ async fn outcomes(
     }
 }
 
-/// Whether a repeat may end differently.
+/// Whether a retry may have a different result.
 fn is_transient(result: &SubmissionResult) -> bool {
     match &result.answers {
         Ok(answers) => answers.iter().any(|answer| matches!(answer.decision, Decision::Unknown(_))),
@@ -155,7 +156,8 @@ fn submission(field: &str, tag: u64, transactions: &[String]) -> Result<wire::Su
     Ok(wire::Submission { tag, transactions })
 }
 
-/// Tries hexadecimal first: the base64 text of a transaction always has characters that are not hexadecimal digits.
+/// Decodes hexadecimal or base64. Hexadecimal is tried first, because the base64 text of a transaction always contains
+/// characters that are not hexadecimal digits.
 fn canonical(text: &str) -> Option<Bytes> {
     hex::decode(text).ok().or_else(|| BASE64.decode(text).ok()).map(Bytes::from)
 }
@@ -191,7 +193,8 @@ fn reason(answer: &Answer) -> Option<&Rejection> {
     }
 }
 
-/// The reason why this member was rejected, unless that is the rejection of another member.
+/// Returns the reason why a transaction was rejected, unless it was rejected only because of another member of its
+/// atomic group.
 fn own_reason(answer: &Answer) -> Option<&Rejection> {
     reason(answer).filter(|reason| !matches!(reason, Rejection::GroupMemberRejected { .. }))
 }

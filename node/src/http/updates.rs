@@ -21,7 +21,7 @@ use crate::api::{Api, Reader};
 
 /// The header with which browsers resume a stream.
 const LAST_EVENT_ID: &str = "last-event-id";
-/// The header that names the history to which the ids belong.
+/// The response header that identifies the cluster incarnation to which the event ids belong.
 const INCARNATION: &str = "seriatim-incarnation";
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -40,7 +40,8 @@ pub(super) struct UpdatesQuery {
     /// Whether to report the newest head when batches are left out.
     #[serde(default)]
     progress: bool,
-    /// The header `Seriatim-Incarnation` of the stream that is resumed. A ledger that was restored since refuses it.
+    /// The value of the `Seriatim-Incarnation` header of the stream to resume. The request is refused if the ledger has
+    /// since been restored from a backup.
     incarnation: Option<String>,
 }
 
@@ -90,7 +91,7 @@ fn expect_incarnation(own: Option<&str>, wanted: &str) -> Result<(), Problem> {
                  holdings again, and subscribe from their head"
             ),
         )),
-        // nobody can tell a member that lags from a node of another cluster
+        // without an incarnation, a lagging member cannot be distinguished from a node of another cluster
         None => Err(Problem::new(ProblemKind::Starting, "this node does not know the cluster's incarnation yet")),
     }
 }

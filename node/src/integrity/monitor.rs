@@ -14,12 +14,13 @@ use storage::{
 
 use super::Integrity;
 
-/// Partly read files whose hashes a snapshot keeps: more than the peers and backups that read it at once.
+/// The maximum number of partly read files whose running hashes a snapshot retains. It exceeds the number of peers and
+/// backups that read concurrently.
 const READERS_MAX: usize = 8;
 
 type Rows = Vec<(Bytes, Bytes)>;
 
-/// A store, or detached tables.
+/// Wraps a store or detached tables, and reports any corruption that an operation encounters.
 #[derive(Debug)]
 pub(super) struct Monitored<T> {
     pub(super) inner: T,
@@ -121,7 +122,7 @@ impl KvStore for Monitored<Arc<dyn KvStore>> {
     }
 }
 
-/// Detached tables share their files with the store.
+/// Detached tables are monitored too, because they share their files with the store.
 impl DetachedTables for Monitored<Box<dyn DetachedTables>> {
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
         self.observe(self.inner.scan(table, prefix, from, limit))
@@ -192,7 +193,7 @@ impl SnapshotSource for VerifyingSnapshot {
 
     fn discard(&self) {
         self.inner.discard();
-        // the live tables may share the file
+        // the active tables may share the corrupt file
         self.integrity.request_scrub();
     }
 

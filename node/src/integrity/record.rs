@@ -1,6 +1,6 @@
 //! The file `log/INTEGRITY`: a BLAKE3 hash of the rest, a version byte, and the borsh encoding of [`IntegrityRecord`].
 //!
-//! It is stored with the log because it has to survive the loss of the tables. Older releases ignore it.
+//! The record is stored with the log because it has to survive the loss of the tables. Older releases ignore it.
 
 use std::sync::Arc;
 
@@ -20,21 +20,21 @@ const DAY_MS: u64 = 86_400_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct IntegrityRecord {
-    /// The first unresolved finding in the tables.
+    /// The first unresolved report of corruption in the tables.
     pub(super) tables: Option<String>,
-    /// The first unresolved finding in the log.
+    /// The first unresolved report of corruption in the log.
     pub(super) log: Option<String>,
     pub(super) history: DiskHistory,
     /// The number of complete scrub passes, and when the last one ended, in milliseconds of Unix time.
     pub(super) last_pass: u64,
     pub(super) last_pass_ms: Option<u64>,
-    /// The last item that an unfinished pass has verified.
+    /// The last item that the unfinished scrub pass has verified.
     pub(super) cursor: Option<String>,
-    /// The members and the signed settings, which tell a node without readable tables whom to trust.
+    /// The members and the signed settings, from which a node without readable tables learns which peers to trust.
     pub(super) cluster: Option<StoredCluster>,
 }
 
-/// What has happened since an operator last cleared the warning.
+/// The corruption incidents and repairs since an operator last cleared the disk warning.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct DiskHistory {
     pub(super) incidents: u64,
@@ -70,7 +70,8 @@ impl IntegrityRecord {
         })
     }
 
-    /// A corrupt snapshot has no such finding, because it is discarded at once.
+    /// Returns the field that holds the unresolved finding for `kind`. Snapshots have none, because a corrupt snapshot
+    /// is discarded immediately.
     pub(super) const fn unresolved(&mut self, kind: DataKind) -> Option<&mut Option<String>> {
         match kind {
             DataKind::Tables => Some(&mut self.tables),
@@ -79,7 +80,7 @@ impl IntegrityRecord {
         }
     }
 
-    /// Returns false if the finding adds nothing to those that are unresolved.
+    /// Records a finding of corruption. Returns false if an unresolved finding already covers it.
     pub(super) fn add_finding(&mut self, kind: DataKind, finding: String) -> bool {
         let has_corrupt_tables = self.tables.is_some();
         match self.unresolved(kind) {
@@ -137,7 +138,7 @@ impl Integrity {
         }
     }
 
-    /// The cluster as this node last knew it.
+    /// Returns the cluster configuration that was last saved in the integrity record.
     pub(crate) fn stored_cluster(&self) -> Option<AppliedCluster> {
         AppliedCluster::from_stored(self.state().record.cluster.clone()?)
     }

@@ -1,11 +1,13 @@
 //! Replaces corrupt tables before Raft starts. A running Raft ignores a snapshot that is not ahead of its commit position.
 //!
-//! 1. The node introduces itself with the end of its log alone, so that the peers can reject a disk that was rolled back.
-//! 2. It builds a staged store at a committed position that its log can continue: from a peer's rows, from one of its own snapshots, or
-//!    empty if the log was never purged.
+//! 1. The node reports only the end of its log in the handshake, so that the peers can reject a disk that was rolled
+//!    back.
+//! 2. It builds a staged store at a committed position from which its log can continue. The store comes from a peer's
+//!    rows or a local snapshot, or is empty if the log was never purged.
 //! 3. It promotes the staged store, aligns the log with it, and clears the finding.
 //!
-//! The finding is durable throughout, and every start with a finding aligns the log. A crash at any step is therefore safe.
+//! The corruption finding stays on disk throughout the repair, and a node that starts with a finding always aligns its
+//! log. A crash at any step is therefore safe.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,17 +35,18 @@ use crate::vouching::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedStat
 pub(super) const NO_SOURCE: &str = "No peer with healthy and recent tables is reachable, and no file has been deleted. Start the other members, \
      or add them to --members. If none is left, keep the data directory and restore a backup \
      (docs/runbooks/backup-and-restore.md)";
-/// Pause between two attempts.
+/// The delay between attempts to fetch new tables.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Time between two renewals of the lease.
+/// The interval at which the repair lease is renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the peers get before the node tries its own log and snapshots, which are on the suspect disk.
+/// How long a repair tries the peers before it falls back on the local log and snapshots, which are on the suspect
+/// disk.
 const PEERS_FIRST_FOR: Duration = Duration::from_secs(3);
 /// A planned repair is abandoned after this time without a source, or without a quorum among the others.
 const PLANNED_WAIT_MAX: Duration = Duration::from_secs(5);
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Opens a replica's tables and its state, after repairing them if that is due.
+/// Opens a replica's tables and ledger state, after running any pending repair.
 pub(crate) async fn open_state(
     options: &ReplicaOptions,
     dependencies: &ReplicaDependencies,
@@ -56,7 +59,7 @@ pub(crate) async fn open_state(
         let kv: Arc<dyn KvStore> = Arc::new(Monitored { inner, integrity: integrity.clone() });
         integrity.state().tables = Some(Arc::downgrade(&kv));
         let opened = LedgerState::open(Arc::clone(&kv), identity, Limits::V1);
-        // the store's checksums cannot see a row that is missing
+        // the store's checksums cannot detect a missing row
         if let Err(StateFault::PoliciesCorrupt(detail)) = &opened {
             let fault =
                 StorageFault::corruption(crate::data_dir::LEDGER.as_ref(), "the table of signing policies", *detail);
@@ -90,7 +93,7 @@ fn end_of(snapshot: &dyn SnapshotSource) -> u64 {
     Applied::decode(snapshot.manifest().label()).map_or(0, |position| position.last.index + 1)
 }
 
-/// Returns whether the tables were replaced.
+/// Runs the pending repair, if any. Returns whether the tables were replaced.
 async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependencies) -> Result<bool, ReplicaFault> {
     let integrity = &dependencies.integrity;
     // a scrub may have cleared the finding while the replica was stopping
@@ -98,7 +101,7 @@ async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependenc
         integrity.0.due.send_replace(None);
         return Ok(false);
     }
-    // such a cluster can never spare a running voter, but this one is down anyway
+    // a cluster of fewer than three voters can never spare a running voter, but this node is already stopped
     let is_small = integrity.stored_cluster().is_some_and(|cluster| cluster.members.voters.len() < 3);
     let on_restart = is_small.then_some(RepairMode::Planned);
     let Some(mode) = integrity.due().or(on_restart) else { return Ok(false) };
@@ -128,7 +131,7 @@ async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependenc
 
 /// Proof that the staged store is complete, verified and closed.
 struct StagedTables {
-    /// The index after the last log entry that it reflects.
+    /// The index after the last log entry that the staged store includes.
     end: u64,
 }
 
@@ -183,7 +186,8 @@ impl<'a> Repair<'a> {
         Ok(promoted.map_err(StateFault::Storage)?)
     }
 
-    /// Keeps other planned repairs waiting while this one has a source. Returns if the cluster needs this node's vote back.
+    /// Renews the repair lease while this repair has a source, so that other planned repairs wait. Returns when the
+    /// cluster needs this node's vote again.
     async fn renew_lease(&self, is_wanted: watch::Receiver<bool>, needs_quorum: bool) {
         let mut last_quorum = Instant::now();
         while !needs_quorum || last_quorum.elapsed() < PLANNED_WAIT_MAX {
@@ -224,7 +228,7 @@ impl<'a> Repair<'a> {
             if !has_peers || (self.mode == RepairMode::Planned && waited >= PLANNED_WAIT_MAX) {
                 return Err(ReplicaFault::Unrepaired(obstacle));
             }
-            // peers need a moment to confirm a new start
+            // peers need some time to confirm this node's restart
             if waited >= PEERS_FIRST_FOR || obstacle != NO_SOURCE {
                 integrity.set_activity(obstacle);
             }
@@ -246,7 +250,7 @@ impl<'a> Repair<'a> {
         Ok(StagedTables { end: position.last.index + 1 })
     }
 
-    /// Returns `None` if neither the log nor a snapshot on this disk is a source.
+    /// Builds the staged store from the local log or a local snapshot. Returns `None` if neither is usable.
     async fn stage_own(&self) -> Result<Option<StagedTables>, StateFault> {
         let ReplicaDependencies { integrity, compute, .. } = self.dependencies;
         if self.log_begin == 0 {
@@ -290,7 +294,8 @@ impl Drop for Repair<'_> {
     }
 }
 
-/// Has the peers prepare a copy of a state that this node can trust. The error says what is missing, and what to do.
+/// Asks the peers to prepare an export of a state that this node can trust. The error explains the obstacle and its
+/// remedy.
 pub(super) async fn locate(
     fetcher: &Fetcher,
     survey: &Survey,
@@ -299,7 +304,8 @@ pub(super) async fn locate(
 ) -> Result<LocatedState, String> {
     let is_governed = (fetcher.knows_of_governors() || survey.reports().any(|(_, report)| report.has_governors))
         && !is_planted(Flaw::RepairFromOneMember);
-    // Only the leader can have all members copy the same state. Without governors, a follower has more capacity to spare.
+    // Only the leader can make all members export the same state. Without governors, a follower is preferred for its
+    // spare capacity.
     let mut sources: Vec<_> = survey.sources(log_begin).collect();
     sources.sort_by_key(|(_, report)| report.is_leader != is_governed);
     let attempt = if is_governed { 0 } else { progress.failed_attempts() };
@@ -320,7 +326,7 @@ pub(super) async fn locate(
 }
 
 impl Integrity {
-    /// The error says why a repair is pointless, and what to do.
+    /// Fails, with advice for the operator, if the log is also corrupt or the tables have been repaired too often.
     pub(super) fn require_repairable(&self) -> Result<(), String> {
         let record = &self.state().record;
         let cause = if record.log.is_some() && self.due() != Some(RepairMode::Forced) {
@@ -343,12 +349,14 @@ impl Integrity {
         tracing::warn!("the tables are repaired, and the corrupt files are in ledger/quarantine; check the disk");
     }
 
-    /// Called once the new replica answers requests, so that no probe fails after a repair.
+    /// Clears the pending repair. Called only once the new replica serves requests, so that no probe fails after a
+    /// repair.
     pub(crate) fn replica_started(&self) {
         self.0.due.send_replace(None);
     }
 
-    /// Answers a peer's probe during a repair, so that the peer can confirm this start. `None` if no repair is running.
+    /// Responds to a peer's probe during a repair, so that the peer can confirm this node's restart. Returns `None` if
+    /// no repair is running.
     pub(crate) fn answer_probe(&self, body: Bytes) -> Option<BoxFuture<'static, Result<Bytes, CallError>>> {
         let peers = self.state().repair_peers.clone()?;
         Some(

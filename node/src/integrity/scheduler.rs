@@ -17,7 +17,8 @@ use crate::vouching::{FetchProgress, VOUCHERS_MIN};
 
 const NO_SPARE_VOTER: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
      finds no healthy copy, restore a backup (docs/runbooks/backup-and-restore.md)";
-/// The pause between two rounds is between once and twice this, so that nodes that compete for the lease fall out of step.
+/// The minimum pause between scheduling rounds. The actual pause is random, up to twice this value, so that nodes that
+/// compete for the lease do not keep colliding.
 const PAUSE_MS: u64 = 300;
 /// The pause after an abandoned repair. It doubles each time, up to about 40 minutes.
 const BACKOFF: Duration = Duration::from_secs(5);
@@ -76,7 +77,8 @@ struct SchedulingRound<'a> {
 }
 
 impl SchedulingRound<'_> {
-    /// Succeeds if the node may stop now. The error says what it waits for.
+    /// Checks the preconditions for a repair, acquires the lease and hands over leadership. The error says why the node
+    /// cannot stop yet.
     async fn prepare(&self, survey: &Survey) -> Result<RemainingQuorum, String> {
         let (integrity, peers, own) = (self.replica.integrity(), self.replica.peers(), self.replica.id());
         integrity.require_repairable()?;
@@ -138,7 +140,7 @@ impl SchedulingRound<'_> {
         )
     }
 
-    /// Returns false if this node still leads.
+    /// Hands over leadership. Returns false if this node is still the leader.
     async fn transfer_leadership(&self, reason: HandoverReason) -> bool {
         is_planted(Flaw::CorruptLeaderStays) || hand_over(self.replica, reason).await.is_ok()
     }

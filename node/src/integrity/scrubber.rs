@@ -13,15 +13,15 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Integrity;
 
-/// After a pass, the scrubber rests for this many times its duration. A small ledger is therefore checked often, at the same small
-/// share of the disk's bandwidth as a large one.
+/// After a scrub pass, the scrubber pauses for this multiple of the pass's duration. A small ledger is therefore
+/// checked often, with the same small share of disk bandwidth as a large ledger.
 const REST_FACTOR: u32 = 20;
-/// The shortest rest, which also keeps the first pass away from a node that is catching up.
+/// The shortest pause between scrub passes. It also delays the first pass, so that a starting node can catch up.
 const REST_MIN: Duration = Duration::from_secs(30);
-/// How often the position of a pass is stored.
+/// How often the scrub cursor is saved to disk.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The pace of scrubbing.
+/// The rate limit and schedule of the scrubber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubOptions {
     /// The limit of the read rate.
@@ -44,7 +44,7 @@ pub(super) struct ScrubProgress {
     pub(super) total_bytes: u64,
     /// Why the last pass could not be completed.
     pub(super) error: Option<String>,
-    /// Whether a pass has to start from the beginning. It replaces a running one, which may have passed the corruption already.
+    /// Whether a full scrub pass was requested. It replaces a running pass, which may already be past the corrupt item.
     is_requested: bool,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Never returns.
+    /// Runs scrub passes on schedule and on request. Never returns.
     pub(crate) async fn run(self) {
         let (mut took, requested) = (Duration::ZERO, &self.integrity.0.scrub_requested);
         loop {
@@ -143,7 +143,8 @@ impl Scrubber {
         Ok(items)
     }
 
-    /// Corruption is a finding, and ends the item. The error is any other reason why it could not be read.
+    /// Verifies an item at the configured rate. Corruption is reported as a finding, and the rest of the item is
+    /// skipped. Any other read failure is returned as an error.
     async fn verify(&self, mut item: ScrubItem) -> Result<(), StorageFault> {
         while !self.is_superseded() {
             let began = Instant::now();
@@ -183,7 +184,7 @@ mod tests {
 
     #[test]
     fn the_rest_grows_with_the_pass_and_keeps_to_the_interval() {
-        // the duration of the pass, the interval, and the rest, in seconds
+        // the duration of the scrub pass, the interval, and the expected pause, in seconds
         for row in [[0, 86_400, 30], [60, 86_400, 1_200], [7_200, 86_400, 79_200], [90_000, 86_400, 0], [1, 5, 4]] {
             let [took, interval, rest] = row.map(Duration::from_secs);
             assert_eq!(rest_after(took, interval), rest, "{row:?}");

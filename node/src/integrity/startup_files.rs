@@ -20,7 +20,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub(crate) struct StartupFiles {
     pub(crate) log: Weak<SegmentLog>,
-    /// `None` if the key came from a pipe, which cannot be read again.
+    /// The path of the node's key file, or `None` if the key came from a pipe, which cannot be read again.
     pub(crate) key_file: Option<PathBuf>,
     pub(crate) public_key: Party,
     pub(crate) tls: Option<tls::Files>,

@@ -1,4 +1,4 @@
-//! What operators see of findings, repairs and scrubbing.
+//! Status reports and operator warnings about corruption, repairs and scrubbing.
 
 use proto::wire;
 use seams::Compute;

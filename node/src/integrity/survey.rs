@@ -1,5 +1,5 @@
-//! What a node with corrupt tables asks its peers, under [`Method::Status`]. Older releases answer as to any probe, and so count as
-//! absent.
+//! The requests that a node with corrupt tables sends to its peers, using [`Method::Status`]. Older releases treat them
+//! as ordinary probes, and so count as absent.
 //!
 //! Each node grants the repair lease to one node at a time. A planned repair needs it from a majority of the voters, not counting
 //! the node itself, so two planned repairs do not overlap. The lease protects availability only: no commit depends on it.
@@ -23,16 +23,17 @@ use crate::peers::Peers;
 use crate::replica::Replica;
 
 pub(crate) const MARK: Mark = Mark(b"\xffrepair\xff\x01");
-/// How long a peer may take to answer.
+/// How long a peer may take to respond.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Long enough for a replica to stop and begin its repair, which renews the lease every second.
+/// The duration of the repair lease. It is long enough for a replica to stop and begin its repair, which renews the
+/// lease every second.
 const LEASE_DURATION: Duration = Duration::from_secs(8);
 
-/// Every request is answered with a [`PeerReport`].
+/// A request from a node with corrupt tables. The response is always a [`PeerReport`].
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(crate) enum SurveyRequest {
     Report,
-    /// Acquires or renews the lease for this node. The leader also retains its log for it.
+    /// Acquires or renews the repair lease for the given node. The leader also retains log entries for that node.
     Acquire(NodeId),
     Release(NodeId),
 }
@@ -40,15 +41,16 @@ pub(crate) enum SurveyRequest {
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) struct PeerReport {
     pub(super) lease_holder: Option<NodeId>,
-    /// Whether it is in contact with a leader, or as the leader with a quorum.
+    /// Whether the peer is in contact with a leader or, if it is the leader, with a quorum.
     pub(super) is_led: bool,
     pub(super) is_leader: bool,
-    /// Whether it is a voter that knows of no corruption in its tables, and whose ledger is not disputed.
+    /// Whether the peer can supply tables: it is a voter, its tables have no known corruption, and its ledger is not
+    /// disputed.
     pub(super) is_source: bool,
-    /// Release 0.3.0 chooses its successor by this.
+    /// Whether the peer has unresolved corruption. A leader of release 0.3.0 uses this field to choose its successor.
     has_findings: bool,
     pub(super) has_governors: bool,
-    /// The index after the last entry that it has applied.
+    /// The index after the last entry that the peer has applied.
     pub(super) applied_end: u64,
     incarnation: Option<Incarnation>,
     keys: BTreeMap<NodeId, Party>,
@@ -56,7 +58,8 @@ pub(super) struct PeerReport {
 }
 
 impl PeerReport {
-    /// Before the cluster has an incarnation, the registered keys identify it.
+    /// Whether the reporting peer belongs to the same cluster incarnation. Until the cluster has an incarnation, the
+    /// registered node keys are compared instead.
     fn shares_history(&self, reporter: NodeId, peers: &Peers) -> bool {
         match (peers.incarnation().zip(self.incarnation), self.keys.get(&peers.id())) {
             (Some((own, other)), _) => own == other,
@@ -75,7 +78,7 @@ impl PeerReport {
 pub(super) struct Survey(pub(super) BTreeMap<NodeId, (Address, PeerReport)>);
 
 impl Survey {
-    /// Asks the known members, and then those that only they know.
+    /// Sends the request to the known members, and then to any further members that their reports list.
     pub(super) async fn take(peers: &Peers, request: SurveyRequest) -> Self {
         let (mut survey, known) = (Self::default(), peers.known_addresses());
         survey.ask(peers, request, &known).await;
@@ -104,7 +107,7 @@ impl Survey {
         self.0.iter().map(|(node, (_, report))| (*node, report))
     }
 
-    /// The healthy voters whose state a log that begins at this index can continue.
+    /// Returns the healthy voters that have applied every entry before `log_begin`, and so can supply tables.
     pub(super) fn sources(&self, log_begin: u64) -> impl Iterator<Item = (NodeId, &PeerReport)> {
         self.reports().filter(move |(_, report)| report.is_source && report.applied_end >= log_begin)
     }

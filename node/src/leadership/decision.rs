@@ -1,7 +1,9 @@
-//! Decides whether a leader gives way. The decision is a pure function of what the leader has observed, and knows no causes.
+//! Decides whether a leader steps down. The decision is a pure function of the leader's observations, and does not
+//! depend on the cause of a stall.
 //!
-//! A leader is *stalled* if work has waited too long anywhere in the cluster. That alone does not show that another node would do
-//! better, so all voters then run a [trial](super::trial). The leader gives way only to a voter that passed it.
+//! A leader is *stalled* if work has waited too long anywhere in the cluster. That alone does not show that another
+//! node would do better, so all voters then run a [trial](super::trial). The leader hands over only to a voter that
+//! passed the trial.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,21 +17,22 @@ use crate::network::{slowest_transfer, useful_transfer};
 
 /// A successor must be this many times as fast as the leader. A commit may wait for two syncs where a trial waits for one.
 const SPEED_UP_MIN: u32 = 4;
-/// The size of the largest trial, which is that of a full message of entries.
+/// The maximum payload of a replication trial, which equals the size of a full message of log entries.
 pub(super) const TRIAL_BYTES_MAX: u32 = 1 << 20;
-/// On congested links, even a small message waits in deep queues, so the leader is this many times as patient.
+/// The multiplier for the stall timeout on congested links, where even a small message waits in deep queues.
 const CONGESTED_PATIENCE: u32 = 3;
-/// If only a minority waits, and the trial shows no fault, the leader is this many times as patient.
+/// The multiplier for the stall timeout if only a minority of voters is delayed and the trial shows no fault.
 const MINORITY_PATIENCE: u32 = 4;
-/// Each voter that has given way without a visible fault doubles the patience this often, because the fault is probably shared.
+/// How many times the stall timeout doubles for each voter that has stepped down without a visible fault, because all
+/// nodes probably share that fault.
 const SHARED_FAULT_DOUBLINGS: u32 = 6;
 
-/// Work that has not completed.
+/// The age and size of work that has not completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct Wait {
     /// The age of the oldest item.
     pub(super) time: Duration,
-    /// The data that has to move before that item completes.
+    /// The bytes that must be transferred before the oldest item completes.
     pub(super) bytes: u32,
 }
 
@@ -42,13 +45,13 @@ pub(super) struct FollowerObservation {
     pub(super) disconnected: Duration,
     /// The last entry that the voter has stored.
     pub(super) replicated: Option<u64>,
-    /// Whether the voter needs a snapshot. It then lacks committed entries, and cannot win an election.
+    /// Whether the voter needs a snapshot. Such a voter is missing committed entries, and cannot win an election.
     pub(super) needs_snapshot: bool,
-    /// Whether the voter lacks committed entries, and is receiving them or a snapshot.
+    /// Whether the voter is missing committed entries, and is receiving them or a snapshot.
     pub(super) is_catching_up: bool,
 }
 
-/// The task of a trial: to store this much data on each peer within this time.
+/// The parameters of a replication trial, in which each voter must store `bytes` on its peers within `time_limit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TrialPlan {
     pub(super) bytes: u32,
@@ -58,11 +61,11 @@ pub(super) struct TrialPlan {
 /// One voter's result in a trial.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct TrialResult {
-    /// The voters that stored its data in time, including itself.
+    /// The voters, including this voter, that stored its trial data in time.
     pub(super) stored_by: BTreeSet<NodeId>,
-    /// Whether it has given way, and has not recovered since.
+    /// Whether the voter has stepped down as leader, and has not recovered since.
     pub(super) is_demoted: bool,
-    /// Whether it has corrupt data.
+    /// Whether the voter has corrupt data.
     pub(super) is_corrupt: bool,
 }
 
@@ -86,7 +89,7 @@ pub(super) struct LeaderObservations {
     pub(super) leader: NodeId,
     pub(super) voters: usize,
     pub(super) preferred: Vec<NodeId>,
-    /// How long work may wait.
+    /// How long work may wait before the leader counts as stalled.
     pub(super) patience: Duration,
     /// The longest wait at the leader itself.
     pub(super) own: Wait,
@@ -96,7 +99,7 @@ pub(super) struct LeaderObservations {
     pub(super) without_commit: Duration,
     /// The other voters that respond.
     pub(super) followers: BTreeMap<NodeId, FollowerObservation>,
-    /// The trial that has just ended.
+    /// The results of the replication trial that has just finished, if any.
     pub(super) trial: Option<TrialResults>,
 }
 
@@ -113,7 +116,7 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
     }
     let (general, longest) = (observed.general_wait(), observed.longest_wait());
     let Some(trial) = &observed.trial else {
-        // Data that is moving gets the time to arrive. A trial would compete with it for the links.
+        // A transfer that is making progress gets time to complete. A trial would compete with it for bandwidth.
         let patience = if observed.is_congested {
             (observed.patience * CONGESTED_PATIENCE).max(useful_transfer(longest.bytes))
         } else {
@@ -145,7 +148,7 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
         return LeaderAction::Stay;
     };
     let is_due = if passed(observed.leader) && !is_unchecked {
-        // A follower with a visible fault of its own is no reason to leave.
+        // A follower with a visible fault of its own is no reason for the leader to step down.
         let is_sound = |node: NodeId| trial.served_by(node) >= trial.served_by(observed.leader);
         let waits = observed.followers.iter().filter(|(node, _)| is_sound(**node)).map(|(_, it)| it.undelivered.time);
         let minority = waits.max().unwrap_or_default().min(observed.without_commit);
@@ -156,7 +159,8 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
         // The leader may have failed only because of its backlog, as its predecessor did.
         longest.time >= observed.patience * SPEED_UP_MIN
     } else {
-        // A slow leader's wait rises and falls. A stall that all nodes shared has ended with the trial.
+        // Half the timeout suffices, because a slow leader's delay fluctuates. A stall that affected all nodes has
+        // ended by now.
         longest.time >= observed.patience / 2
     };
     if is_due { LeaderAction::GiveWay(successor) } else { LeaderAction::Stay }
@@ -170,7 +174,7 @@ impl LeaderObservations {
         ready < self.followers.len() && (ready + 1) * 2 <= self.voters
     }
 
-    /// The longest wait that the leader itself has, or that leaves it without a majority.
+    /// Returns the longest delay that affects the leader itself, or enough followers to leave it without a majority.
     fn general_wait(&self) -> Duration {
         let mut waits: Vec<_> = self.followers.values().map(|it| it.undelivered.time.max(it.disconnected)).collect();
         waits.sort_unstable();
@@ -183,11 +187,13 @@ impl LeaderObservations {
     }
 }
 
-/// `standstill` is the time without a commit, if no data is moving.
+/// Chooses the payload size and time limit of a trial. `standstill` is the time since the last commit, or zero while
+/// data is being transferred.
 fn plan(wait: Wait, standstill: Duration, patience: Duration) -> TrialPlan {
     let bytes = wait.bytes.min(TRIAL_BYTES_MAX);
     let share = wait.time * bytes.max(1) / wait.bytes.max(1);
-    // a leader that moves nothing has no rate to beat, so its successor gets the time for a slow link sooner
+    // a leader that transfers nothing sets no rate to beat, so the limit grows sooner to the time that a slow link
+    // needs
     let transfer = (share.min(standstill) / 2).min(slowest_transfer(bytes) * 5 / 4);
     TrialPlan { bytes, time_limit: (share / SPEED_UP_MIN).max(transfer).min(patience * 2 + slowest_transfer(bytes)) }
 }
@@ -201,9 +207,9 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Node 1 leads, with a patience of 2 s. Both texts have a word for each voter. A wait is in seconds, and `~` marks a follower
-    /// that has no work but cannot connect. A result lists the voters that stored the data, and `!` marks a demoted voter. `-`
-    /// stands for no response.
+    /// Builds the observations of leader 1, with a stall timeout of 2 s. Both strings have one word per voter. A wait
+    /// is in seconds, and `~` marks a follower that has no work but cannot connect. A trial result lists the voters
+    /// that stored the data, and `!` marks a demoted voter. `-` means no response.
     fn observed(waits: &str, trial: &str) -> LeaderObservations {
         let words =
             |text: &str| (1..).zip(text.split(' ').map(str::to_owned)).filter(|(_, it)| it != "-").collect::<Vec<_>>();

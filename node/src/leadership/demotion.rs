@@ -1,7 +1,8 @@
-//! Keeps a node that has given way from leading while its fault lasts.
+//! Prevents a node that has stepped down from leading again while its fault lasts.
 //!
-//! A demoted node declines leadership offers, and campaigns only as a last resort. It recovers by passing the trial that it lost.
-//! A trial does not show every fault, so the time before that attempt grows with each demotion.
+//! A demoted node declines leadership offers, and campaigns only as a last resort. It recovers by passing the
+//! replication trial that it failed. A trial does not detect every fault, so the delay before that attempt grows with
+//! each demotion.
 
 use std::time::Duration;
 
@@ -16,12 +17,13 @@ use crate::replica::Replica;
 /// The time before the first attempt to recover. It is four times as long after each further demotion, up to the maximum.
 const FIRST_WAIT: Duration = Duration::from_secs(5);
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(1_280);
-/// The time between further attempts.
+/// The interval between recovery attempts after the first.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// After this long without a demotion, the wait is short again.
+/// The recovery delay is reset after this long without a demotion.
 const CALM_PERIOD: Duration = Duration::from_secs(600);
 
-/// The trial that this node has to pass, while it is demoted.
+/// This node's demotion state. While the node is demoted, it holds the replication trial that the node must pass to
+/// recover.
 #[derive(Debug, Default)]
 pub(crate) struct Demotion(watch::Sender<Option<TrialPlan>>);
 

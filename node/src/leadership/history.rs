@@ -25,7 +25,7 @@ impl TransferHistory {
         self.failures().get(&node).is_some_and(is_recent) && !is_planted(Flaw::TransferWithoutBackoff)
     }
 
-    /// Follows the transfers that this node starts or is told of. Never returns.
+    /// Records the outcome of each leadership transfer that this node starts or learns of. Never returns.
     pub(super) async fn record(&self, replica: &Replica) {
         let (mut targets, mut leadership) =
             (replica.sequencer().watch_transfers(), replica.sequencer().watch_leadership());

@@ -20,14 +20,14 @@ use crate::network::useful_transfer;
 use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The samples with uncommitted entries that are remembered: several minutes.
+/// The maximum number of retained samples with uncommitted entries, which covers several minutes.
 const SAMPLES_MAX: usize = 1_024;
 /// A leader that is deposed again within this time is demoted.
 const DEPOSED_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 type WaitReports = watch::Sender<BTreeMap<NodeId, WaitReport>>;
 
-/// Ends with the sequencer.
+/// Monitors each term in which this node leads. Returns when the sequencer stops.
 pub(super) async fn run(replica: &Replica) {
     let mut leadership = replica.sequencer().watch_leadership();
     let mut deposed_at = None::<Instant>;
@@ -42,7 +42,7 @@ pub(super) async fn run(replica: &Replica) {
             () = sample(replica, &reports, &observations) => {}
             () = supervise(replica, began.term, &observations) => {}
         }
-        // a node that keeps losing the lead and winning it back would let no term last
+        // a node that repeatedly loses and regains leadership would prevent a stable term
         let was_deposed = transfers.has_changed().is_ok_and(|has_handed_over| !has_handed_over);
         if was_deposed && deposed_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < DEPOSED_INTERVAL_MIN) {
             replica.demotion().set(replica, Some(TrialPlan { bytes: 0, time_limit: patience(replica) * 2 }));
@@ -51,7 +51,7 @@ pub(super) async fn run(replica: &Replica) {
     }
 }
 
-/// Never returns.
+/// Runs a replication trial whenever the leader stalls, and steps down if another voter would do better. Never returns.
 async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<LeaderObservations>) {
     let mut samples = observations.subscribe();
     while samples.changed().await.is_ok() {
@@ -65,7 +65,7 @@ async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<Le
             give_way(replica, term, successor, plan, observed.longest_wait()).await;
             break;
         }
-        // a trial without data hardly competes with the work
+        // the pause is short after a trial without data, which hardly competes with replication
         sleep(plan.time_limit.min(useful_transfer(plan.bytes))).await;
     }
     std::future::pending().await
@@ -82,7 +82,7 @@ async fn give_way(replica: &Replica, term: u64, successor: NodeId, plan: TrialPl
     replica.sequencer().resign(term, successor).await;
 }
 
-/// Polls each voter at its own pace. Never returns.
+/// Polls each voter independently for its delivery delays. Never returns.
 async fn poll_followers(replica: &Replica, reports: &WaitReports) {
     loop {
         let members = replica.sequencer().status().members;
@@ -103,7 +103,7 @@ async fn poll_followers(replica: &Replica, reports: &WaitReports) {
     }
 }
 
-/// Never returns.
+/// Publishes the leader's observations at every sample interval. Never returns.
 async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::Sender<LeaderObservations>) {
     let (mut log, mut catch_ups) = (LogProgress::default(), BTreeMap::<NodeId, CatchUp>::new());
     loop {
@@ -190,7 +190,7 @@ struct LogSample {
 }
 
 impl LogProgress {
-    /// Returns the longest wait.
+    /// Records a sample of the log, and returns the work that has waited longest for a commit or a sync.
     fn sample(&mut self, status: &Status, backlog: Backlog) -> Wait {
         self.now += SAMPLE_INTERVAL;
         let (committed, bytes) =
@@ -213,7 +213,7 @@ impl LogProgress {
             };
             oldest.map(wait).unwrap_or_default()
         };
-        // The followers commit without this node's disk for a while, so a wait for it counts half.
+        // The followers can commit without this node's disk for a while, so only half of the local sync delay counts.
         let unsynced = Wait { time: wait(status.synced).time / 2, bytes: 0 };
         let uncommitted = wait(committed);
         unsynced.max(Wait { time: uncommitted.time.max(self.now.saturating_sub(self.confirmed_at)), ..uncommitted })

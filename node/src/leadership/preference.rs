@@ -1,6 +1,6 @@
 //! Checks once a second whether a voter that the operator prefers should lead.
 //!
-//! The condition has to hold for several checks, and each handover doubles that number.
+//! The preferred voter must be healthy for several consecutive checks, and each handover doubles the required number.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,14 +18,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks before the first handover to a preferred voter.
 const PREFERRED_CHECKS: u32 = 5;
 const DOUBLINGS_MAX: u32 = 6;
-/// After this long without a handover, the wait is short again.
+/// The required number of checks is reset after this long without a handover.
 const CALM_PERIOD: Duration = Duration::from_secs(600);
-/// A voter that was slow this many times in a row is asked only this rarely, because each offer writes to its disk.
+/// After this many consecutive slow checks, a voter is probed only once per this many checks, because each probe writes
+/// to its disk.
 const SLOW_VOTER_CHECKS: u32 = 20;
-/// Larger than any packet, and half a second on the slowest link.
+/// The payload of the replication trial for a preferred leader. It is larger than any packet, and takes half a second
+/// on the slowest link.
 const TRIAL_BYTES: u32 = 32_000;
 
-/// Consecutive checks with the same result.
+/// Counts each preferred voter's consecutive checks with the same result.
 #[derive(Debug, Default)]
 struct Streaks {
     voters: BTreeMap<NodeId, VoterStreaks>,
@@ -43,7 +45,7 @@ fn extend(streak: &mut u32, continues: bool) -> u32 {
     *streak
 }
 
-/// Never returns.
+/// Hands over leadership whenever a more preferred voter has been healthy for long enough. Never returns.
 pub(super) async fn run(replica: &Replica) {
     let (mut streaks, mut doublings, mut handed_over) = (Streaks::default(), 0, Instant::now());
     loop {
@@ -63,7 +65,8 @@ pub(super) async fn run(replica: &Replica) {
 }
 
 impl Streaks {
-    /// `before` is the status one interval ago.
+    /// Checks the preferred voters, and returns a reason to hand over if one is ready. `before` is the status one
+    /// interval ago.
     async fn check(&mut self, replica: &Replica, before: &Status, doublings: u32) -> Option<HandoverReason> {
         let now = replica.sequencer().status();
         if now.role != RaftRole::Leader || !now.members.committed || now.members.changing {
@@ -87,7 +90,8 @@ impl Streaks {
     }
 }
 
-/// Offers are small, and a node forgets its demotion when it restarts. A voter of release 0.4.0 has no result, and passes.
+/// Whether `node` can exchange data with a majority. Accepting an offer does not prove this, because offers are small
+/// and a restart clears a node's demotion. A voter of release 0.4.0 reports no result, and is accepted.
 async fn passes_trial(replica: &Replica, node: NodeId) -> bool {
     if is_planted(Flaw::FailedLeaderReturns) {
         return true;
@@ -97,7 +101,7 @@ async fn passes_trial(replica: &Replica, node: NodeId) -> bool {
 }
 
 impl VoterStreaks {
-    /// Returns for how many checks a preferred voter has been healthy and has kept up.
+    /// Checks a preferred voter, and returns the number of consecutive checks in which it was healthy and up to date.
     async fn check(&mut self, replica: &Replica, node: NodeId, committed: Option<u64>) -> u32 {
         let is_due = self.slow < SLOW_VOTER_CHECKS || self.slow.is_multiple_of(SLOW_VOTER_CHECKS);
         let fitness =

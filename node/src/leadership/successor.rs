@@ -17,10 +17,10 @@ use super::HandoverReason;
 use crate::marked::Mark;
 use crate::replica::Replica;
 
-/// The request holds the leader's list of preferred leaders, which has to be empty or equal to the voter's. The response holds the
-/// voter's applied index, or `None` if it declines.
+/// The prefix of a leadership offer. The request holds the leader's list of preferred leaders, which must be empty or
+/// equal to the voter's. The response holds the voter's applied index, or `None` if the voter declines.
 pub(crate) const OFFER: Mark = Mark(b"\xfflead?\xff\x01");
-/// The back-off after a voter's first failed transfer, if the leader has a fault and if it has none.
+/// The back-off after a voter's first failed transfer. Handovers to a preferred leader use the longer `BACKOFF`.
 const BACKOFF_URGENT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_secs(60);
 /// Bounds of the time that a slow voter gets to respond. The upper one leaves time for the transfer during a shutdown.
@@ -30,17 +30,19 @@ const SLOW_RESPONSE_MAX: Duration = Duration::from_secs(2);
 /// How well a voter could lead, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fitness {
-    /// It has the leader's log, and has applied the entries up to this index.
+    /// The voter has the leader's log, and has applied the entries up to index `applied`.
     Healthy { applied: u64 },
-    /// It responds too late to be sure of winning an election, lags behind, or runs a release that cannot be asked.
+    /// The voter responds too late to be sure of winning an election, lags behind, or runs a release that does not
+    /// support offers.
     Slow,
-    /// It has corrupt data, is demoted, reaches no quorum, or has another list of preferred leaders.
+    /// The voter has corrupt data, is demoted, cannot reach a quorum, or has a different list of preferred leaders.
     Declining,
-    /// It does not respond, or has recently failed to take over.
+    /// The voter does not respond, or has recently failed to take over.
     Unavailable,
 }
 
-/// The first healthy voter by preference and then by log length. A leader that has to leave falls back on a worse one.
+/// Chooses the first healthy voter, ordered by preference and then by log length. A leader that must step down falls
+/// back on a less suitable voter.
 pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<NodeId> {
     let (status, preferred) = (replica.sequencer().status(), replica.preferred_leaders());
     let mut voters: Vec<NodeId> = status.members.voters.keys().copied().filter(|node| *node != status.id).collect();
@@ -85,7 +87,8 @@ pub(super) async fn assess(replica: &Replica, node: NodeId, reason: HandoverReas
     offer(replica, node, reason, time_limit).await.unwrap_or(Fitness::Slow)
 }
 
-/// `None` unless the voter responds, and stores every entry that is committed now, within the time limit.
+/// Offers leadership to a voter. Returns `None` unless the voter responds, and stores every currently committed entry,
+/// within the time limit.
 async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_limit: Duration) -> Option<Fitness> {
     let (sequencer, deadline) = (replica.sequencer(), Instant::now() + time_limit);
     let status = sequencer.status();
@@ -95,7 +98,8 @@ async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_lim
         async { call.await.map(|response| OFFER.decode::<Option<u64>>(&response)) }
     };
     let mut response = ask(replica.preferred_leaders()).await;
-    // Equal lists only keep nodes from passing leadership back and forth. Release 0.3.0 always requires them.
+    // Equal lists are needed only to stop nodes from transferring leadership back and forth. Release 0.3.0 always
+    // requires them.
     if response == Ok(Some(None)) && !matches!(reason, HandoverReason::Preference(_)) {
         response = ask(&[]).await;
     }
@@ -115,7 +119,7 @@ async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_lim
     Some(if sequencer.is_silent(node) { Fitness::Unavailable } else { fitness })
 }
 
-/// A voter's response to an [`OFFER`].
+/// Accepts or declines a leadership offer.
 pub(crate) async fn answer_offer(replica: &Replica, list: Option<Vec<NodeId>>) -> Bytes {
     let accepts = list.is_some_and(|list| list.is_empty() || list == replica.preferred_leaders())
         && !replica.integrity().has_findings()

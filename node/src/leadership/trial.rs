@@ -1,4 +1,5 @@
-//! The messages with which a leader learns what waits at the voters, and which of them could commit it.
+//! The messages with which a leader learns about delayed work at the voters, and finds out which voters could commit
+//! it.
 //!
 //! In a *trial*, every voter does what a commit needs, without writing an entry. It sends data to each peer on the connection that
 //! carries entries, and the peer syncs its log before it responds. A node of release 0.4.0 only responds, and reports nothing.
@@ -16,9 +17,9 @@ use super::decision::{TRIAL_BYTES_MAX, TrialPlan, TrialResult, TrialResults};
 use crate::marked::Mark;
 use crate::replica::Replica;
 
-/// The mark of a [`ProgressRequest`] and of its response.
+/// The prefix of a [`ProgressRequest`] and of its response.
 pub(crate) const PROGRESS: Mark = Mark(b"\xffprogress\x01");
-/// The mark of a trial's data.
+/// The prefix of the payload of a replication trial.
 pub(crate) const TRIAL_DATA: Mark = Mark(b"\xfftrial\xff\x01");
 /// Added to a trial's data, for the headers and certificates that accompany a bundle.
 const OVERHEAD_BYTES: usize = 512;
@@ -31,7 +32,7 @@ pub(crate) enum ProgressRequest {
     Trial { bytes: u32, time_limit_ms: u32 },
 }
 
-/// What a voter could not bring to the leader.
+/// A voter's report of bundles that it could not deliver to the leader, and of how long it has been disconnected.
 #[derive(Debug, Clone, Copy, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct WaitReport {
     pub(super) undelivered_ms: u32,
@@ -58,7 +59,7 @@ impl WaitReport {
     }
 }
 
-/// The response to an unknown request is empty.
+/// Responds to a progress request. The response to an unknown request is empty.
 pub(crate) async fn answer_progress(replica: &Replica, request: Option<ProgressRequest>) -> Bytes {
     match request {
         Some(ProgressRequest::Waits { leader }) => PROGRESS.encode(&WaitReport::of(replica, leader)),
@@ -97,7 +98,7 @@ async fn take_part(replica: &Replica, plan: TrialPlan) -> TrialResult {
             return timeout(plan.time_limit, replica.sequencer().remember_applied()).await.ok().map(|()| node);
         }
         let send = |request| call(replica, node, request, plan.time_limit);
-        // the empty probe tests the connection of the heartbeats
+        // the empty probe tests the connection that carries heartbeats
         let (stored, received) = join(send(data.clone()), send(Bytes::new())).await;
         stored.and(received).map(|_| node)
     };
@@ -109,7 +110,7 @@ async fn take_part(replica: &Replica, plan: TrialPlan) -> TrialResult {
     }
 }
 
-/// The time limit holds even while data moves.
+/// Calls a peer with a fixed time limit, which transfer progress does not extend.
 async fn call(replica: &Replica, node: NodeId, request: Bytes, time_limit: Duration) -> Option<Bytes> {
     let at = replica.peers().address_of(node)?;
     timeout(time_limit, replica.peers().call_node(node, &at, Method::Status, request, time_limit)).await.ok()?.ok()

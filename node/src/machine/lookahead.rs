@@ -13,17 +13,19 @@ use state::{LedgerState, PreparedBundle};
 
 use super::with_threads;
 
-/// The most entries that are prepared ahead, and so the most workers.
+/// The maximum number of entries that are prepared in advance, which also limits the number of workers.
 pub(super) const ENTRIES_MAX: usize = 16;
-/// No further entry is prepared beyond this many bytes. Decoded, they take up to twenty times as much.
+/// The total size of scheduled entries at which no more are added. Decoded entries take up to twenty times as much
+/// memory.
 const BYTES_MAX: usize = 4 << 20;
-/// Beyond this many applied bundles, the applying thread frees them itself.
+/// The maximum number of applied bundles that wait for a worker to free them. The applying thread frees any further
+/// bundles itself.
 const RETIRED_MAX: usize = 4;
 
 pub(super) struct Lookahead {
     state: Arc<LedgerState>,
     compute: Arc<dyn Compute>,
-    /// An entry up to this size costs less than waking a worker.
+    /// Entries up to this size are prepared inline, which costs less than waking a worker.
     pub(super) inline_bytes_max: usize,
     upcoming: Mutex<BTreeMap<u64, Arc<UpcomingEntry>>>,
     /// The last applied bundles, which the next worker frees.
@@ -32,7 +34,7 @@ pub(super) struct Lookahead {
 
 struct UpcomingEntry {
     bytes: Bytes,
-    /// Locked during the preparation.
+    /// The result of preparing the entry. The lock is held while the preparation runs.
     preparation: Mutex<Preparation>,
 }
 
@@ -69,7 +71,8 @@ impl Lookahead {
         }));
     }
 
-    /// The preparation of the entry whose turn it is. A new leader may have replaced the entry that was scheduled at this index.
+    /// Takes the prepared form of the next entry to apply. Returns `None` if the entry was not scheduled, or a new
+    /// leader has replaced it.
     pub(super) fn take(&self, index: u64, bytes: &Bytes) -> Option<PreparedBundle> {
         let entry = {
             let mut upcoming = lock(&self.upcoming);

@@ -20,13 +20,14 @@ use crate::gateway::GatewayMetrics;
 use crate::integrity::Integrity;
 use crate::replica::{DiskUsage, Replica};
 
-/// The values of one request for a node's metrics.
+/// A node's metric values, read for one scrape.
 #[derive(Debug)]
 pub(super) struct NodeMetrics {
     node: u64,
     health: Health,
     intake_bytes: u64,
-    /// Pieces that wait for their turn, and submissions refused for lack of permits.
+    /// The units of work waiting in the fair queue, and the number of submissions refused because no permits were
+    /// available.
     turns: (u64, u64),
     rates: RateMetrics,
     integrity: wire::IntegrityStatus,

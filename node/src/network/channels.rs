@@ -20,14 +20,16 @@ use crate::access::ExpectedRole;
 use crate::peer_request::PeerRequest;
 use crate::peers::is_from_other_node;
 
-/// A node of the same region accepts within milliseconds. One that is cut off is retried this soon.
+/// The timeout for opening a connection. A node in the same region accepts within milliseconds, and an unreachable node
+/// is retried after this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that is silent for interval plus timeout is dropped: about as long as an election takes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The largest call with entries that shares the connection of the heartbeats. It fits into one packet on any path.
 const CONTROL_BYTES_MAX: usize = 1_024;
-/// A ping waits behind the bytes in flight, which take seconds on a slow link. Progress reports normally make pings unnecessary.
+/// The ping timeout on replication connections, where a ping can wait for seconds behind data on a slow link. Progress
+/// reports normally make pings unnecessary.
 const REPLICATION_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -46,7 +48,7 @@ impl TrafficClass {
     /// Every class.
     pub const ALL: [Self; 3] = [Self::Control, Self::Replication, Self::Bulk];
 
-    /// The connection that carries a single call.
+    /// Returns the traffic class of a unary call.
     #[must_use]
     pub fn of_call(method: Method, body: &Bytes) -> Self {
         let request = PeerRequest::decode(method, body);
@@ -77,11 +79,11 @@ struct Attempts {
     by_target: BTreeMap<Target, (u64, Attempt)>,
 }
 
-/// A connection, and its number among those to its address.
+/// A connection, with a serial number that distinguishes it from other connections to the same target.
 #[derive(Debug, Clone)]
 pub(crate) struct NumberedChannel {
     pub(crate) channel: Channel,
-    /// Shared by all calls on the connection, because each may wait behind the others.
+    /// The transfer progress, which all calls on the connection share because each may wait behind the others.
     pub(crate) progress: TransferProgress,
     dialler: Dialler,
     target: Target,
@@ -89,7 +91,7 @@ pub(crate) struct NumberedChannel {
 }
 
 impl Channels {
-    /// Connections that use TLS if there is an identity.
+    /// Creates a connection pool, which uses TLS if `identity` is given.
     #[must_use]
     pub fn secured(identity: Option<Identity>) -> Self {
         Self { identity, ..Self::default() }
@@ -100,10 +102,10 @@ impl Channels {
         self.identity.as_ref()
     }
 
-    /// The connection to an address, made if there is none. The server there must have the expected role.
+    /// Returns the connection to an address, opening it if necessary. The server must have the expected role.
     ///
     /// # Errors
-    /// If there is no connection. Then nothing was sent.
+    /// If no connection can be established, in which case nothing was sent.
     pub(crate) async fn get(
         &self,
         address: &Address,

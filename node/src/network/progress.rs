@@ -1,4 +1,4 @@
-//! Timeouts that measure a lack of progress.
+//! Timeouts that expire only when a transfer stops making progress.
 //!
 //! A sender cannot see its data move, because sockets and proxies buffer megabytes. So while a stream or a large call is open,
 //! the receiver reports how much has arrived on the connection. The reports also keep either side from sending an HTTP/2 ping,
@@ -26,13 +26,14 @@ use tonic::{Status, Streaming};
 
 use super::useful_transfer;
 
-/// Several reports fit into the shortest timeout, and into the interval after which the caller sends a ping.
+/// The interval between progress reports. Several reports fit into the shortest timeout, and into the caller's ping
+/// interval.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// Shorter than the interval after which the server sends a ping.
+/// The interval between the caller's keep-alive messages, which is shorter than the server's ping interval.
 const CALLER_INTERVAL: Duration = Duration::from_secs(4);
-/// Fewer bytes than this in one report may be only the connection's own frames.
+/// The minimum number of reported bytes that counts as progress. Fewer bytes may be only HTTP/2 control frames.
 const PROGRESS_BYTES_MIN: u64 = 256;
-/// How long a link still counts as moving after a fast transfer, which bridges a retransmission.
+/// The longest time that a link counts as active after a fast transfer, which is enough to cover a retransmission.
 const ACTIVITY_MAX: Duration = Duration::from_millis(1_600);
 
 /// Whether the connections that one node has opened are moving data at a useful rate. Clones share it.
@@ -40,8 +41,8 @@ const ACTIVITY_MAX: Duration = Duration::from_millis(1_600);
 pub struct LinkActivity(Arc<Mutex<Option<Instant>>>);
 
 impl LinkActivity {
-    /// Records that a connection has carried this many bytes. They count for as long as they would take at the useful rate, so
-    /// occasional small messages do not pass for a transfer.
+    /// Records that a connection has carried `bytes`. The link counts as active for as long as they would take on the
+    /// slowest shared link, so occasional small messages are not mistaken for a transfer.
     pub fn record(&self, bytes: u64) {
         let (mut until, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
         *until = Some((until.unwrap_or(now).max(now) + useful_transfer(bytes)).min(now + ACTIVITY_MAX));
@@ -52,7 +53,7 @@ impl LinkActivity {
     }
 }
 
-/// When the data of a call last moved. Clones share it.
+/// The time at which a transfer last made progress. Clones share the value.
 #[derive(Debug, Clone, Default)]
 pub struct TransferProgress(Arc<Mutex<Option<Instant>>>);
 
@@ -104,7 +105,7 @@ pub(super) async fn follow_reports(channel: Channel, activity: LinkActivity, on_
     std::future::pending().await
 }
 
-/// The reports for a caller, until it ends its requests.
+/// Returns a stream of progress reports, which ends when the caller closes its request stream.
 pub(super) fn reports(
     caller: Caller,
     mut requests: Streaming<ConnectionProgress>,

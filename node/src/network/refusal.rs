@@ -29,7 +29,8 @@ pub(super) fn to_status(error: CallError) -> Status {
     }
 }
 
-/// The error that the client sees. A status that does not prove otherwise means that the call may have been executed.
+/// Converts a gRPC status to a [`CallError`]. The call is assumed to have possibly run unless the status proves
+/// otherwise.
 pub(super) fn from_status(status: &Status) -> CallError {
     if let Some(code) = number(status.metadata(), CODE_KEY) {
         let retry_after = number(status.metadata(), RETRY_KEY).map(Duration::from_millis);

@@ -132,8 +132,8 @@ async fn serve_stream(
         }
     };
     tokio::pin!(sending);
-    // The service ends the stream by dropping its sender. Further requests then have no reader and are dropped. A client that has
-    // sent all its requests still gets the remaining answers.
+    // The service ends the stream by dropping its sender. Further requests then have no reader and are dropped. A
+    // client that has sent all its requests still gets the remaining responses.
     tokio::select! {
         () = &mut sending => {}
         () = receive(peer, caller, method, first, requests, incoming) => sending.await,

@@ -1,4 +1,4 @@
-//! The client side.
+//! The gRPC client for calls and streams between roles.
 
 use std::time::Duration;
 
@@ -54,7 +54,8 @@ impl GrpcTransport {
         let began = Instant::now();
         let deadline = began + time_limit;
         if method == Method::RaftVote || matches!(PeerRequest::decode(method, &body), PeerRequest::Paths(_)) {
-            // with the connection open, no handshake delays a new leader's first entry, or the first bundle that it is sent
+            // open the replication connection early, so that no handshake delays a new leader's first entry or the
+            // first bundle sent to it
             let (channels, to) = (self.channels.clone(), to.clone());
             drop(seams::tasks::spawn(async move { channels.get(&to, role, TrafficClass::Replication).await }));
         }
@@ -92,7 +93,8 @@ impl GrpcTransport {
         let (progress, notices) = (connection.progress.clone(), wire.incoming.clone());
         let reports = follow_reports(connection.channel.clone(), self.channels.activity.clone(), move || {
             progress.record();
-            // An empty message tells the stream's user of the progress. A full channel does so too.
+            // An empty message notifies the stream's consumer of progress. If the channel is full, the queued messages
+            // have the same effect.
             drop(notices.try_send(Ok(Bytes::new())));
         });
         drop(seams::tasks::spawn(async move {
@@ -105,7 +107,7 @@ impl GrpcTransport {
         Ok(user)
     }
 
-    /// Carries a stream until either side ends it.
+    /// Relays a stream's messages until either side closes it.
     async fn carry(self, connection: NumberedChannel, method: Method, wire: Wire) {
         let Wire { outgoing, incoming } = wire;
         let requests = ReceiverStream::new(outgoing).map(move |body| message(method, body));
@@ -143,7 +145,7 @@ impl GrpcTransport {
         drop(incoming.send(Err(failure)).await);
     }
 
-    /// Drops the connection, unless the status is a response of the server.
+    /// Converts a failed call's status to an error, and drops the connection unless the status came from the server.
     fn failed(&self, connection: &NumberedChannel, status: &Status) -> CallError {
         let error = refusal::from_status(status);
         if matches!(error, CallError::Unreachable(_) | CallError::Lost(_)) {

@@ -1,4 +1,4 @@
-//! Decides which faults of the paths are reported, and which of them fail readiness. Time is an argument.
+//! Decides which connectivity faults are reported, and which of them fail readiness. Callers supply the current time.
 //!
 //! Invariant: these faults never make every node unready, whatever causes them. A node fails readiness only if a peer could settle
 //! too recently to have a sustained fault of its own, or if it cannot connect to a leader that is known to be running.
@@ -16,14 +16,14 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const SUSTAINED_SAMPLES: u32 = 8;
 /// How much later than this node a peer may notice a fault that they share.
 const DETECTION_SKEW: Duration = Duration::from_secs(3);
-/// How long a peer's report that it can settle is valid. One lost probe does not end it.
+/// How long a peer's report that it can settle stays valid. The time is long enough to tolerate one lost probe.
 pub(super) const REPORT_LIFETIME: Duration = Duration::from_millis(2_500);
 const _: () = assert!(
     REPORT_LIFETIME.as_millis() < SAMPLE_INTERVAL.saturating_mul(SUSTAINED_SAMPLES).as_millis(),
     "a report expires before its sender can fail readiness"
 );
 
-/// The state of a voter's paths at one point in time.
+/// A voter's connectivity to the leader and the validators at one point in time.
 #[derive(Debug, Clone)]
 pub(super) struct PathSample {
     /// The leader and the route to it. `None` if this node does not hear from a leader.
@@ -44,7 +44,7 @@ pub(crate) enum Impact {
     Local,
 }
 
-/// A sustained fault of one path.
+/// A sustained loss of connectivity to the leader or to the validators.
 #[derive(Debug, Clone)]
 pub(crate) struct PathFault {
     pub(crate) impact: Impact,
@@ -58,7 +58,8 @@ pub(crate) struct PathFaults {
     pub(crate) certificates: Option<PathFault>,
 }
 
-/// The time of the first of consecutive samples with some property, and the number that followed it.
+/// A run of consecutive samples that meet a condition, stored as the time of the first sample and the number of later
+/// samples.
 #[derive(Debug, Default)]
 struct Streak(Option<(Instant, u32)>);
 
@@ -98,7 +99,7 @@ impl FaultDetector {
         self.peer_settled = self.peer_settled.max(Some(at));
     }
 
-    /// Whether both paths worked in the latest sample, directly or through peers.
+    /// Whether the leader and enough validators were reachable in the latest sample, directly or through peers.
     pub(super) fn can_settle(&self) -> bool {
         self.latest.as_ref().is_some_and(|sample| sample.leader.is_some())
             && self.leader_unreachable.0.is_none()
@@ -154,7 +155,7 @@ impl FaultDetector {
         Some(PathFault { impact, message })
     }
 
-    /// The impact of a fault that has kept this node from settling since the given time.
+    /// Classifies a fault that has prevented settlement on this node since `since`.
     fn impact(&self, since: Instant, now: Instant) -> Impact {
         let is_local = self.peer_settled.is_some_and(|at| at >= since + DETECTION_SKEW && now < at + REPORT_LIFETIME);
         if is_local { Impact::Local } else { Impact::Shared }
@@ -173,7 +174,8 @@ mod tests {
         PathSample { leader: Some((1, route)), is_leader_running: false, supply }
     }
 
-    /// The impact after each of 16 equal samples, as its initial. A peer can settle during the first `peer_samples`.
+    /// Returns the first letter of the impact after each of 16 identical samples. A peer can settle during the first
+    /// `peer_samples` samples.
     fn impacts(sample: &PathSample, peer_samples: u32) -> String {
         let (mut detector, start) = (FaultDetector::default(), Instant::now());
         let step = |number| {

@@ -51,7 +51,7 @@ impl Links {
             return false;
         }
         let relay_failed = previous.and_then(|link| link.relay_failed);
-        // once the probes show the fault, they also show its end
+        // once probes detect the fault they also detect the recovery, so the lost write no longer matters
         let write_lost = previous.filter(|link| link.reaches.is_ok()).and_then(|link| link.write_lost);
         let responded = if reaches.is_ok() { Instant::now() } else { previous.map_or(sent, |link| link.responded) };
         self.0.insert(

@@ -24,7 +24,7 @@ const RELAYED_METHODS: [Method; 2] = [Method::Forward, Method::ReadIndex];
 /// The longest time for which a relay holds a call. The leader gives up on a forwarded request after the same time.
 const RELAY_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
-/// A call for another member.
+/// A call that a relay forwards to another member.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct RelayRequest {
     to: NodeId,
@@ -37,7 +37,7 @@ pub(crate) struct RelayRequest {
 type RelayResponse = Result<Vec<u8>, String>;
 
 impl RelayRequest {
-    /// Makes the call on the relay.
+    /// Runs on the relay, and forwards the call to its destination.
     pub(super) async fn deliver(self, peers: &Peers) -> RelayResponse {
         let Self { to, method, timeout_ms, body } = self;
         let relayed = Method::from_number(method).filter(|method| RELAYED_METHODS.contains(method));

@@ -1,8 +1,10 @@
-//! Whether to take a message. Requests and answers pass the same checks, in this order: the ledger, its incarnation, the
-//! two numbers, the sender's membership, its disk, and whether it is the only process with its number.
+//! Decides whether to accept a peer's message. Requests and responses get the same checks, in this order: the ledger,
+//! its incarnation, both node ids, the sender's membership, its disk, and whether it is the only process with its node
+//! id.
 //!
-//! What a sender holds against this node counts only after it has passed them all, so that a copy cannot exclude a member. It also
-//! has to be a witness. One witness is enough against a stale disk, because only one peer may know. A removal needs a majority.
+//! A sender's claim that this node is excluded counts only after the sender has passed all checks, so that a clone
+//! cannot exclude a member. The sender must also share this node's history. One such peer is enough to prove a stale
+//! disk, because only one peer may know. A removal needs a majority.
 
 use flaws::{Flaw, is_planted};
 use seams::{Address, Method};
@@ -15,11 +17,12 @@ use super::refusal::{Exclusion, PeerRefusal};
 use super::{AppliedCluster, PeerState, Peers, PeersState};
 
 impl Peers {
-    /// Checks a request. Returns the envelope for its answer, which holds the refusal if there is one.
+    /// Checks a request's envelope. Returns the envelope for the response, which contains any refusal.
     pub(super) fn admit_request(&self, method: Method, request: &Envelope) -> Envelope {
         let mut state = self.state();
         let admitted = self.admit(&mut state, request, None).and_then(|()| {
-            // it may be a first member that has yet to hear of the incarnation, or a stranger that is just forming its cluster
+            // the sender may be a founding member that has not learned the incarnation yet, or an unknown peer that is
+            // forming its own cluster
             let is_anonymous = request.incarnation.is_none() && !self.applied().keys.contains_key(&request.from);
             let may_ask = request.is_newcomer && method == Method::Status;
             if is_anonymous && !may_ask && self.incarnation_in(&state).is_some() {
@@ -45,7 +48,7 @@ impl Peers {
         answer
     }
 
-    /// What holds of every request that reaches Raft, whichever way it took through the checks.
+    /// Asserts the invariants of every request that reaches Raft.
     fn assert_admissible(&self, state: &PeersState, request: &Envelope) {
         assert!(state.record.excluded.is_none(), "an excluded node admits nothing");
         assert!(
@@ -58,13 +61,13 @@ impl Peers {
         );
     }
 
-    /// Checks the answer to a request for this node at this address.
+    /// Checks the envelope of a response to a request that was sent to `node` at `address`.
     pub(super) fn admit_answer(&self, node: NodeId, at: &Address, answer: &Envelope) -> Result<(), PeerRefusal> {
         let admitted = self.admit(&mut self.state(), answer, Some((node, at)));
         admitted.inspect_err(|refusal| self.0.refusals.record(*refusal, Some((answer.from, at.as_str()))))
     }
 
-    /// Checks a request without an envelope, which an older program may send until the cluster has an incarnation.
+    /// Checks a request without an envelope, which an older binary may send until the cluster has an incarnation.
     pub(super) fn admit_bare(&self, method: Method, message: &[u8]) -> Result<(), PeerRefusal> {
         let (mut state, sender) = (self.state(), sequencer::sender(method, message));
         let admitted = if state.has_ended() {
@@ -72,7 +75,7 @@ impl Peers {
         } else if self.incarnation_in(&state).is_some() {
             Err(PeerRefusal::NoEnvelope)
         } else if sender.is_some_and(|sender| self.applied().has_removed(sender)) {
-            // such as every node of the cluster before a restore
+            // after a restore, every node of the old cluster counts as removed
             Err(PeerRefusal::Excluded(Exclusion::Removed))
         } else {
             self.may_serve(method, sender)
@@ -90,8 +93,8 @@ impl Peers {
         if is_early { Err(PeerRefusal::AwaitingVoters) } else { Ok(()) }
     }
 
-    /// An empty log is no longer than any other, so its vote would elect a node that lacks committed entries. `founder` is the
-    /// sender, if it may be forming a cluster.
+    /// Refuses a vote request while this node's log is empty, unless the cluster is being formed. Such a vote could
+    /// elect a node that is missing committed entries. `founder` is the sender, if it may be forming a cluster.
     fn may_serve(&self, method: Method, founder: Option<NodeId>) -> Result<(), PeerRefusal> {
         if method != Method::RaftVote || self.status().last_log.is_some() || is_planted(Flaw::EmptyNodeVotes) {
             return Ok(());
@@ -103,7 +106,8 @@ impl Peers {
         if founder.is_some_and(are_listed) { Ok(()) } else { Err(PeerRefusal::EmptyLog) }
     }
 
-    /// `asked` is the node and the address that this is an answer of.
+    /// Runs the checks common to requests and responses. For a response, `callee` is the node and address to which the
+    /// request was sent.
     fn admit(
         &self,
         state: &mut PeersState,
@@ -116,7 +120,7 @@ impl Peers {
         let applied = self.applied();
         let has_same_incarnation = envelope.incarnation.is_some() && envelope.incarnation == self.incarnation_in(state);
         if let Err(refusal) = self.check_names(state, &applied, envelope, asked.map(|(node, _)| node)) {
-            // members that have exchanged their addresses first meet by mistake
+            // members that have swapped addresses first find each other through misaddressed messages
             let is_of_this_cluster = has_same_incarnation
                 || applied.keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key);
             if matches!(refusal, PeerRefusal::OtherNode { .. }) && is_of_this_cluster {
@@ -132,10 +136,11 @@ impl Peers {
         self.check_disk(peer, &applied, envelope)?;
         peer.is_older_program = false;
         let is_confirmed = self.confirm(peer, &applied, envelope, asked.map(|(_, at)| at))?;
-        // a cluster that is just forming knows nothing by which to tell a stranger of its name
+        // a cluster that is still forming cannot distinguish its members from those of another cluster with the same
+        // name
         let knows_this_node =
             has_same_incarnation || envelope.to_key == Some(Fingerprint::from(&self.0.dependencies.key));
-        // an empty node belongs to the cluster that calls it, not to one that merely answers it
+        // an empty node belongs to the cluster that calls it, not to a cluster that only responds to its calls
         let belongs = || match self.log_end() {
             0 => knows_this_node || asked.is_none(),
             _ => self.is_witness(state, envelope),
@@ -211,7 +216,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Holds the sender's disk against the registry, and against what this process has seen since.
+    /// Checks the sender's disk against the registry, and against this process's later observations.
     fn check_disk(
         &self,
         peer: &mut PeerState,
@@ -223,15 +228,15 @@ impl Peers {
             return Err(PeerRefusal::Excluded(exclusion));
         }
         let registered = applied.disk_of(envelope.from);
-        // the order decides between two copies, whichever of them this process has met
+        // the registry in the log decides between two copies of a disk, whichever copy this process has seen
         let is_overruled = |seen: &DiskRecord| {
             registered.is_some_and(|it| it.start != seen.start && it.start.number >= seen.start.number)
         };
         let seen = peer.seen.as_ref().and_then(|(seen, log_end)| {
             let unnoted = if seen.start == disk.start { 0 } else { acknowledged(&self.status(), envelope) };
             let record = DiskRecord { start: seen.start, log_end: unnoted.max(*log_end) };
-            // If the process seen here started from a shorter log on another copy, it was the stale one. It counts against the
-            // original only if it has exchanged votes or entries with this process.
+            // If the previously accepted process started from a shorter log on another copy of the disk, that copy was
+            // stale. It invalidates the original disk only if it has exchanged votes or entries with this process.
             let was_stale = matches!(record.check(disk), Err(StaleDisk::MissedStart(_)))
                 && seen.log_end < disk.log_end
                 && !seen.earlier.contains(&disk.start)
@@ -243,7 +248,8 @@ impl Peers {
         Err(peer.refuse(envelope, stale))
     }
 
-    /// Decides whether the sender is the process that counts as its node. False if its messages count although that is unknown.
+    /// Checks that the sender is the accepted process for its node id. Returns false if that cannot be confirmed but
+    /// the sender's messages are accepted anyway.
     fn confirm(
         &self,
         peer: &mut PeerState,
@@ -256,7 +262,8 @@ impl Peers {
         if is_seen && answered_at.is_none() && peer.answered_at.is_some() {
             return Ok(true);
         }
-        // a node that this one's log does not name cannot be looked for, and may be of another cluster if this one is empty
+        // a node outside this node's membership cannot be searched for, and may belong to another cluster if this node
+        // is empty
         if self.membership_address(node).is_none() {
             peer.hints.insert(node, Address::new(&envelope.address));
             return Ok(true);

@@ -1,7 +1,7 @@
 //! Moves a member to its advertised address while its address in the membership still works, or when that stops working later.
 //!
-//! Only the process that already counts as the member can cause such a move, and that same process must respond at the new address.
-//! A cloned disk has another start, so it can do neither.
+//! Only the process that is already accepted as the member can cause an address change, and that same process must
+//! respond at the new address. A process on a cloned disk has a different start nonce, so it can do neither.
 //!
 //! A node requests a move by listing itself at the new address in its responses to probes. It does not if its address merely
 //! defaults to `--listen`, because that would replace the host name or the proxy that an operator has put into the membership.
@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const GONE_AFTER_CHECKS: u32 = 3;
 
 impl Peers {
-    /// Never returns.
+    /// Periodically switches members to their advertised addresses. Never returns.
     pub(super) async fn follow_advertised_addresses(self) {
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -57,7 +57,7 @@ impl Peers {
         if !is_requested() && self.probe(node, &old).await && !is_requested() {
             return;
         }
-        // the second probe tells an address that is gone from a process that was paused
+        // the second probe distinguishes a dead address from a paused process
         if self.process_at(node, &new).await == Some(start)
             && (is_requested() || !self.probe(node, &old).await)
             && advertised().is_some_and(|(current, _)| current == start)
@@ -66,7 +66,8 @@ impl Peers {
         }
     }
 
-    /// A leader relies on its followers, because it may reach itself at an address that they cannot use.
+    /// Switches the leader to its advertised address. A follower must confirm the address, because the leader may reach
+    /// itself at an address that others cannot use.
     async fn move_self(&self, others: &[NodeId]) {
         let (node, new) = (self.id(), &self.0.options.address);
         let Some(old) = self.address_of(node).filter(|old| old != new) else { return };
@@ -85,7 +86,8 @@ impl Peers {
         }
     }
 
-    /// One failed probe proves nothing, because a server does not respond while it starts or stops.
+    /// Whether this process fails several probes at its old address. One failure proves nothing, because a server does
+    /// not respond while it starts or stops.
     async fn is_gone_from(&self, old: &Address) -> bool {
         for _ in 0..GONE_AFTER_CHECKS {
             if self.answers_at(old).await {

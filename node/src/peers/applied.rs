@@ -15,16 +15,16 @@ use state::{DiskLineage, DiskRecord, Incarnation, LedgerState, Registry, Start};
 
 use super::refusal::Exclusion;
 
-/// What the applied entries say about the cluster, at one position of the log.
+/// The cluster's membership, keys and settings as of an applied log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppliedCluster {
     /// The active protocol version.
     pub protocol: Protocol,
-    /// The members.
+    /// The cluster's voters and learners.
     pub members: Members,
     /// The key of every node that has ever been a member.
     pub keys: BTreeMap<NodeId, Party>,
-    /// The registry, from protocol 6 on.
+    /// The cluster's incarnation and the members' registered disks, from protocol 6 on.
     pub registry: Option<Registry>,
     /// The index of the log entry that set the members.
     pub membership_index: Option<u64>,
@@ -44,7 +44,8 @@ pub(crate) struct StoredCluster {
 }
 
 impl AppliedCluster {
-    /// `None` if the state's position cannot be decoded.
+    /// Reads the cluster configuration from a ledger state. Returns `None` if the state's log position cannot be
+    /// decoded.
     pub(crate) fn of(state: &LedgerState) -> Option<Self> {
         Self::from_stored(StoredCluster {
             protocol: state.protocol().number(),
@@ -55,7 +56,7 @@ impl AppliedCluster {
         })
     }
 
-    /// What a node knows before it has applied anything.
+    /// Returns the empty configuration of a node that has not applied any entry.
     pub(crate) fn unknown(identity: &LedgerIdentity) -> Self {
         let head = *Commitments::genesis(identity.cluster, identity.group).head();
         let settings = GovernedSettings::ungoverned(&Configuration::genesis(), [0; 16], [], None);
@@ -107,12 +108,12 @@ impl AppliedCluster {
         self.disk_of(node).map(|record| record.start)
     }
 
-    /// Whether a node was a member and is none now. Its number is never used again.
+    /// Whether `node` is a former member. Its node id is never reused.
     pub(crate) fn has_removed(&self, node: NodeId) -> bool {
         self.keys.contains_key(&node) && self.members.address(node).is_none() && !is_planted(Flaw::RemovedUnchecked)
     }
 
-    /// Why a process with this number and this disk must not take part.
+    /// Returns the reason, if any, why a process with this node id and disk must be excluded.
     pub(crate) fn exclusion(&self, node: NodeId, disk: &DiskLineage) -> Option<Exclusion> {
         if self.has_removed(node) {
             return Some(Exclusion::Removed);
@@ -121,8 +122,8 @@ impl AppliedCluster {
     }
 }
 
-/// The settings after as many of these changes as continue them. Anybody can sign the appointment of the first governors, so
-/// without governors there is nothing to continue.
+/// Applies signed changes to the settings, stopping at the first change that is invalid or out of sequence. Settings
+/// without governors are returned unchanged, because any key can sign the appointment of the first governors.
 pub(crate) fn follow_signed_changes(mut status: GovernanceStatus, changes: &[SignedChange]) -> GovernanceStatus {
     for signed in changes {
         let change = &signed.change;

@@ -14,22 +14,22 @@ use super::refusal::PeerRefusal;
 use super::{Exclusion, Peers};
 use crate::greeting::{Greeting, StartupStage};
 
-/// How long a node that was started a moment ago may take to answer.
+/// How long a newly started node may take to respond.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a node that is about to join has on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CandidateHistory {
-    /// Nothing, or data of this cluster from an earlier attempt to join.
+    /// The node is empty, or has this cluster's data from an earlier attempt to join.
     Compatible,
     /// Data of another cluster, such as a restored backup.
     Different,
     /// The node was started with the name of another ledger.
     OtherLedger,
-    /// Data that it has not finished opening.
+    /// The node is still opening its data directory.
     Opening,
-    /// The node does not answer at that address.
+    /// The node does not respond at the given address.
     Unknown,
 }
 
@@ -54,7 +54,7 @@ impl Peers {
         if let Some(answer) = probed.and_then(|mut message| Envelope::open(&mut message)) {
             return (answer.from == node).then(|| self.judge_history(&answer));
         }
-        // a node whose replica does not run yet, and a release without envelopes, only greet
+        // a node whose replica is not running yet, or whose release has no envelopes, responds only to a handshake
         let greeting = Greeting::try_from_slice(&self.ask(node, at, Bytes::new()).await?).ok()?;
         (greeting.node == node).then_some(match greeting.stage {
             _ if greeting.cluster != self.0.dependencies.identity.cluster => CandidateHistory::OtherLedger,

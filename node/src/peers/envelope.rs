@@ -1,6 +1,7 @@
-//! The envelope around a message between nodes: `MARK`, the borsh of [`Envelope`], then the message.
+//! The envelope around a message between nodes: `ENVELOPE_PREFIX`, the borsh encoding of [`Envelope`], then the
+//! message.
 //!
-//! Answers have one, too. A stream begins with an envelope without a message in each direction.
+//! Both requests and responses have envelopes. A stream begins with an empty envelope in each direction.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, Bytes};
@@ -13,35 +14,38 @@ use state::{DiskLineage, Incarnation};
 use super::refusal::{Exclusion, PeerRefusal};
 use super::{Peers, PeersState};
 
-/// No message of a program without envelopes begins like this, and each of them refuses it. The last byte is the version.
+/// The prefix of an envelope, whose last byte is the version. Binaries without envelope support never send this prefix,
+/// and always refuse it.
 const MARK: [u8; 8] = *b"\xffenvlp\xff\x01";
 /// The usual size of an envelope, in bytes.
 const ENVELOPE_BYTES_ESTIMATE: usize = 256;
 
-/// Whom a message is from and for.
+/// The header that identifies the sender and the recipient of a message between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Envelope {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) cluster: ClusterId,
     pub(super) incarnation: Option<Incarnation>,
-    /// Whether the sender has neither an incarnation nor a log. It belongs to no cluster yet, and may ask any for its status.
+    /// Whether the sender has neither an incarnation nor a log. Such a node belongs to no cluster yet, and may request
+    /// any cluster's status.
     pub(super) is_newcomer: bool,
-    /// The sender's key, and the one that it knows of the addressee. They tell clusters apart that have no incarnation yet.
+    /// The fingerprint of the sender's key. Together with `to_key`, it distinguishes clusters that have no incarnation
+    /// yet.
     pub(super) from_key: Fingerprint,
     pub(super) to_key: Option<Fingerprint>,
-    /// Where the sender says that it listens.
+    /// The sender's advertised address.
     pub(super) address: String,
-    /// The sender's disk, and the last vote on it, when it started.
+    /// The state of the sender's disk when its process started.
     pub(super) disk: DiskLineage,
     pub(super) vote: (u64, NodeId),
-    /// The nonce of a process with the addressee's number that must not take part, and why.
+    /// The nonce of an excluded process that uses the recipient's node id, and the reason for the exclusion.
     pub(super) excludes: Option<(u64, Exclusion)>,
-    /// In an answer: why the request was not executed.
+    /// In a response, the reason why the request was not executed.
     pub(super) refusal: Option<PeerRefusal>,
 }
 
-/// The first bytes of a public key: enough against mistakes, and no proof.
+/// The first bytes of a public key. A fingerprint detects misconfiguration, but does not authenticate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Fingerprint([u8; 8]);
 
@@ -52,7 +56,7 @@ impl From<&Party> for Fingerprint {
 }
 
 impl Envelope {
-    /// The envelope with a message in it.
+    /// Encodes this envelope, followed by `message`.
     pub(super) fn seal(&self, message: &[u8]) -> Bytes {
         let mut bytes = Vec::with_capacity(ENVELOPE_BYTES_ESTIMATE + message.len());
         bytes.extend_from_slice(&MARK);
@@ -61,7 +65,7 @@ impl Envelope {
         bytes.into()
     }
 
-    /// Takes the envelope off a message; `None` if it has none that this program can read.
+    /// Removes and returns a message's envelope. Returns `None` if there is no envelope that this binary can decode.
     pub(super) fn open(message: &mut Bytes) -> Option<Self> {
         let mut rest = message.strip_prefix(&MARK)?;
         let envelope = Self::deserialize(&mut rest).ok()?;
@@ -70,7 +74,7 @@ impl Envelope {
     }
 }
 
-/// A message without its envelope, if it has one. Of an answer that refuses, nothing is left.
+/// Returns a message without its envelope, if it has one. The result is empty if the envelope contains a refusal.
 #[must_use]
 pub fn unsealed(mut message: Bytes) -> Bytes {
     let refuses = Envelope::open(&mut message).is_some_and(|envelope| envelope.refusal.is_some());
@@ -88,7 +92,7 @@ pub(crate) fn is_from_other_node(node: NodeId, response: &Bytes) -> bool {
     })
 }
 
-/// The node numbers that a message gives as its sender's, on its envelope and inside.
+/// Returns the sender ids that a message claims, in its envelope and in its body.
 pub fn senders(method: Method, message: &[u8]) -> impl Iterator<Item = NodeId> + use<> {
     let opened = message.strip_prefix(&MARK).and_then(|mut rest| Some((Envelope::deserialize(&mut rest).ok()?, rest)));
     let (outside, inside) = opened.map_or((None, message), |(envelope, rest)| (Some(envelope.from), rest));
@@ -96,7 +100,7 @@ pub fn senders(method: Method, message: &[u8]) -> impl Iterator<Item = NodeId> +
 }
 
 impl Peers {
-    /// A message as this node would send it to another.
+    /// Wraps a message in an envelope from this node to node `to`.
     #[must_use]
     pub fn seal(&self, to: NodeId, message: &[u8]) -> Bytes {
         let envelope = self.envelope(&self.state(), to);

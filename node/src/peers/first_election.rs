@@ -1,9 +1,9 @@
 //! The first election after a start waits for the other voters.
 //!
-//! When machines start together, an old copy of a disk and a member that was away could elect each other before the member that
-//! knows better has spoken. So a node that has not heard of a leader takes part in no election until every voter has answered it,
-//! and then lets the longest log go first: that log may hold commits which no registry has recorded yet. Both waits are short, so
-//! that a majority is still enough.
+//! When machines start together, a node on a rolled-back disk and a lagging member could elect a leader before an
+//! up-to-date member responds. A node that has not heard from a leader therefore joins no election until every voter
+//! has responded. It then favours the longest log, which may hold commits that no registry has recorded yet. Both waits
+//! are short, so that a majority is still enough.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use std::time::Duration;
 use sequencer::NodeId;
 use tokio::time::Instant;
 
-/// A voter that runs and is still opening its disk is waited for this many times as long as one that is silent.
+/// The multiplier for the grace period if a voter is running but still opening its disk.
 const OPENING_GRACE_FACTOR: u32 = 10;
 
-/// What a node has heard of the other voters since its start.
+/// Tracks the voters' responses since startup, to decide when the first election may begin.
 #[derive(Debug)]
 pub(super) struct FirstElection {
     grace: Duration,
     started: Instant,
-    /// Until when voters that have not answered are waited for.
+    /// The time at which the node stops waiting for voters that have not responded.
     deadline: Instant,
-    /// When the last voter first answered.
+    /// The most recent time at which a voter responded for the first time.
     answered: Instant,
-    /// The index after each voter's last entry; `None` if its program does not say.
+    /// The index after each voter's last entry, or `None` if the voter's binary does not report it.
     log_ends: BTreeMap<NodeId, Option<u64>>,
 }
 
@@ -33,7 +33,7 @@ impl FirstElection {
         Self { grace, started: now, deadline: now + grace, answered: now, log_ends: BTreeMap::new() }
     }
 
-    /// Ends both waits, because there is a leader.
+    /// Stops delaying elections, because a leader exists.
     pub(super) fn end(&mut self) {
         (self.grace, self.deadline) = (Duration::ZERO, self.started);
     }
@@ -46,26 +46,27 @@ impl FirstElection {
         }
     }
 
-    /// Records a node's answer to a probe.
+    /// Records a node's response to a probe.
     pub(super) fn record_answer(&mut self, node: NodeId, log_end: Option<u64>) {
         if Instant::now() < self.deadline && self.log_ends.insert(node, log_end).is_none() {
             self.answered = Instant::now();
         }
     }
 
-    /// Records that some node runs, and cannot answer yet.
+    /// Extends the deadline, because a node is running but cannot respond yet.
     pub(super) fn record_opening(&mut self) {
         if Instant::now() < self.deadline {
             self.deadline = (Instant::now() + self.grace).min(self.started + self.grace * OPENING_GRACE_FACTOR);
         }
     }
 
-    /// Whether it still waits for one of these voters.
+    /// Whether the election is still waiting for any of `voters`.
     pub(super) fn awaits(&self, mut voters: impl Iterator<Item = NodeId>) -> bool {
         Instant::now() < self.deadline && voters.any(|voter| !self.log_ends.contains_key(&voter))
     }
 
-    /// Whether a candidate may be voted for. `own` is this node's number and the end of its log; `voters` are the others.
+    /// Whether this node may vote for `candidate`. `local` is this node's id and log end, and `voters` are the other
+    /// voters.
     pub(super) fn admits(
         &self,
         candidate: NodeId,

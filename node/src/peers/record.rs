@@ -1,4 +1,5 @@
-//! What a node keeps about itself, beside its log and synced with it. Programs before protocol 6 keep it unread.
+//! A node's record of its own identity, stored and synced with its log. Binaries before protocol 6 preserve the record
+//! without reading it.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
@@ -10,13 +11,14 @@ use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
 
 use super::Exclusion;
 
-/// The first byte of the record.
+/// The format version, stored as the first byte of the record.
 const VERSION: u8 = 1;
-/// Most starts that are kept. More than two gather only while the node finds no leader, or before protocol 6.
+/// The maximum number of process starts in the record. More than two accumulate only while the node finds no leader, or
+/// before protocol 6.
 const STARTS_MAX: usize = 16;
 const _: () = assert!(STARTS_MAX >= 2, "the registered start is kept beside the current one");
 
-/// The record.
+/// A node's persistent record of its cluster incarnation, its process starts and any exclusion.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct NodeRecord {
     /// The cluster's incarnation, from the first message or entry that named it.
@@ -33,21 +35,21 @@ impl NodeRecord {
         record.ok_or(StartFault::Encoding("the node's record"))
     }
 
-    /// Queues the record before whatever the log is given next. The future says when it is durable.
+    /// Queues the record for writing, ahead of any later log write. The future completes when the record is durable.
     pub(super) fn write(&self, log: &dyn LogEngine) -> BoxFuture<'static, Result<(), StorageFault>> {
         log.append(LogBatch::new().put_meta(MetaKey::Node, canonical_bytes(&(VERSION, self))))
     }
 
-    /// The exclusion that an earlier process on this disk met.
+    /// Returns the exclusion that an earlier process recorded on this disk.
     pub(super) fn exclusion(&self) -> Option<Exclusion> {
         self.excluded.filter(|_| !is_planted(Flaw::ExclusionForgotten))
     }
 
-    /// Adds a start with this many log entries.
+    /// Records a new process start, at which the log ends at `log_end`.
     pub(super) fn start(&mut self, entropy: &dyn Entropy, log_end: u64) -> DiskLineage {
         self.excluded = self.exclusion();
         let start = Start { number: self.starts.last().map_or(1, |last| last.number + 1), nonce: next_u64(entropy) };
-        // the oldest starts stay: they show where a copy parted from the member's disk
+        // the oldest starts are retained, because they show where a clone diverged from the member's disk
         self.starts.truncate(STARTS_MAX - 1);
         let earlier = self.starts.clone();
         self.starts.push(start);

@@ -11,19 +11,20 @@ use sequencer::NodeId;
 use state::StaleDisk;
 use tokio::time::Instant;
 
-/// Shortest time between two log lines for one reason. A stranger repeats its message many times a second.
+/// The minimum interval between log lines for one refusal reason. An unknown peer repeats its message many times a
+/// second.
 const LOG_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// Why a process must never take part in the cluster again. Stored on its disk: variants are only ever added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, BorshSerialize, BorshDeserialize)]
 pub enum Exclusion {
-    /// Its number is no longer a member's.
+    /// The node id was removed from the membership.
     #[error("was removed from the cluster")]
     Removed,
-    /// Its disk has gone back.
+    /// The node's disk was rolled back or cloned.
     #[error("is running on a rolled-back or cloned disk: {0}")]
     StaleDisk(StaleDisk),
-    /// The member runs elsewhere at the same time.
+    /// Another process is running with the same node id.
     #[error("is running on a cloned disk: another process responds with the same node id")]
     SecondCopy,
 }
@@ -57,7 +58,7 @@ impl Exclusion {
     }
 }
 
-/// Why a message is not taken. The words are the receiver's.
+/// Why a peer's message is refused. The error messages are written from the receiver's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, BorshSerialize, BorshDeserialize)]
 pub(super) enum PeerRefusal {
     #[error(
@@ -93,7 +94,7 @@ pub(super) enum PeerRefusal {
 }
 
 impl PeerRefusal {
-    /// The labels of the metric.
+    /// The values of the `reason` label of the peer refusal metric.
     const REASONS: [&'static str; 8] = [
         "other_ledger",
         "other_incarnation",
@@ -105,7 +106,7 @@ impl PeerRefusal {
         "no_envelope",
     ];
 
-    /// Its label; `None` if every restart brings such refusals.
+    /// Returns the metric label, or `None` for refusals that are normal after a restart.
     const fn reason(self) -> Option<&'static str> {
         let [ledger, incarnation, node, key, removed, disk, empty, envelope] = Self::REASONS;
         Some(match self {
@@ -128,12 +129,13 @@ impl From<PeerRefusal> for CallError {
     }
 }
 
-/// Counts refusals by reason, and logs each reason now and then.
+/// Counts refusals by reason, and logs each reason at a limited rate.
 #[derive(Debug, Default)]
 pub(super) struct RefusalLog(Mutex<BTreeMap<&'static str, (u64, Option<Instant>)>>);
 
 impl RefusalLog {
-    /// Records a refusal of the process that gives this number and address as its own.
+    /// Counts a refusal, and logs it at a limited rate. `sender` is the node id and address that the refused process
+    /// claims.
     pub(super) fn record(&self, refusal: PeerRefusal, sender: Option<(NodeId, &str)>) {
         let Some(reason) = refusal.reason() else { return };
         let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,5 @@
-//! Keeps the registry ([`state::Registry`]): the leader orders what it has seen, and each node looks for itself in it.
+//! Maintains the [`state::Registry`]. The leader records the members' disks in the log, and each node checks its own
+//! disk against the registry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use super::Peers;
 
 /// Time between two checks of the members' progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Shortest time between two entries that only record progress. A copy of a disk that is younger is known to the leader alone.
+/// The minimum interval between registry entries that only record progress. Only the leader can detect a disk rollback
+/// shorter than this interval.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// How long the leader waits for an update to be committed.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +42,8 @@ impl Peers {
                     self.exclude_self(&mut state, exclusion);
                 }
             }
-            // the evidence against others is needed most in the election after a restart
+            // sync the applied position, because the registry is needed most to reject stale disks in the election
+            // after a restart
             sequencer.remember_applied().await;
             if changes.changed().await.is_err() {
                 return;
@@ -48,10 +51,12 @@ impl Peers {
         }
     }
 
-    /// While this node leads: orders new starts at once, and the members' progress now and then. Never returns.
+    /// While this node leads, records the members' restarts in the log immediately, and their progress periodically.
+    /// Never returns.
     pub(super) async fn register_members(self, sequencer: Sequencer, heads: watch::Receiver<Head>) {
         let (mut applied, mut leadership) = (self.0.dependencies.applied.clone(), sequencer.watch_leadership());
-        // the newest batch, and an index after its entry: progress beyond it is not worth an entry, which would be progress again
+        // The newest batch, and an index after its entry. Progress beyond that index is not recorded, because each
+        // registry entry would trigger another.
         let (mut batch, mut batch_end) = (None, 0);
         let mut progress_due = Instant::now();
         while leadership.wait_for(|now| now.role == RaftRole::Leader).await.is_ok() {
@@ -85,7 +90,8 @@ impl Peers {
         }
     }
 
-    /// Records which committed entries the members have acknowledged. Returns their disks with that, this node's included.
+    /// Records which committed entries the members have acknowledged. Returns each member's disk and acknowledged log
+    /// end, including this node's.
     fn record_progress(&self, status: &Status) -> BTreeMap<NodeId, (DiskLineage, u64)> {
         let end = |stored: Option<u64>| stored.min(status.committed.map(|id| id.index)).map_or(0, |index| index + 1);
         let mut disks = BTreeMap::from([(self.id(), (self.0.disk.clone(), end(status.synced)))]);

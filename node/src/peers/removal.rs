@@ -18,12 +18,12 @@ use super::refusal::PeerRefusal;
 use super::{Exclusion, Peers, PeersState, follow_signed_changes};
 use crate::marked::Mark;
 
-/// The request holds the number of the first signed change that the sender lacks.
+/// The prefix of a removal inquiry. The request holds the number of the first signed change that the sender is missing.
 pub(crate) const MARK: Mark = Mark(b"\xffremoved?\x01");
 /// Shortest time between two inquiries.
 const INQUIRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// The only message that a member sends along with a refusal.
+/// Evidence that the requesting node was removed. It is the only payload that a member sends with a refusal.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 struct RemovalEvidence {
     /// The log index of the membership that the member has applied.
@@ -32,14 +32,14 @@ struct RemovalEvidence {
 }
 
 impl Peers {
-    /// Answers an inquiry. It reads the tables, so it blocks.
+    /// Builds the response to a removal inquiry. This function reads the tables, so it blocks.
     pub(crate) fn removal_evidence(&self, state: &LedgerState, first_change: Option<u64>) -> Bytes {
         let changes = first_change.and_then(|first| state.signed_changes(first, SIGNED_CHANGES_MAX).ok());
         let membership_index = self.applied().membership_index;
         MARK.encode(&RemovalEvidence { membership_index, changes: changes.unwrap_or_default() })
     }
 
-    /// Asks the other voters in the background, unless an inquiry is running.
+    /// Asks the other voters in the background whether this node was removed, unless an inquiry is already running.
     pub(super) fn inquire_about_removal(&self, state: &mut PeersState) {
         if std::mem::replace(&mut state.is_inquiring, true) {
             return;

@@ -1,8 +1,8 @@
-//! Finds the process behind a node number: after its start, and after a move to another address.
+//! Finds the process for a node id after the node starts or changes its address.
 //!
-//! Every envelope says where its sender listens, other members say where they find it, and so may `--members`. A new address counts
-//! once the member answers there and no longer at the old one. It is used at once, so that a leader can be elected, and the leader
-//! writes it into the membership. [`super::advertised`] handles a member that answers at both addresses.
+//! Candidate addresses come from envelopes, from other members and from `--members`. A new address is accepted once the
+//! member responds there and no longer at its old address. It is used immediately, so that a leader can be elected, and
+//! the leader writes it into the membership. [`super::advertised`] handles a member that responds at both addresses.
 
 use std::time::Duration;
 
@@ -21,20 +21,21 @@ use super::envelope::Envelope;
 use super::{Exclusion, PeerState, Peers};
 use crate::greeting::Greeting;
 
-/// How long a node may take to answer a probe. An older program first confirms its greeting with a majority, for up to a second.
+/// How long a node may take to respond to a probe. An older binary first confirms its handshake with a majority, which
+/// takes up to a second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Pause between two rounds of probes while a member is missing.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// The same while the first election waits for it.
+/// The pause between rounds of probes while the first election is waiting for a voter.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// From when on a node without a leader checks, once, that its advertised address leads to it.
+/// The delay after which a node without a leader checks, once, that it is reachable at its advertised address.
 const OWN_PROBE_AFTER: Duration = Duration::from_secs(2);
-/// Time between two rounds while all is well.
+/// The interval between rounds of probes in a healthy cluster.
 const FULL_ROUND_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the leader waits for a new address to be committed.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a program without envelopes says where it listens, when it asks for a greeting.
+/// The handshake request in which a binary without envelope support advertises its address.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 struct Introduction {
     node: NodeId,
@@ -42,19 +43,19 @@ struct Introduction {
     address: String,
 }
 
-/// The answer to a probe.
+/// The response to a probe.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 struct ProbeAnswer {
     http_address: Option<String>,
-    /// The index after the last entry of the answering node's log.
+    /// The index after the last entry of the responding node's log.
     log_end: u64,
-    /// Where the answering node finds the members. Two nodes that have both moved meet through a third. The node lists
-    /// itself at the address that it wants in the membership.
+    /// The members' addresses as the responding node knows them, so that two nodes that have both moved can find each
+    /// other. The node lists itself at the address that it wants in the membership.
     members: Vec<(NodeId, String)>,
 }
 
 impl Peers {
-    /// The answer to a probe: a request of [`Method::Status`] in an envelope.
+    /// Builds the response to a probe, which is a [`Method::Status`] request in an envelope.
     pub(crate) fn answer_probe(&self) -> Bytes {
         let members = self.status().members;
         let address_of = |node| match node == self.id() && self.0.options.is_address_configured {
@@ -70,7 +71,7 @@ impl Peers {
         .into()
     }
 
-    /// Looks for an older program at the address that it gives.
+    /// Searches for a peer with an older binary at the address that it advertises.
     pub(crate) fn handle_introduction(&self, message: &[u8]) {
         let Ok(Introduction { node, cluster, address }) = Introduction::try_from_slice(message) else { return };
         let is_elsewhere = self.address_of(node).is_some_and(|known| known.as_str() != address);
@@ -79,7 +80,8 @@ impl Peers {
         }
     }
 
-    /// Begins to look for a member, because a process with this start claims to be it at this address.
+    /// Starts a background search for a member, because the process identified by `start` claims to be that member at
+    /// address `claimed`.
     pub(super) fn search(&self, node: NodeId, peer: &mut PeerState, claimed: Address, start: Option<Start>) {
         if std::mem::replace(&mut peer.is_searching, true) {
             return;
@@ -98,7 +100,8 @@ impl Peers {
         }));
     }
 
-    /// The search began after the claim. So if another process answered, the two ran at the same time, or it is a later one.
+    /// Decides after a search whether the process that claimed a node id is unreachable or a clone. The search began
+    /// after the claim, so any other process that responded either ran concurrently or started later.
     fn judge_claim(&self, node: NodeId, start: Start, is_found: bool) {
         let mut state = self.state();
         let peer = state.peers.entry(node).or_default();
@@ -111,14 +114,15 @@ impl Peers {
         }
     }
 
-    /// Looks for every other member once. For a node whose sequencer does not run.
+    /// Searches for every other member once. Used while this node's sequencer is not running.
     pub(crate) async fn find_members(&self) {
         let mut others: Vec<NodeId> = self.applied().members.all().map(|(node, _)| node).collect();
         others.retain(|node| *node != self.id());
         join_all(others.into_iter().map(|node| self.find(node, None))).await;
     }
 
-    /// Probes a member where it is believed to be, and then wherever else it may be. Returns whether it answered.
+    /// Probes a member at its current address, and then at every other candidate address. Returns whether the member
+    /// responded.
     async fn find(&self, node: NodeId, claimed: Option<Address>) -> bool {
         let Some((known, believed)) = self.membership_address(node).zip(self.address_of(node)) else { return false };
         if self.probe(node, &believed).await {
@@ -153,12 +157,12 @@ impl Peers {
         self.0.moved.notify_one();
     }
 
-    /// Whether this node answers at this address.
+    /// Returns whether `node` responds at address `at`.
     pub(super) async fn probe(&self, node: NodeId, at: &Address) -> bool {
         let Some(mut message) = self.ask(node, at, self.seal(node, &[])).await else { return false };
         let http_address = match Envelope::open(&mut message) {
             Some(answer) if self.admit_answer(node, at, &answer).is_err() => return false,
-            // it is there, and does not know yet that this node is
+            // the peer responded, but has not confirmed this node's identity yet
             Some(answer) if answer.refusal.is_some() => return true,
             Some(envelope) => ProbeAnswer::try_from_slice(&message).ok().and_then(|answer| {
                 let mut state = self.state();
@@ -200,7 +204,7 @@ impl Peers {
         }
     }
 
-    /// An older program answers a probe with its greeting, and needs an introduction to learn this node's address.
+    /// Handles the handshake that an older binary returns for a probe, and sends that peer this node's address.
     async fn greet_older_program(&self, node: NodeId, at: &Address, answer: &[u8]) -> Option<Greeting> {
         let cluster = self.0.dependencies.identity.cluster;
         let greeting = Greeting::try_from_slice(answer).ok();
@@ -211,24 +215,25 @@ impl Peers {
         Some(greeting)
     }
 
-    /// Whether this very process answers at an address.
+    /// Whether this process is itself reachable at address `at`.
     pub(super) async fn answers_at(&self, at: &Address) -> bool {
-        // for a number that nobody has, so that the answer comes without a check of the sender
+        // address the probe to the unused node id 0, so that the response is sent without checking the sender
         let answer = self.ask(self.id(), at, self.seal(0, &[])).await;
         answer.and_then(|mut answer| Envelope::open(&mut answer)).is_some_and(|it| it.disk.start == self.0.disk.start)
     }
 
-    /// The start of the process that responds as this member at an address. Unlike a probe, this never makes it count as the member.
+    /// Identifies the process that responds as `node` at an address. Unlike a probe, this does not accept the process
+    /// as the member.
     pub(super) async fn process_at(&self, node: NodeId, at: &Address) -> Option<Start> {
         let answer = Envelope::open(&mut self.ask(node, at, self.seal(node, &[])).await?)?;
         (answer.from == node).then_some(answer.disk.start)
     }
 
-    /// Probes the members, often while one is missing or there is no leader. So a node that is no member any more soon hears of
-    /// it. Never returns.
+    /// Probes the members, frequently while a member is missing or there is no leader, so that a removed node soon
+    /// learns of its removal. Never returns.
     pub(super) async fn probe_members(self, sequencer: Sequencer) {
         let mut next_full_round = Instant::now();
-        // its own server does not answer in its first moments
+        // this node's own server does not respond immediately after startup
         let mut own_probe = Some(Instant::now() + OWN_PROBE_AFTER);
         loop {
             let is_full = Instant::now() >= next_full_round;
@@ -240,7 +245,7 @@ impl Peers {
                 join_all(others.iter().map(|node| self.find(*node, None))).await;
             }
             if !is_led {
-                // it may know no members yet, or only replaced ones
+                // this node may know no members yet, or only members that have been replaced
                 let is_stranger = |node: NodeId| node != self.id() && members.address(node).is_none();
                 let strangers = self.0.options.listed.iter().filter(|(node, _)| is_stranger(**node));
                 join_all(strangers.map(|(node, address)| self.probe(*node, address))).await;

@@ -1,4 +1,4 @@
-//! Puts messages into envelopes and takes them out, for calls and streams, as caller and as server.
+//! Adds and checks envelopes on calls and streams, on both the client side and the server side.
 
 use std::time::Duration;
 
@@ -15,17 +15,17 @@ use super::{Exclusion, Peers};
 use crate::network::next_message;
 use crate::peer_request::PeerRequest;
 
-/// The codes with which a program without envelopes refuses one: its sequencer's, and its other services'.
+/// The error codes with which an older binary's sequencer (2) and other services (400) refuse an envelope.
 const UNREADABLE: [u16; 2] = [2, 400];
 
-/// How a request to a node is sent.
+/// Whether a request to a node is sent with or without an envelope.
 enum Sending {
     Sealed(Box<Envelope>),
     Bare,
 }
 
 impl Peers {
-    /// Checks the envelope of a request, has `serve` answer the message in it, and seals that answer.
+    /// Checks the envelope of a request, calls `serve` with its message, and wraps the response in an envelope.
     pub(crate) async fn serve<F>(
         &self,
         method: Method,
@@ -48,7 +48,7 @@ impl Peers {
         Ok(answer.seal(&message))
     }
 
-    /// Checks the envelope with which a stream begins, and answers it. Returns the rest of the stream if it is admitted.
+    /// Checks and responds to the envelope that opens a stream. Returns the rest of the stream if it is admitted.
     pub(crate) async fn accept(&self, method: Method, mut stream: Duplex) -> Option<Duplex> {
         let mut first = next_message(&mut stream).await?.ok()?;
         let Some(request) = Envelope::open(&mut first) else {
@@ -106,12 +106,13 @@ impl Peers {
         if !peer.is_older_program || envelope.incarnation.is_some() {
             return Ok(Sending::Sealed(Box::new(envelope)));
         }
-        // nothing will say which process answers
+        // without envelopes, the responding process cannot be identified
         (peer.seen, peer.answered_at) = (None, None);
         Ok(Sending::Bare)
     }
 
-    /// Notes that a node has greeted as a program without envelopes does. Returns false if no such program can be a member.
+    /// Records that a node's handshake shows a binary without envelope support. Returns false if such a binary can no
+    /// longer be a member.
     pub(super) fn meets_older_program(&self, node: NodeId) -> bool {
         let mut state = self.state();
         let may_be_member = self.incarnation_in(&state).is_none();
@@ -119,7 +120,7 @@ impl Peers {
         may_be_member
     }
 
-    /// Checks the envelope of an answer, and returns the message in it.
+    /// Checks the envelope of a response, and returns the message inside.
     fn open_answer(&self, node: NodeId, at: &Address, method: Method, mut message: Bytes) -> Result<Bytes, CallError> {
         let Some(answer) = Envelope::open(&mut message) else {
             return Err(CallError::Lost(format!("{at}: {}", PeerRefusal::NoEnvelope)));
@@ -148,7 +149,7 @@ impl Peers {
         };
         match transport.call_node(node, &at, method, envelope.seal(&body), timeout).await {
             Err(CallError::Refused { code, .. }) if UNREADABLE.contains(&code) => {
-                // only its greeting says whether the older program there is this node
+                // only a handshake can show whether the older binary at that address is the expected node
                 self.search(node, self.state().peers.entry(node).or_default(), at.clone(), None);
                 Err(CallError::Unreachable(format!(
                     "{at} cannot read the message: its binary is older than protocol 6"
@@ -173,7 +174,7 @@ impl Peers {
 }
 
 impl Transport for Peers {
-    /// For validators, which have no number and no state: a request names only the ledger.
+    /// Calls a validator. Validators have no node id and no state, so the request identifies only the ledger.
     fn call(
         &self,
         to: &Address,

@@ -82,7 +82,7 @@ impl Replica {
         offload(self.compute(), move || state.receipt(&id, &head)).await
     }
 
-    /// A statement about the same policy that covers `sequence`, with the signatures of the members.
+    /// Returns a statement, signed by the members, that the policy in `statement` was in force at `sequence`.
     pub(crate) async fn signed_policy(&self, statement: PolicyStatement, sequence: Sequence) -> SignedPolicyStatement {
         self.0.heads.signed_policy(statement, sequence).await
     }

@@ -32,13 +32,13 @@ use crate::vouching::{Fetcher, Vouching, VouchingDependencies};
 /// The options of a replica.
 #[derive(Debug, Clone)]
 pub struct ReplicaOptions {
-    /// The ledger that it belongs to.
+    /// The ledger to which the replica belongs.
     pub identity: LedgerIdentity,
     /// The key that signs heads. It also signs certificates when this process validates because no validator is available.
     pub key: SigningKey,
     /// The sequencer's options, including the node id.
     pub sequencer: sequencer::SequencerOptions,
-    /// Where this node and the others are.
+    /// The addresses of this node and its peers.
     pub peers: PeerOptions,
     /// The gateway's limits.
     pub gateway: GatewayOptions,
@@ -50,17 +50,17 @@ pub struct ReplicaOptions {
     pub flush_size: FlushSize,
     /// The memory limit of the history filter.
     pub filter_bytes: usize,
-    /// Larger log entries are prepared on worker threads.
+    /// The size above which log entries are prepared on worker threads.
     pub inline_entry_bytes_max: usize,
     /// The newest protocol version that the replica supports.
     pub protocol_newest: Protocol,
-    /// The day, as its first millisecond, to which an operator lets the clock of a lone voter leap.
+    /// The day to which the operator allows a sole voter's clock to jump, as the day's first millisecond.
     pub accepted_day_ms: Option<u64>,
-    /// The hash of a state that the operator vouches for, where no two members can.
+    /// The hash of a state that the operator accepts when no two members can co-sign it.
     pub accepted_state: Option<Hash>,
     /// Whether the operator says that the ledger has governors, whatever the members report.
     pub expects_governors: bool,
-    /// The pace of scrubbing.
+    /// The rate limit and schedule of the scrubber.
     pub scrub: ScrubOptions,
     /// The nodes that should lead, best first.
     pub preferred_leaders: Vec<NodeId>,
@@ -71,7 +71,7 @@ pub struct ReplicaOptions {
 pub struct ReplicaDependencies {
     /// Carries calls to the cluster's other processes.
     pub transport: Arc<dyn Transport>,
-    /// What the transport reports about its connections.
+    /// Shows whether the transport's connections are transferring data.
     pub link_activity: LinkActivity,
     /// The threads for parallel work.
     pub compute: Arc<dyn Compute>,
@@ -86,7 +86,8 @@ pub struct ReplicaDependencies {
 }
 
 impl ReplicaDependencies {
-    /// Records a start on this disk. `applied_end` is the index after the state's last entry.
+    /// Records this process start on disk, and creates the [`Peers`]. `applied_end` is the index after the last applied
+    /// entry.
     pub(crate) async fn start_peers(
         &self,
         options: &ReplicaOptions,
@@ -113,10 +114,10 @@ pub enum ReplicaFault {
     /// The sequencer cannot start.
     #[error(transparent)]
     Start(#[from] StartFault),
-    /// The disk is not that of a member; says why, and what to do.
+    /// The node is excluded from the cluster. The message gives the cause and the remedy.
     #[error("{0}")]
     Excluded(String),
-    /// The tables are corrupt and cannot be repaired; says why, and what to do.
+    /// The tables are corrupt and cannot be repaired. The message gives the cause and the remedy.
     #[error("{0}")]
     Unrepaired(String),
 }

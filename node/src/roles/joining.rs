@@ -1,17 +1,17 @@
 //! A node's first start: which cluster it belongs to, and whether it may vote there.
 //!
-//! The first member with the lowest number forms the cluster, once all of them have answered and none belongs to a
-//! cluster yet. A majority of answers is not enough. A cluster that has grown since may have lost most of its first disks and
-//! still be healthy, and the one member that knows about it may be the silent one. Waiting for all means that no second cluster
-//! is formed while one of the first disks is left.
+//! The founding member with the lowest node id forms the cluster, once all founding members have responded and none
+//! belongs to a cluster yet. A majority is not enough: a cluster that has since grown may have lost most of its
+//! original disks and still be healthy, and the only member that knows this may be unresponsive. Waiting for all
+//! members ensures that no second cluster is formed while any original disk remains.
 //!
-//! A node with an empty disk waits for the same condition, or for one member that reports a cluster without this node. That
-//! member must have had its view confirmed by a majority, because a member that lags may not have seen this node's registration.
-//! If the cluster knows the node, its disk was lost. Then it must not take part under its old number, because it may have
-//! acknowledged entries that it no longer holds. (A cluster knows a node from the moment its key is registered. That happens soon
-//! after the node first takes part, and before it gets a vote unless it was one of the first members.)
+//! A node with an empty disk waits until all founding members report no cluster, or until one member reports a cluster
+//! without this node. A majority must have confirmed that member's view, because a lagging member may not have seen
+//! this node's registration. If the node is registered, its disk was lost. It must then not take part under its old
+//! node id, because it may have acknowledged entries that it no longer holds. (A node's key is registered soon after
+//! the node first takes part, and before it becomes a voter unless it is a founding member.)
 //!
-//! A node that is not one of the first members joins later. It never forms a cluster and waits for a member that reports one.
+//! A node that is not a founding member never forms a cluster. It waits until a member reports an existing cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,13 +38,13 @@ pub(super) struct ConfiguredCluster {
     pub(super) members: MemberList,
 }
 
-/// The conclusion from the other members' answers.
+/// The conclusion drawn from the other members' handshakes.
 enum JoinDecision {
-    /// All first members, this node included, have answered, and none belongs to a cluster.
+    /// All founding members, including this node, have responded, and none belongs to a cluster.
     NoCluster,
-    /// A cluster exists; `known` says whether this node is registered in it.
+    /// A cluster exists. `is_registered` says whether this node is registered in it.
     Cluster { known: bool },
-    /// Too few members gave a conclusive answer. Holds the members without one.
+    /// Too few members gave a conclusive response. The set contains the members that did not.
     Unclear(BTreeSet<u64>),
 }
 
@@ -94,7 +94,7 @@ impl ConfiguredCluster {
         }
     }
 
-    /// Asks the other members until the answer is clear.
+    /// Polls the other members until their responses are conclusive.
     async fn decide(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
         for round in 0_u32.. {
             match self.ask(transport).await? {
@@ -167,7 +167,7 @@ mod tests {
 
     use super::*;
 
-    /// The members' answers by address; a member that is not listed does not answer.
+    /// A mock transport that returns each member's handshake by address. Calls to other addresses time out.
     #[derive(Debug)]
     struct MemberGreetings(BTreeMap<Address, Greeting>);
 
@@ -210,7 +210,7 @@ mod tests {
     #[tokio::test]
     async fn the_greetings_decide_whether_an_empty_disk_may_take_part() {
         let table = [
-            // one of the first members, 1 to 3
+            // the node is one of the founding members, 1 to 3
             (3, "fresh fresh", "no cluster"),
             (3, "outside fresh", "no cluster"),
             // the cluster may have grown to five and lost two disks

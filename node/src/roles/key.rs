@@ -18,7 +18,8 @@ pub(super) fn node_key(config: &NodeConfig) -> anyhow::Result<SigningKey> {
     file.open(|| has_been_member(config).context("the node's data cannot be opened"))
 }
 
-/// A directory that `seriatim restore` has just created has a log, but no entries and no key yet.
+/// Whether the log shows that the node has taken part in a cluster. A directory that `seriatim restore` has just
+/// created has a log, but no entries and no key yet.
 fn has_been_member(config: &NodeConfig) -> Result<bool, StorageFault> {
     let directory = config.data_dir.join(LOG);
     if !storage::is_created(&directory) {

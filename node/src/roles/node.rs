@@ -37,9 +37,9 @@ use crate::peers::PeerOptions;
 use crate::replica::{Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions, StopReason};
 use crate::{grpc, http};
 
-/// How long a stopping node waits for its admitted submissions to be answered.
+/// How long a stopping node waits for its admitted submissions to complete.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it waits for its part in the order to end, a transfer of leadership included.
+/// How long a stopping node waits for its sequencer to shut down, including any leadership transfer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 const _: () = assert!(
     SHUTDOWN_TIMEOUT.as_millis() > SHUTDOWN_HANDOVER_TIMEOUT.as_millis(),
@@ -107,8 +107,8 @@ impl RunningNode {
         Box::pin(async { NodeHost::new(config, gateway).await?.start(None).await }).await
     }
 
-    /// Restarts the replica, which repairs its tables. Call it if [`Integrity::restarts_for_repair`] says so. It waits for as long as
-    /// there is no source.
+    /// Restarts the replica to repair its tables, waiting indefinitely for a source. Call this method if
+    /// [`Integrity::restarts_for_repair`] returns true.
     ///
     /// # Errors
     /// As [`Self::start`], or if the tables cannot be repaired.
@@ -143,8 +143,8 @@ impl RunningNode {
         self.replica.failed().await
     }
 
-    /// Stops the node: refuses new submissions, answers the admitted ones, transfers leadership, ends running calls and closes
-    /// the disks.
+    /// Stops the node: refuses new submissions, completes the admitted submissions, transfers leadership, cancels
+    /// running calls and closes the storage.
     #[compiled_once]
     pub async fn stop(self) {
         self.leave_cluster().await;
@@ -330,7 +330,8 @@ fn ready(config: &NodeConfig, grpc: SocketAddr, http: SocketAddr, address: &Addr
     }
 }
 
-/// Whether the node has never run in this directory. The log is created before the tables, so tables without one mean that it is lost.
+/// Whether the node has never run in this directory. The log is created before the tables, so tables without a log mean
+/// that the log was lost.
 fn is_fresh(data_dir: &Path) -> anyhow::Result<bool> {
     let (log, ledger) = (data_dir.join(LOG), data_dir.join(LEDGER));
     let has_log = storage::is_created(&log);
@@ -348,7 +349,8 @@ fn is_fresh(data_dir: &Path) -> anyhow::Result<bool> {
 
 fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo, key: SigningKey) -> ReplicaOptions {
     let mut sequencer = sequencer_options(config);
-    // all logs grow alike, and replicas that make their snapshots at the same time would all be slow together
+    // randomise the threshold, because all logs grow at the same rate and simultaneous snapshots would slow every
+    // replica at once
     sequencer.log_bytes_max -= seams::next_u64(&OsEntropy) % (sequencer.log_bytes_max / 4).max(1);
     let first_election_grace = sequencer.election_timeout_max * 2;
     let options = ReplicaOptions {
@@ -418,7 +420,7 @@ fn gateway_options(config: &NodeConfig) -> GatewayOptions {
     options
 }
 
-/// A node without a list of members forms a cluster of its own.
+/// Spawns the task that forms the cluster. A node without a member list forms a single-node cluster.
 fn form_in_background(
     configured: ConfiguredCluster,
     transport: GrpcTransport,

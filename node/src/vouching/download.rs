@@ -16,9 +16,9 @@ use super::fetch::{PAUSE_MAX, REPORT_INTERVAL};
 use super::messages::{PIECE_BYTES, TRANSFER_TIMEOUT, VouchAnswer, VouchRequest};
 use super::{Fetcher, LocatedState, lock};
 
-/// How often each source is asked for a chunk before all that was fetched is given up.
+/// The number of times that a chunk is requested from each source before the whole download is abandoned.
 const CHUNK_ROUNDS: usize = 10;
-/// Longer than any chunk: 2 MiB, and one more batch.
+/// An upper bound on the size of a chunk, which holds up to 2 MiB plus one batch.
 const CHUNK_BYTES_MAX: u64 = 1 << 30;
 
 /// Why a state was not downloaded.
@@ -103,7 +103,8 @@ impl Fetcher {
         Ok(import)
     }
 
-    /// The source that answers first is taken to be the nearest, and becomes the first one.
+    /// Fetches and verifies the chunk list of a state part. The source that responds first is assumed to be the
+    /// nearest, and is moved to the front of `sources`.
     async fn chunk_list(
         &self,
         sources: &mut [(NodeId, Address)],
@@ -130,7 +131,8 @@ impl Fetcher {
         None
     }
 
-    /// Asks the sources in turn, after the first one has failed. The one that succeeds becomes the first.
+    /// Requests a chunk from each source in turn after a failure. The source that succeeds is moved to the front of
+    /// `sources`.
     async fn retry_chunk(
         &self,
         sources: &mut [(NodeId, Address)],

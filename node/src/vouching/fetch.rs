@@ -1,4 +1,4 @@
-//! Has the peers copy and hash a state, and decides whether this node can trust it.
+//! Asks the peers to export and hash a state, and decides whether this node can trust that state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,18 +17,19 @@ use super::{VOUCHERS_MIN, lock};
 use crate::peers::Peers;
 use crate::replica::ReplicaOptions;
 
-/// The pause between two attempts doubles from this,
+/// The initial pause between attempts, which doubles after each attempt.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// up to this.
+/// The maximum pause between attempts.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long an attempt waits for members that are hashing, before it looks for members again.
 const HASHING_WAIT: Duration = Duration::from_secs(5);
-/// A member whose [`Gap`] lasts this long is not waited for. It may need a state itself, or the gap a commit that needs this node.
+/// How long to wait for a member's [`AppliedIndexGap`] to close. The gap may persist if the member needs a state
+/// itself, or if closing it takes a commit that needs this node.
 const GAP_WAIT: Duration = Duration::from_secs(3);
 /// Time between two log lines about a wait or a transfer.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The hash of each part that is taken, and the nodes that have it.
+/// The hash of each state part to download, and the nodes that have that part.
 type FetchPlan = BTreeMap<StatePart, (Hash, Vec<NodeId>)>;
 
 /// Fetches a state from the peers. It needs neither Raft nor readable tables, so a repair uses it too.
@@ -44,18 +45,20 @@ pub(crate) struct Fetcher {
 
 /// The state that a node needs.
 pub(crate) struct FetchGoal {
-    /// The node that is asked to make the copy. The rest of this module calls it the leader, which it is except in some repairs.
+    /// The node that is asked to export the state. This module calls it the leader, although it may be a follower
+    /// during a repair.
     pub(crate) supplier: NodeId,
     pub(crate) is_leader: bool,
     /// The state has to include this log entry.
     pub(crate) index_min: u64,
-    /// Where members may be found. This adds no trust.
+    /// Possible addresses of the members. Being listed here does not make a node trusted.
     pub(crate) members: Members,
     pub(crate) is_repair: bool,
 }
 
 impl FetchGoal {
-    /// In a running replica, Raft itself rejects a state that is too old.
+    /// Returns the log index of the offered export, unless it is too old for a repair. In a running replica, Raft
+    /// itself rejects a state that is too old.
     const fn usable_copy(&self, answer: &VouchAnswer) -> Option<u64> {
         let VouchAnswer::Copy { index } = *answer else { return None };
         if self.is_repair && index < self.index_min { None } else { Some(index) }
@@ -75,37 +78,39 @@ impl LocatedState {
     }
 }
 
-/// The answers about one copy.
+/// The members' responses to a request for the signed hashes of one state export.
 #[derive(Debug, Default)]
 struct VoucherPoll {
-    /// Those of trusted nodes, each with another key.
+    /// The signed hashes from trusted nodes, at most one per key.
     trusted: BTreeMap<NodeId, Voucher>,
-    /// The leader's, trusted or not.
+    /// The leader's signed hashes, whether or not the leader is trusted.
     leader: Option<Voucher>,
     hashing: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
     behind: BTreeSet<NodeId>,
 }
 
-/// What the attempts at one state have learned.
+/// The information that carries over between attempts to fetch a state.
 #[derive(Debug, Default)]
 pub(crate) struct FetchProgress {
-    /// Attempts at a single supplier, not counting those that only waited for its hashes.
+    /// The number of attempts to fetch from a single supplier, excluding attempts that only waited for its hashes.
     attempts: usize,
     is_hashing: bool,
-    /// Rises above copies that too few members have.
+    /// The lowest acceptable log index, which is raised to skip exports that too few members have.
     index_min: u64,
-    /// The members that had passed the last copy without making it.
+    /// The members that applied entries beyond the last export's index without creating that export.
     passed: BTreeSet<NodeId>,
     gaps: BTreeMap<NodeId, Gap>,
 }
 
-/// A member and the leader have applied different entries, so they cannot vouch for the same state.
+/// Records that a member and the leader have applied the log up to different indexes, so they cannot co-sign the same
+/// state.
 #[derive(Debug)]
 struct Gap {
-    /// The entry that only one of them has reached.
+    /// The log index that either the member or the leader has not reached.
     index: u64,
-    /// Whether that is the member. It may know of commits of an earlier leader, which this one learns only by a commit of its own.
+    /// Whether the member is ahead of the leader. It may know of an earlier leader's commits, which the current leader
+    /// learns of only by committing an entry.
     is_ahead: bool,
     since: Instant,
 }
@@ -120,7 +125,7 @@ impl FetchProgress {
         std::mem::take(&mut self.is_hashing)
     }
 
-    /// The members have not vouched for the copy with this index.
+    /// Records a poll in which too few members co-signed the export at `index`.
     fn note_poll(&mut self, poll: &VoucherPoll, leader: NodeId, index: u64, is_common: bool) {
         self.is_hashing = !poll.hashing.is_empty();
         if is_common && poll.hashing.is_empty() {
@@ -134,7 +139,7 @@ impl FetchProgress {
         }
     }
 
-    /// The leader cannot make a newer copy, so the older one is tried again.
+    /// Records that the leader cannot create a newer export, so that the older export is tried again.
     fn note_standstill(&mut self) {
         let index = std::mem::take(&mut self.index_min);
         for node in std::mem::take(&mut self.passed) {
@@ -168,7 +173,8 @@ impl Fetcher {
         lock(&self.activity).take()
     }
 
-    /// Locates a state that two members vouch for, or that the operator has accepted. The error says what is in the way.
+    /// Locates a state that two members have co-signed, or that the operator has accepted. The error describes the
+    /// obstacle.
     pub(crate) async fn locate_vouched(
         &self,
         goal: &FetchGoal,
@@ -247,7 +253,7 @@ impl Fetcher {
         }
     }
 
-    /// The members whose gap has lasted for [`GAP_WAIT`]. Forgets the gaps that have closed.
+    /// Returns the members whose gap has lasted for [`GAP_WAIT`], and removes the gaps that have closed.
     async fn stuck_members(
         &self,
         witnesses: &Witnesses,
@@ -302,7 +308,8 @@ impl VoucherPoll {
         }
     }
 
-    /// The parts for which enough members vouch, if only indexes are missing, and nobody may still vouch for those.
+    /// Returns a plan for the state parts that enough members have co-signed. Only index parts may be left out, and
+    /// only once no member is still hashing.
     fn vouched(&self) -> Option<FetchPlan> {
         let agreed = |part: StatePart| {
             let mut nodes: BTreeMap<Hash, Vec<NodeId>> = BTreeMap::new();
@@ -317,7 +324,7 @@ impl VoucherPoll {
         StatePart::ALL.iter().all(is_settled).then_some(plan)
     }
 
-    /// All parts of the leader's state, if its ledger is the one that the operator has named.
+    /// Returns a plan for the leader's whole state, if its ledger hash is the hash that the operator has accepted.
     fn accepted(&self, leader: NodeId, accepted: Hash) -> Option<FetchPlan> {
         self.offered(leader).filter(|plan| plan.get(&StatePart::Ledger).is_some_and(|(hash, _)| *hash == accepted))
     }

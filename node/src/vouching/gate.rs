@@ -1,7 +1,8 @@
 //! Decides which of the leader's messages reach Raft.
 //!
-//! A node checks every entry against its state, so only what would give it that state is held back: a snapshot, or the first entries
-//! of a log, which come before any governors. Without governors, nothing is.
+//! A node checks every entry against its state, so only messages that would establish that state are deferred: a
+//! snapshot, or the first entries of a log, which precede any governors. Nothing is deferred on a ledger without
+//! governors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +20,14 @@ use super::Vouching;
 use super::messages::{GOVERNED_QUESTION, MARK, VouchAnswer};
 use crate::greeting::GREETING_TIMEOUT;
 
-/// How long it counts that no member has reported governors.
+/// How long the result is cached if no member reports governors.
 const UNGOVERNED_FOR: Duration = Duration::from_secs(5);
 
 impl Vouching {
-    /// Checks a call for the sequencer.
+    /// Admits a Raft call, or defers it if it offers a state that must be co-signed first.
     pub(crate) async fn admit(self: &Arc<Self>, method: Method, body: &Bytes) -> Result<(), CallError> {
         let offer = if method == Method::RaftSnapshotChunk {
-            // it may have begun before there were governors
+            // the snapshot transfer may have begun before the ledger had governors
             if StateOffer::is_under_way(body) && self.has_governors() && !is_planted(Flaw::SnapshotUnvouched) {
                 return Err(StateOffer::deferral());
             }
@@ -45,7 +46,7 @@ impl Vouching {
         }
     }
 
-    /// Checks a stream of entries.
+    /// Admits a stream of log entries, unless this node is still waiting for its first co-signed state.
     pub(crate) async fn admit_stream(self: &Arc<Self>, mut stream: Duplex) -> Option<Duplex> {
         if !self.awaits_first_state().await {
             return Some(stream);
@@ -54,17 +55,17 @@ impl Vouching {
         if self.dependencies.sequencer.needs(&offer) {
             self.deferred.send_replace(Some(offer));
         }
-        // the leader opens a stream again at once, if it has ended
+        // pause, because the leader reopens a closed stream immediately
         tokio::time::sleep(super::fetch::PAUSE_MIN).await;
         None
     }
 
-    /// Whether this node is empty, and has to wait for a state that is vouched for. A log of its own would get round that.
+    /// Whether this node is empty and must wait for a co-signed state. Accepting log entries would bypass that check.
     pub(crate) async fn awaits_first_state(self: &Arc<Self>) -> bool {
         self.is_empty() && self.is_strict().await
     }
 
-    /// The answer to [`GOVERNED_QUESTION`].
+    /// Builds the response to [`GOVERNED_QUERY`].
     pub(crate) fn answer_governed(&self) -> Bytes {
         let cluster = self.dependencies.state.identity().cluster;
         MARK.encode(&if self.has_governors() { VouchAnswer::Governed(cluster) } else { VouchAnswer::Absent })
@@ -87,7 +88,7 @@ impl Vouching {
         if self.has_governors() || self.dependencies.fetcher.knows_of_governors() {
             return true;
         }
-        // in a task, because the caller may give up sooner than a silent member
+        // query in a separate task, because the caller may time out before the call to an unresponsive member does
         let vouching = Arc::clone(self);
         let asked = seams::tasks::spawn(async move {
             let mut heard = vouching.heard.lock().await;

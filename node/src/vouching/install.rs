@@ -9,7 +9,7 @@ use super::fetch::{PAUSE_MAX, PAUSE_MIN, REPORT_INTERVAL};
 use super::{FetchFault, FetchGoal, FetchProgress, Vouching, VouchingDependencies, lock};
 
 impl Vouching {
-    /// Never returns.
+    /// Fetches and installs a co-signed state whenever an offer from the leader is deferred. Never returns.
     pub(super) async fn fetch_when_offered(self: Arc<Self>) {
         let mut offers = self.deferred.subscribe();
         while offers.changed().await.is_ok() {
@@ -29,7 +29,7 @@ impl Vouching {
         }
     }
 
-    /// The error says what is in the way, and what to do.
+    /// Makes one attempt to locate, download and install a state. The error describes the obstacle and its remedy.
     async fn attempt(&self, offer: &StateOffer, progress: &mut FetchProgress) -> Result<(), String> {
         let VouchingDependencies { fetcher, state, sequencer, .. } = &self.dependencies;
         let goal = FetchGoal {

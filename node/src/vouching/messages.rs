@@ -1,4 +1,5 @@
-//! What nodes ask each other about states, under [`Method::Status`]. Older programs answer as to any probe, without the mark.
+//! The state transfer messages, which use [`Method::Status`]. Older binaries treat them as ordinary probes, and respond
+//! without the prefix.
 
 use std::time::Duration;
 
@@ -16,22 +17,23 @@ use crate::marked::Mark;
 
 pub(crate) const MARK: Mark = Mark(b"\xffvouch\xff\x01");
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most bytes of a chunk in one answer.
+/// The maximum number of a chunk's bytes in one response.
 pub(super) const PIECE_BYTES: usize = 4 << 20;
-/// Asks whether a node's state has governors. It has no envelope: a false leader could spoil that of an empty node.
+/// Asks whether a node's ledger has governors. The request has no envelope, because a fake leader could make an empty
+/// node's envelope invalid.
 pub const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(crate) enum VouchRequest {
-    /// The members, and the signed changes from this number on.
+    /// Requests the members' addresses, and the signed changes starting at `first_change`.
     Members {
         first_change: u64,
     },
-    /// To the leader: a copy that all members make, from this entry on.
+    /// Asks the leader to have all members export the same state, at log index `index_min` or later.
     CommonCopy {
         index_min: u64,
     },
-    /// To the leader: a copy of the snapshot that it offers.
+    /// Asks the leader to export the snapshot that it offers.
     OwnCopy,
     Voucher {
         index: u64,
@@ -46,7 +48,7 @@ pub(crate) enum VouchRequest {
         number: u64,
         offset: u64,
     },
-    /// To any member, also without governors: a copy of its own state, from this entry on.
+    /// Asks any member to export its own state, at log index `index_min` or later. The ledger need not have governors.
     CurrentCopy {
         index_min: u64,
     },
@@ -54,7 +56,7 @@ pub(crate) enum VouchRequest {
 
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) enum VouchAnswer {
-    /// The ledger that the node's state has governors of.
+    /// The node's ledger, identified by this id, has governors.
     Governed(ClusterId),
     Members {
         addresses: Vec<(NodeId, String)>,
@@ -64,16 +66,16 @@ pub(super) enum VouchAnswer {
         index: u64,
     },
     Voucher(Voucher),
-    /// The node has not applied that entry yet.
+    /// The node has not applied the requested log entry yet.
     Behind,
     Hashing,
     Chunks(ChunkList),
     Piece(Vec<u8>),
-    /// The node has no such thing.
+    /// The node does not have the requested data.
     Absent,
 }
 
-/// A member's signed word on its state after one entry.
+/// The hashes of a member's state after one log entry, signed by that member.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) struct Voucher {
     pub(super) hashes: StateHashes,
@@ -86,7 +88,7 @@ impl Voucher {
         Self { signature: key.sign(&statement(subject, &hashes)), key: key.party(), hashes }
     }
 
-    /// Whether its key has signed it for this ledger, node and entry.
+    /// Whether the signature is valid for the given ledger, node and log index.
     pub(super) fn holds(&self, subject: (ClusterId, NodeId, u64)) -> bool {
         SignatureClaim { signer: self.key, message: statement(subject, &self.hashes), signature: self.signature }
             .holds()
@@ -101,7 +103,7 @@ impl VouchRequest {
     const fn timeout(self) -> Duration {
         match self {
             Self::Members { .. } | Self::Voucher { .. } => crate::greeting::GREETING_TIMEOUT,
-            // a lost call holds the node up for this long; a copy that takes longer goes on, and the next call finds it
+            // a lost call delays the node for this long; a slower export continues, and the next call finds it
             Self::CommonCopy { .. }
             | Self::OwnCopy
             | Self::CurrentCopy { .. }
@@ -112,7 +114,7 @@ impl VouchRequest {
 }
 
 impl Fetcher {
-    /// `None` without an answer that can be read.
+    /// Sends a state transfer request. Returns `None` if the call fails or the response cannot be decoded.
     pub(super) async fn ask(&self, node: NodeId, at: &Address, request: VouchRequest) -> Option<VouchAnswer> {
         let call = self.peers.call_node(node, at, Method::Status, MARK.encode(&request), request.timeout());
         MARK.decode(&call.await.ok()?)

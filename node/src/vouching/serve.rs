@@ -1,4 +1,4 @@
-//! Answers a node that needs a state. A copy is hashed only when somebody asks for its voucher.
+//! Serves a peer that needs a state. An export is hashed only when a peer requests its signed hashes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::messages::{MARK, PIECE_BYTES, VouchAnswer, VouchRequest, Voucher};
 use super::{Vouching, lock};
 
-/// How long the leader waits for the entry that makes the members copy their states.
+/// How long the leader waits for the commit of the entry that makes the members export their state.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest time between two such entries, each of which costs every member a flush.
+/// The minimum interval between entries that trigger a state export, each of which costs every member a flush.
 const SEAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Copies are removed when nobody has asked about one for between once and twice this time.
+/// State exports are removed after between one and two of these periods without a request.
 const UNUSED_FOR: Duration = Duration::from_secs(120);
 
 impl Vouching {
-    /// Answers a request of another node of this cluster.
+    /// Responds to a state transfer request from another node of this cluster.
     pub(crate) async fn answer(self: &Arc<Self>, request: Option<VouchRequest>) -> Bytes {
         let is_served = |request: &VouchRequest| {
             let needs_governors = matches!(
@@ -50,7 +50,7 @@ impl Vouching {
         MARK.encode(&answer.ok().flatten().unwrap_or(VouchAnswer::Absent))
     }
 
-    /// Never returns.
+    /// Periodically removes state exports that are no longer requested. Never returns.
     pub(super) async fn drop_unused_copies(self: Arc<Self>) {
         loop {
             sleep(UNUSED_FOR).await;
@@ -69,7 +69,7 @@ impl Vouching {
         Ok(Some(VouchAnswer::Members { addresses, changes }))
     }
 
-    /// The newest copy that the log continues, or else a new one.
+    /// Returns the newest export from which the log can continue, or has all members create a new export.
     async fn common_copy(&self, index_min: u64) -> Result<Option<VouchAnswer>, StateFault> {
         let (sequencer, state) = (&self.dependencies.sequencer, &self.dependencies.state);
         let mut prepared = self.prepared.lock().await;
@@ -84,7 +84,7 @@ impl Vouching {
             }
             *prepared = Some(Instant::now());
             if sequencer.propose(Bytes::from_static(SEAL_ENTRY), Instant::now() + SEAL_TIMEOUT).await.is_err() {
-                // if the order stands still for want of the node that asks, the members stand at the same entry
+                // if the log cannot advance without the requesting node, the members have all stopped at the same entry
                 self.with_state(LedgerState::seal).await;
             }
             self.with_state(LedgerState::await_copy).await?;
@@ -102,7 +102,8 @@ impl Vouching {
         Ok(Some(VouchAnswer::Copy { index }))
     }
 
-    /// An existing copy is preferred, because it may be hashed already.
+    /// Returns an export of this node's state at `index_min` or later. An existing export is preferred, because it may
+    /// be hashed already.
     async fn current_copy(&self, index_min: u64) -> Result<Option<VouchAnswer>, StateFault> {
         let (_preparing, state) = (self.prepared.lock().await, &self.dependencies.state);
         let newest = || state.copies().iter().filter_map(|copy| index_of(copy.position())).max();
@@ -136,7 +137,8 @@ impl Vouching {
         Ok(Some(VouchAnswer::Voucher(Voucher::sign(subject, hashes, &self.dependencies.key))))
     }
 
-    /// In short steps, between which the threads do other work. Ends early if the copy is removed.
+    /// Hashes a state export in short steps, between which the threads do other work. Stops early if the export is
+    /// removed.
     async fn hash(self: Arc<Self>, index: u64) {
         tracing::info!(index, "hashing a copy of the state for another node");
         while let Some(copy) = self.copy_at(index).filter(|copy| copy.hashes().is_none()) {
@@ -168,7 +170,8 @@ impl Vouching {
         Ok(piece.map(|piece| VouchAnswer::Piece(piece.to_vec())))
     }
 
-    /// Stops the node if its tables are closed. It outlives other faults: corruption is repaired, and space for a copy may be freed.
+    /// Logs a failure to serve a peer, and stops the node if its tables are closed. Other faults are not fatal, because
+    /// corruption is repaired and disk space may be freed.
     fn cannot_give(&self, fault: &StateFault) {
         tracing::warn!(%fault, "this node cannot send its state to a peer");
         if matches!(fault, StateFault::Storage(StorageFault::Stopped)) {

@@ -1,7 +1,8 @@
-//! The members whose word counts, and where they answer.
+//! Finds the members that are trusted to co-sign a state, and their addresses.
 //!
-//! Under governors they are the voters that were signed last. A node that lags learns of later ones from the signed changes. A node
-//! whose state has no governors has only its applied members and `--members`, whom their certificates identify.
+//! On a governed ledger, the co-signers are the voters in the latest signed change. A lagging node learns of newer
+//! voters from the signed changes. A node whose state has no governors trusts only its applied membership and
+//! `--members`, which are identified by their TLS certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +16,15 @@ use super::messages::{VouchAnswer, VouchRequest};
 use super::{FetchGoal, Fetcher, VOUCHERS_MIN};
 use crate::peers::follow_signed_changes;
 
-/// Rounds in which addresses that others have named are tried.
+/// The maximum number of rounds in which addresses reported by other members are tried.
 const HINT_ROUNDS_MAX: usize = 3;
 
 pub(super) struct Witnesses {
-    /// The other nodes that may vouch, with their keys if those are known.
+    /// The other nodes that may co-sign, with their keys if known.
     pub(super) trusted: BTreeMap<NodeId, Option<Party>>,
-    /// The nodes that have answered with a state that has governors, trusted or not.
+    /// The nodes that responded and reported a governed ledger, whether or not they are trusted.
     pub(super) reached: BTreeMap<NodeId, Address>,
-    /// Those of them that stay behind the leader or ahead of it, and so cannot vouch.
+    /// The reachable nodes that stay behind or ahead of the leader, and so cannot co-sign.
     pub(super) stuck: BTreeSet<NodeId>,
 }
 
@@ -39,7 +40,8 @@ impl Fetcher {
         let mut status = self.peers.applied().governance.clone();
         let mut untried = self.peers.known_addresses();
         untried.extend(goal.members.all().filter(|(node, _)| *node != own).map(|(node, at)| (node, at.clone())));
-        // every address in --members may be out of date. The leader's own word helps to find it, and adds no trust
+        // every address in --members may be out of date, so also try the address that the leader advertises, which
+        // grants it no trust
         untried.extend(self.peers.claimed_address_of(goal.supplier).map(|at| (goal.supplier, at)));
         let (mut tried, mut reached, mut hint_rounds) = (BTreeSet::<(NodeId, Address)>::new(), BTreeMap::new(), 0);
         loop {

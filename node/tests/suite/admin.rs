@@ -1,4 +1,4 @@
-//! Changes of a running cluster.
+//! Tests administrative changes to a running cluster.
 
 use bytes::Bytes;
 use client::Consistency;
@@ -21,7 +21,7 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     let page = newcomer.holdings(&key(2).party(), None, 10, Consistency::Linearizable).await.unwrap();
     assert_eq!(page.outputs.len(), 1);
 
-    // it has stored the whole log, but cannot confirm that it has applied it
+    // the stopped learner has stored the whole log, but cannot confirm that it has applied the entries
     cluster.stop_node(4).await;
     let silent = in_time(admin.promote(wire::NodeRequest { node: 4 })).await.unwrap_err();
     assert!(silent.message().contains("node 4 does not respond"), "{silent}");
@@ -34,7 +34,7 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     // the leader is asked to remove itself, and transfers leadership first
     let (admin, mut status) = (cluster.admin_stub(1).await, cluster.node(1).replica().sequencer().watch_leadership());
     in_time(status.wait_for(|known| known.leader == Some(4))).await.unwrap();
-    // it refuses until the others have answered it as their leader
+    // the new leader refuses until its followers have responded to it
     eventually(|| async {
         let removed = admin.clone().remove(wire::NodeRequest { node: 4 }).await;
         removed.inspect_err(|status| assert!(!status.message().contains("leadership has moved"), "{status}")).ok()
@@ -44,7 +44,7 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     commit_something(&cluster.client_of(1)).await;
     let members = cluster.node(1).replica().sequencer().status().members;
     assert_eq!(members.voters.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
-    // number 4 has been used
+    // node id 4 cannot be reused
     let member = wire::Member { node: 4, address: cluster.address(4).as_str().to_owned(), ..Default::default() };
     let mut admin = cluster.admin_stub(1).await;
     let again = in_time(admin.add_learner(wire::MemberRequest { member: Some(member) })).await.unwrap_err();

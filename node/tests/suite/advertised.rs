@@ -108,7 +108,7 @@ async fn a_leader_does_not_move_to_an_address_that_only_it_has_reached() {
     cluster.stop_node(3).await;
     public.redirect(listening_address(&cluster, 2));
     public.disconnect();
-    // Several checks of the address, which leave no trace.
+    // Wait for several address checks, which have no observable effect to poll for.
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(is_listed_at(&cluster, 1, public.address()));
 }

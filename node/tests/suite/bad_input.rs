@@ -1,4 +1,4 @@
-//! Invalid input from clients: every row is refused with its number, over gRPC and over HTTP, and changes nothing.
+//! Tests that invalid client input is refused with the right error code over gRPC and HTTP, and changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ fn signed(mut body: Body, seeds: &[u8]) -> Transaction {
     Transaction { body, signatures }
 }
 
-/// The material for the rows: the ledger's current state, and one position of 100 that Alice holds.
+/// The ledger state from which the test cases are built, including Alice's position of 100.
 struct RowFixture {
     identity: LedgerIdentity,
     now: LogTime,
@@ -137,7 +137,7 @@ impl RowFixture {
         signed(self.body(movements), seeds)
     }
 
-    /// Single transactions, each with the number of its rejection.
+    /// Returns invalid transactions, each with a description and its expected rejection code.
     fn rows(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
         let mut rows = self.rows_of_bytes();
         rows.extend(self.rows_of_signatures());

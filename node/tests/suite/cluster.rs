@@ -88,7 +88,7 @@ async fn the_same_bytes_have_one_outcome_and_a_lost_race_names_its_winner() {
     let Outcome::Rejected { rejection: Rejection::InputSpent { winner, .. }, record: Some(record) } = lost else {
         panic!("{lost:?}")
     };
-    // its gateway had already answered both earlier transactions, so the stamp cannot be lower
+    // the gateway had already returned the outcomes of both earlier transactions, so the stamp cannot be lower
     assert_eq!((record.stamp, record.sequence), (Sequence::new(2), Sequence::new(2)));
     assert_eq!(winner, rivals[0].id());
 

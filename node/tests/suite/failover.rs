@@ -1,4 +1,4 @@
-//! Nodes that stop, return and become leaders.
+//! Tests node restarts and leader failover.
 
 use client::{Consistency, Submitter, SubmitterOptions};
 use futures::future::join_all;

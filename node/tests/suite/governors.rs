@@ -1,4 +1,4 @@
-//! A running cluster with governors: what an operator, any client and a lying leader can change.
+//! Tests which changes an operator, a client and a Byzantine leader can make on a governed ledger.
 
 use client::{Client, Consistency};
 use ledger::LogTime;
@@ -19,7 +19,7 @@ pub(crate) async fn signed(client: &Client, edit: impl Fn(&mut GovernedChange), 
     signed
 }
 
-/// Three nodes, and the change that appoints the keys 71 and 72.
+/// Starts three nodes, and prepares the change that appoints keys 71 and 72 as governors.
 async fn before_appointment() -> (TestCluster, SignedChange) {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
@@ -97,7 +97,7 @@ async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_s
     in_time(admin.clone().add_learner(learner(&cluster, 4))).await.unwrap();
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
     commit_something(&cluster.client_of(4)).await;
-    // its registration has begun another epoch
+    // the new node's key registration has started another epoch
     assert_eq!(client.submit_change(&change).await.unwrap(), "governance change 2 is in effect");
     let members = cluster.node(4).replica().sequencer().status().members;
     assert!(members.voters.keys().eq(change.change.after.voters.keys()));

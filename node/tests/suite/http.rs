@@ -1,4 +1,4 @@
-//! JSON, problems, events, health and metrics over HTTP.
+//! Tests the HTTP API: JSON responses, errors, event streams, health probes and metrics.
 
 use axum::http::{Request, Response, StatusCode};
 use bytes::Bytes;

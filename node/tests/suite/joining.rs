@@ -35,7 +35,7 @@ fn config(directory: &Path, id: u64, addresses: &[SocketAddr]) -> NodeConfig {
     settings.try_into().unwrap()
 }
 
-/// Starts a node that is not one of the first members.
+/// Starts a node that is not a founding member.
 fn start_newcomer(
     directory: &Path,
     id: u64,
@@ -123,7 +123,7 @@ async fn a_member_that_missed_a_join_cannot_admit_an_empty_disk() {
         in_time(node.stop()).await;
     }
     std::fs::remove_dir_all(directory.path().join("5")).unwrap();
-    // The first member answers at once but does not know node 5. The members that do know it return later.
+    // Node 1 responds immediately but does not know node 5. The members that do know it restart later.
     let first = in_time(start(1)).await.unwrap();
     let (refused, others) = in_time(async { tokio::join!(newcomer(), try_join_all((2..=3).map(start))) }).await;
     let refused = refused.unwrap_err().to_string();
@@ -156,7 +156,7 @@ async fn a_later_node_waits_for_the_cluster_and_is_refused_after_losing_its_disk
     let refused = in_time(newcomer(4, fourth[0])).await.unwrap_err().to_string();
     assert!(refused.contains("its disk was lost") && refused.contains("admin remove 4"), "{refused}");
 
-    // a new node at the address of a first member, with a number that was never used
+    // a new node with an unused node id starts at the address of a founding member
     in_time(third.stop()).await;
     let replacing = in_time(newcomer(5, addresses[2])).await.unwrap();
     assert_eq!(replacing.api().health(), Health::NotInitialized);

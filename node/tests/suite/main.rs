@@ -1,4 +1,4 @@
-//! Nodes with real disks and connections in one process: the servers, the roles, the tools.
+//! Integration tests that run several nodes in one process, with real disks and connections.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use test_cluster::{addresses, cluster as support, provers};

@@ -1,4 +1,4 @@
-//! Nodes that return with another address.
+//! Tests nodes that restart at a different address.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ async fn wait_for_addresses(cluster: &TestCluster, nodes: u64) {
     .await;
 }
 
-/// Waits until the running nodes answer this node's probes. They do once they have looked for it at the address that it claims.
+/// Waits until the running nodes respond to the probes of `prober`, which they do after searching for it at its
+/// advertised address.
 async fn wait_for_probes(cluster: &TestCluster, prober: &RunningNode) {
     let has_answered = |node| prober.replica().peers().http_address_of(node).is_some();
     eventually(|| async { cluster.running().all(|(node, _)| has_answered(node)).then_some(()) }).await;
@@ -69,7 +70,7 @@ async fn two_nodes_that_exchange_their_addresses_are_found_by_their_certificates
     commit_something(&cluster.client()).await;
 }
 
-/// The node that answers at an address decides, not the node that claims the address.
+/// An address belongs to the node that responds there, not to a node that only advertises it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_to_another_members_address_is_ignored() {
     let mut cluster = TestCluster::start(3).await;

@@ -17,7 +17,7 @@ use tonic::transport::server::TcpIncoming;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns what it receives, refuses `Validate`, and never answers `Forward`.
+/// A test service that echoes requests, refuses `Validate`, and never responds to `Forward`.
 struct Echo;
 
 impl Service for Echo {

@@ -19,7 +19,7 @@ use seams::traces::Arrival;
 
 use crate::support::{CLUSTER, TestCluster, asset, eventually, in_time, key};
 
-/// The number of the founding key of the party that most tests rotate.
+/// The seed of the founding key of the party whose keys most tests rotate.
 pub(crate) const ALICE: u8 = 20;
 const BOB: u8 = 30;
 const RETIRED: Decision = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
@@ -36,7 +36,7 @@ fn public(number: u8) -> PublicKey {
     party(number).into()
 }
 
-/// The keys that sign for Alice, and the policy that they name.
+/// The keys that sign for Alice, and the id of the policy under which they sign.
 #[derive(Debug, Clone)]
 pub(crate) struct Keys {
     pub(crate) policy: Option<PolicyId>,
@@ -48,7 +48,7 @@ impl Keys {
         Self { policy: None, numbers: vec![ALICE] }
     }
 
-    /// Other keys that name the same policy.
+    /// Returns a different set of keys that signs under the same policy id.
     fn with(&self, numbers: &[u8]) -> Self {
         Self { policy: self.policy, numbers: numbers.to_vec() }
     }

@@ -1,4 +1,4 @@
-//! What a private ledger tells those who are party to a transaction, and what it needs of its nodes.
+//! Tests that a private ledger requires TLS, and shows a transaction only to its parties.
 
 use std::sync::Arc;
 

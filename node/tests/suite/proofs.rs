@@ -99,7 +99,7 @@ async fn all_nodes_serve_the_same_evidence_from_any_batch() {
     cluster.stop_node(2).await;
     cluster.start_node(2).await;
     assert_eq!(evidence(&cluster.client_of(2), 1, head.batch).await, records);
-    // a stream that starts behind the last batch returns the batches that follow
+    // a stream that starts after the last batch returns the batches that follow
     let mut stream = cluster.client_of(2).evidence(head.batch + 1).await.unwrap();
     let batch = commit(&client, &issue(&client, &key(1), key(2).party(), 9).await).await;
     let mut last = head.batch;

@@ -1,4 +1,5 @@
-//! Provers that follow a cluster: chains without gaps after crashes, agreement, and nodes that lie to them.
+//! Tests provers against a running cluster: unbroken attestation chains after crashes, agreement between provers, and
+//! falsified evidence.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -231,7 +232,7 @@ enum ProxyFault {
     Disconnects(usize),
 }
 
-/// Forwards everything else to a node.
+/// A proxy between a prover and a node that injects one fault and otherwise forwards all calls.
 struct FaultyProxy {
     node: ProofsClient<Channel>,
     fault: ProxyFault,
@@ -502,7 +503,7 @@ async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it(
     let mut open_files = descriptors.filter_map(|it| it.ok()?.path().read_link().ok());
     assert_eq!(open_files.find(|it| it.starts_with(directory.path().join("7")) && it.ends_with("LOCK")), None);
 
-    // one prover starts from its own files, the other from a copy of them
+    // one prover starts from its own files, the other from an exported checkpoint
     let again = start_with(archiving(7), &nodes);
     let (mut other, copy) = (archiving(8), directory.path().join("copy"));
     std::io::copy(&mut again.newest_copy().unwrap().unwrap(), &mut std::fs::File::create(&copy).unwrap()).unwrap();

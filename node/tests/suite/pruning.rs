@@ -9,7 +9,7 @@ use proto::{Problem, ProblemKind, wire};
 use crate::policies::{ALICE, Keys};
 use crate::support::{TestCluster, asset, commit, commit_something, eventually, in_time, issue, key};
 
-/// The shortest time that history can be kept, in milliseconds.
+/// The minimum history retention period, in milliseconds.
 const KEPT_MS: u64 = 10_000;
 
 async fn answer_to(cluster: &TestCluster, transaction: &SignedTransaction) -> Decision {

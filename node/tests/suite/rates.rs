@@ -18,7 +18,7 @@ use crate::http::{get, get_text, post};
 use crate::support::{VALID, commit_something, in_time, issue, key, wait_until_ready};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The pieces of one turn, which are charged at once.
+/// The burst limit, which equals the units of work that one fair queue slot charges at once.
 const BURST: usize = 64;
 
 /// A cluster of one node, which limits each client to a burst and a rate per second.

@@ -112,7 +112,7 @@ async fn a_node_cannot_speak_as_another_node() {
     assert!(liar.unwrap_err().to_string().contains("from node 2, but the certificate belongs to node 3"));
 }
 
-/// Answers every call.
+/// A test service that accepts every call and echoes its body.
 struct AcceptingService;
 
 impl Service for AcceptingService {
@@ -123,7 +123,7 @@ impl Service for AcceptingService {
     fn accept(&self, _method: Method, _duplex: Duplex) {}
 }
 
-/// Serves the calls between processes under this role.
+/// Starts an internal gRPC server with a certificate for `role`, and returns its address.
 async fn process(authority: &Authority, role: Role) -> Address {
     let directory = authority.certificate().parent().unwrap().join("processes");
     let issued = authority.issue(role, &[], VALID, &directory, &role.uri().replace(['/', ':'], "-")).unwrap();

@@ -1,4 +1,4 @@
-//! What provers and audits do when one node serves other signatures than were ordered.
+//! Tests provers and audits against a node that serves different signatures from those in the log.
 
 use client::{AuditFault, AuditOptions, AuditReport, AuditStart, Client, Consistency, SignedTransaction, TrustedNodes};
 use ledger::batch::BatchRecord;
@@ -9,7 +9,8 @@ use test_cluster::liars::{replacing, signature_of, signed_again, start_lying_nod
 use crate::provers::{addresses, attested, configure, start, work};
 use crate::support::{CLUSTER, TestCluster, commit, eventually, in_time, issue, key};
 
-/// Three nodes with the provers 7 and 8 and five transactions; the third of them, and its batch.
+/// Starts three nodes with provers 7 and 8, and commits five transactions. Returns the cluster, the third transaction
+/// and its batch.
 async fn ledger() -> (TestCluster, SignedTransaction, u64) {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
@@ -21,7 +22,7 @@ async fn ledger() -> (TestCluster, SignedTransaction, u64) {
     (cluster, transaction, batch)
 }
 
-/// The addresses of the nodes, with a liar in the place of the first.
+/// Returns the nodes' addresses, with the first replaced by a proxy that falsifies batch records.
 pub(crate) async fn with_liar(
     cluster: &TestCluster,
     lie: impl Fn(&mut BatchRecord) + Send + Sync + 'static,
@@ -35,7 +36,7 @@ fn spoiling(transaction: &SignedTransaction) -> impl Fn(&mut BatchRecord) + Send
     replacing(signature_of(transaction), Signature::from_bytes([3; 64]))
 }
 
-/// Makes a client start with the first of its nodes.
+/// An entropy source of all zeros, which makes a client try its first node first.
 #[derive(Debug)]
 struct Zeros;
 
@@ -119,7 +120,7 @@ async fn a_false_signature_that_no_second_node_confirms_is_neither_proved_nor_re
     for (number, given) in [(7, vec![liar.clone()]), (8, vec![liar, down])] {
         let directory = tempfile::tempdir().unwrap();
         let prover = start(&given, number, directory.path());
-        // it keeps asking
+        // the prover keeps retrying
         eventually(|| async { (prover.metrics().refuted > 1).then_some(()) }).await;
         assert_eq!((prover.metrics().attested_batch, prover.metrics().stuck), (batch - 1, None));
     }

@@ -1,4 +1,4 @@
-//! Programs without envelopes, and replicas that differ.
+//! Tests peers that send no envelopes, and replicas whose ledgers diverge.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Watching updates.
+//! Tests the stream of ledger updates.
 
 use bytes::Bytes;
 use proto::convert::Update;

@@ -1,4 +1,4 @@
-//! Programs of two versions in one cluster, and the protocol version that they agree on.
+//! Tests clusters with two binary versions, and the protocol version that they agree on.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,7 +100,7 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
         }
         assert_eq!(active(&cluster), [old; 3], "an upgraded node goes on in the version in force");
     }
-    // the others may not have confirmed the last start yet
+    // the other nodes may not have confirmed the last restart yet
     let text = eventually(|| async { raise(&cluster, cluster.follower().await).await.ok() }).await;
     assert_eq!(text, "protocol version 2 is active; binaries that do not support it can no longer participate");
     eventually(|| async { (active(&cluster) == [new; 3]).then_some(()) }).await;
@@ -109,7 +109,7 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
     stop.store(true, Ordering::Relaxed);
     assert!(in_time(work).await.unwrap() > 3, "settlements went on");
 
-    // the old program can no longer take part, and does no harm
+    // the old binary can no longer take part, and leaves the data intact
     cluster.stop_node(2).await;
     cluster.replace_program(2, old);
     let why = refusal(&cluster, 2).await;

@@ -1,4 +1,5 @@
-//! Under governors, a node that lags or joins takes a state only from two members, or by the hash that its operator names.
+//! Tests that a lagging or joining node of a governed ledger accepts a state only if two members co-sign it, or its
+//! operator supplies the hash.
 
 use client::Consistency;
 use ledger::governance::{GovernedChange, RestorePoint};
@@ -47,7 +48,8 @@ async fn promote(cluster: &TestCluster, node: NodeId, through: NodeId) {
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node }).await.ok() }).await;
 }
 
-/// Starts the nodes again with short logs, and orders transactions until none has the entries after this node's.
+/// Stops node `lagging`, restarts the others with small logs, and commits transactions until they have purged the
+/// entries that `lagging` needs.
 async fn leave_behind(cluster: &mut TestCluster, lagging: NodeId, others: &[NodeId]) {
     let last = cluster.node(lagging).replica().sequencer().status().last_log.unwrap();
     cluster.stop_node(lagging).await;
@@ -89,7 +91,8 @@ async fn catches_up(cluster: &TestCluster, node: NodeId, with: NodeId) {
     assert_eq!(cluster.node(node).replica().warnings(), [""; 0]);
 }
 
-/// Waits until the node says this about its wait, and checks that it runs.
+/// Waits until the node reports a warning that contains `expected_text`, and checks that the node is running but not
+/// ready.
 async fn waits(cluster: &TestCluster, node: NodeId, words: &str) -> String {
     let api = cluster.node(node).api();
     let warnings =
@@ -115,7 +118,7 @@ async fn accept_offered_state(cluster: &mut TestCluster, node: NodeId, warning: 
     }
 }
 
-/// Starts a node again with other rows, as a thief would who has its key and certificate.
+/// Restarts a node with forged rows and makes it the leader, as an attacker with its key and certificate could.
 async fn forge(cluster: &mut TestCluster, node: NodeId, forgery: Forgery) {
     cluster.node(node).replica().state().flush().unwrap();
     cluster.stop_node(node).await;
@@ -139,7 +142,7 @@ async fn forge(cluster: &mut TestCluster, node: NodeId, forgery: Forgery) {
     lead(cluster, node).await;
 }
 
-/// The rows of a table with a prefix, and what becomes of each value.
+/// A table, a key prefix, and a function that replaces or deletes each matching value.
 type Forgery = (Table, &'static [u8], fn(&[u8]) -> Option<Vec<u8>>);
 
 fn replacing(value: &[u8], old: Party) -> Vec<u8> {
@@ -152,7 +155,7 @@ fn replacing(value: &[u8], old: Party) -> Vec<u8> {
 
 const OTHER_OWNER: Forgery = (Table::Live, b"", |value| Some(replacing(value, key(2).party())));
 const FORGOTTEN_TRANSACTIONS: Forgery = (Table::Transactions, b"", |_| None);
-/// The number of required signatures follows the incarnation.
+/// Lowers the number of required governor signatures, which is stored after the 16-byte incarnation, to one.
 const ONE_GOVERNOR: Forgery = (Table::Meta, b"governance", |value| Some([&value[..16], &[1], &value[17..]].concat()));
 const NO_GOVERNORS: Forgery = (Table::Meta, b"governance", |_| None);
 
@@ -234,7 +237,7 @@ async fn an_empty_node_gets_a_state_although_all_members_have_moved_since_its_st
     catches_up(&cluster, 4, 1).await;
 }
 
-/// The leader's log begins without governors, so a false one could go on without them.
+/// Every log begins without governors, so a Byzantine leader could send a log that never appoints them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
     let mut cluster = governed().await;
@@ -243,7 +246,7 @@ async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
     let alone = [(4, cluster.address(4))].into();
     assert!(cluster.node(4).api().initialize(alone).await.unwrap_err().message.contains("has governors"));
     forge(&mut cluster, 1, NO_GOVERNORS).await;
-    // the first hears of governors from node 2, and the second from its operator
+    // node 4 learns of the governors from node 2 in the first case, and from its operator in the second
     for (listed, expects_governors) in [(&[1, 2][..], false), (&[1], true)] {
         cluster.stop_node(4).await;
         let members: Vec<_> = listed.iter().map(|member| (*member, cluster.address(*member))).collect();

@@ -80,7 +80,7 @@ impl Cache {
         self.records.get(offset)
     }
 
-    /// Entries of `begin..end`, up to the one with which they reach `bytes_max`. `begin` must be cached.
+    /// Returns the entries of `begin..end`, stopping once their total size reaches `bytes_max`. `begin` must be cached.
     pub(super) fn read(&self, begin: u64, end: u64, bytes_max: usize) -> Vec<RaftEntry> {
         let mut entries = Vec::new();
         let mut bytes = 0;

@@ -49,8 +49,9 @@ impl LogStoreInner {
         }
     }
 
-    /// Reads the first entries of the range, up to the one with which they reach `bytes_max`. Returns at least one if
-    /// the log has any of them. Fails if the first is purged: the caller would take a later entry for it.
+    /// Reads entries from the start of the range until their total size reaches `bytes_max`. Returns at least one entry
+    /// if the log has any in the range. Fails if the first entry is purged, because the caller would mistake a later
+    /// entry for it.
     pub(super) async fn read(self: &Arc<Self>, begin: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         for _ in 0..ATTEMPTS_MAX {
             let (begin, end, removals) = match self.locate(begin, end, bytes_max) {
@@ -127,7 +128,7 @@ impl LogStoreInner {
         Ok(low.checked_sub(1).filter(|last| *last >= begin))
     }
 
-    /// The same as `written_through`, but off the runtime.
+    /// Runs `written_through` outside the async runtime.
     pub(super) async fn written_through_offloaded(self: &Arc<Self>, index: u64) -> io::Result<Option<u64>> {
         let shared = Arc::clone(self);
         seams::offload(&*self.compute, move || shared.written_through(index)).await.map_err(io::Error::other)
@@ -182,7 +183,8 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
         Ok(self.shared.state().vote)
     }
 
-    /// Only for the state machine, which calls [`LogStoreInner::with_payload`].
+    /// Streams entries without their large payloads. Only the state machine uses this method, and it restores the
+    /// payloads with [`LogStoreInner::with_payload`].
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The writes that are remembered. The fastest one counts, so a single stall has no effect.
+/// The number of sync durations that are retained. The shortest is reported, so a single stall has no effect.
 const SAMPLES: usize = 3;
-/// An idle node has no newer evidence, and forgets a slow disk after this long.
+/// How long the samples stay valid, so that an idle node stops reporting a slow disk.
 const LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct SyncTimes {
-    /// The end and the length of the latest samples, newest first.
+    /// The end time and duration of the latest samples, newest first.
     samples: VecDeque<(Instant, Duration)>,
     last_durable: Option<Instant>,
     /// The longest sync since the last sample.

@@ -25,7 +25,7 @@ pub(super) struct PendingWrite {
     queued: Instant,
 }
 
-/// The recipient of the report.
+/// The recipient that is notified when a write becomes durable.
 enum WriteCallback {
     Raft(IOFlushed<TypeConfig>),
     Caller(oneshot::Sender<()>),
@@ -123,8 +123,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Only kept in memory: it reaches the disk with the next entries, after those that it covers. If it is lost, the
-    /// node only starts applying later after a restart.
+    /// Records the committed position in memory. The position is written with the next entries, after the entries that
+    /// it covers. Losing it only delays applying after a restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut state = self.shared.state();
         state.committed = committed;
@@ -162,8 +162,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.queue(batch, Some(end), WriteCallback::Raft(callback)).await
     }
 
-    /// Waits for the disk: a snapshot installed next must not become durable before the truncated entries are gone,
-    /// because it contradicts them.
+    /// Truncates the log and waits for the sync. A snapshot installed next contradicts the truncated entries, so it
+    /// must not become durable before their removal.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let from = after(last_log_id);
         {

@@ -30,10 +30,10 @@ use crate::snapshot_transfer;
 use crate::state_machine::{RaftSnapshot, SnapshotData, StateMachine};
 use crate::transfers::Transfers;
 
-/// Time without an answer after which the log reports a member. Until then it counts as busy.
+/// The time without a response after which a member is logged as not responding. Until then it counts as busy.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// Tracks whether a member answers, so that its failure and its return are logged once each.
+/// Tracks whether a member responds, so that its failure and its recovery are each logged once.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
     since: Option<Instant>,
@@ -41,7 +41,7 @@ pub(crate) struct Reachability {
 }
 
 impl Reachability {
-    /// Records whether the member answered a message. `to` names the kind of message.
+    /// Records whether the member responded to a message. `to` names the kind of message.
     pub(super) fn record<T>(&mut self, node: NodeId, to: &str, answer: &Result<T, RPCError<TypeConfig>>) {
         match answer {
             Ok(_) => {
@@ -60,7 +60,8 @@ impl Reachability {
     }
 }
 
-/// How long a follower may show no progress with entries. Its disk reports none, so the timeout follows the time that it needs.
+/// An adaptive timeout for appends without progress. A follower's disk reports no progress, so the timeout follows the
+/// observed response times.
 #[derive(Debug)]
 pub(crate) struct AppendTimeout {
     shortest: Duration,
@@ -92,7 +93,7 @@ pub(crate) struct PeerConnection {
     pub(crate) address: Address,
     /// Whether entries are sent in a stream or in single calls.
     pub(crate) pipelined: bool,
-    /// Tracks whether the node answers.
+    /// Tracks whether the node responds.
     pub(crate) reachability: Reachability,
     /// How many log probes were sent as single calls.
     pub(super) probes: u32,
@@ -106,7 +107,8 @@ impl PeerConnection {
         self.transport.call_node(self.id, &self.address, method, body, timeout).await
     }
 
-    /// Sends an append as a single call. With `patience`, it returns after that long, and a later response only counts as contact.
+    /// Sends an append as a single call. If `wait_max` is set, the call times out after that long, and a later response
+    /// only counts as contact.
     pub(super) async fn append(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,

@@ -1,12 +1,13 @@
-//! A stream of entries to one follower. Messages are sent without waiting for the answers to earlier ones.
+//! A stream of entries to one follower. Messages are sent without waiting for earlier responses.
 //!
-//! Answers arrive in the order of the messages. The stream ends with an error if the connection breaks or nothing
-//! moves for too long. openraft then opens a new one after the last answer. While the follower is still receiving, the transport
-//! delivers empty messages, which count as progress.
+//! Responses arrive in the same sequence as the messages. The stream fails if the connection breaks or makes no
+//! progress for too long, and openraft then opens a new stream from the last response. While the follower is still
+//! receiving, the transport delivers empty messages, which count as progress.
 //!
-//! A *commit notice* is a message without entries. Unless a follower waits for it, it is held back for a moment, because the next
-//! entries carry the commit too. That halves the messages under steady load. Entries that follow each other closely carry the commit
-//! only now and then, so that the follower applies several at once, which costs it much less than one at a time.
+//! A *commit notice* is a message without entries. Unless a follower is waiting for it, a notice is delayed briefly,
+//! because the next entries also carry the commit index. That halves the messages under steady load. Closely spaced
+//! entries advance the commit index only occasionally, so that the follower applies several entries at once, which is
+//! much cheaper than applying them one at a time.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use crate::encoding;
 
 /// Most messages in flight: the bundles and commit notices of several gateways during a long round trip. The transport limits the bytes.
 const UNANSWERED_MAX: usize = 256;
-/// How long a commit notice is held back: enough for a client on the local network to get its answer and submit again.
+/// How long a commit notice is delayed: enough for a client on the local network to get its response and submit again.
 const NOTICE_DELAY: Duration = Duration::from_millis(5);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
@@ -37,7 +38,7 @@ struct AppendPipeline<'a, S> {
     vote: Vote,
     requests: S,
     first: Option<AppendRequest>,
-    /// `None` once all requests have been sent.
+    /// The channel to the follower, or `None` once all requests have been sent.
     outgoing: Option<mpsc::Sender<Bytes>>,
     /// A reserved slot in the channel, so that no request is taken that cannot be sent.
     permit: Option<mpsc::OwnedPermit<Bytes>>,
@@ -49,9 +50,9 @@ struct AppendPipeline<'a, S> {
     commit_sent: Option<LogId>,
     /// When the last entries were sent.
     entries_sent_at: Instant,
-    /// Since when a notice or a newer commit is held back.
+    /// The time since which a commit notice or a newer commit index has been delayed.
     held_since: Option<Instant>,
-    /// When the oldest unanswered message was sent, or the stream last made progress.
+    /// When the oldest in-flight message was sent, or the stream last made progress.
     waiting_since: Instant,
 }
 
@@ -95,7 +96,7 @@ where
         held_since: None,
         waiting_since: Instant::now(),
     };
-    // a member to which no stream can be opened does not answer heartbeats either, and is reported for those
+    // a member to which no stream can be opened also misses heartbeats, and is logged for that reason
     Ok(stream::unfold(Some(pipeline), |pipeline| async move {
         let mut pipeline = pipeline?;
         let answer = pipeline.next().await?;
@@ -107,7 +108,7 @@ where
 }
 
 impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
-    /// The next answer; `None` once all requests have been answered.
+    /// Returns the next response, or `None` once every request has had a response.
     async fn next(&mut self) -> Option<AppendReply> {
         loop {
             if self.outgoing.is_none() && self.permit.is_none() && self.unanswered == 0 {
@@ -177,7 +178,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
         }
     }
 
-    /// An older commit is always true. It is sent only with entries that are not committed yet: their own notice will follow.
+    /// Sends entries, possibly with an older commit index, which is always safe. The newer index is withheld only from
+    /// uncommitted entries, whose own commit notice will follow.
     fn send_entries(&mut self, mut request: AppendRequest) {
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let is_new = request.leader_commit > self.commit_sent;

@@ -40,7 +40,7 @@ async fn prove(nodes: &[String], files: &Path, client: &Client) -> u64 {
     newest
 }
 
-/// The reason why a prover does not continue.
+/// Waits until a prover is stuck, then stops it and returns the reason.
 async fn stuck(prover: prover::attester::Attester) -> String {
     let why = eventually(|| async { prover.metrics().stuck }).await;
     in_time(prover.stop()).await;
@@ -62,7 +62,7 @@ fn has_no_gap(chain: &[(u64, u64)]) -> bool {
     chain.iter().zip(&chain[1..]).all(|(one, next)| next.0 == one.1 + 1)
 }
 
-/// The copies of a prover's replay, oldest first.
+/// Returns a prover's checkpoint files, oldest first.
 fn copies(files: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(files).unwrap().map(|entry| entry.unwrap().path());
     let mut copies: Vec<_> = paths.filter(|path| path.extension().is_some_and(|is| is == "copy")).collect();
@@ -93,7 +93,7 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     // Without a record of the old incarnation, as after release 0.4.0, a restore looks like falsified history.
     let (marker, saved_marker) = (files.join("incarnation"), directory.path().join("incarnation"));
     fs::rename(&marker, &saved_marker).unwrap();
-    // the newer copy has batches that are missing in the restored ledger, and later batches that differ from it
+    // the newer checkpoint is first ahead of the restored ledger, and then conflicts with its new batches
     for longer in [false, true] {
         while longer && client.position(Consistency::Linearizable).await.unwrap().batch <= lost {
             commit_something(&client).await;
@@ -108,7 +108,7 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     prove(std::slice::from_ref(&address), &files, &client).await;
     assert!(files.join("discarded").join(kept[1].file_name().unwrap()).exists());
     work(&client, 2).await;
-    // it needs nothing but its key
+    // a prover needs only its key to continue
     prove(std::slice::from_ref(&address), &directory.path().join("nothing"), &client).await;
     let chain = chain(&client).await;
     assert_eq!(chain[0].0, 1);
@@ -116,8 +116,8 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
     in_time(node.stop()).await;
 }
 
-/// Lets the ledger prune its first batches, then stops the pruning. Returns a head from before. Waits for the prover, because
-/// batches that are not judged yet are not pruned.
+/// Lets the ledger prune its first batches, then stops the pruning. Returns a head that has been pruned. Waits for the
+/// prover, because unchecked batches are not pruned.
 async fn prune_first_batches(cluster: &TestCluster, prover: &prover::attester::Attester) -> Head {
     let state = cluster.node(1).replica().state();
     let judged = || async {
@@ -128,7 +128,7 @@ async fn prune_first_batches(cluster: &TestCluster, prover: &prover::attester::A
         in_time(cluster.admin_stub(1).await.keep_history(wire::KeepHistoryRequest { keep_ms })).await.unwrap()
     };
     judged().await;
-    // the shortest time that history can be kept
+    // the minimum history retention period
     keep(Some(10_000)).await;
     judged().await;
     // A new client knows the shorter validity of transactions. History stays until all its transactions have expired.
