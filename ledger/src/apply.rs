@@ -1,12 +1,13 @@
-//! Order-bound validation and the next state: applies an admitted bundle to the unspent set.
+//! Stateful validation and the state transition: applies an admitted bundle to the unspent set.
 //!
 //! ```text
 //! without state: bytes ─► decode and hash ─► components (linked by outputs and terms that change)
 //! with state:    look up (parallel) ─► place (serial: duplicates, policies, sequence numbers)
 //!                ─► resolve (parallel over components, serial inside) ─► effects (in order: records, leaves, net changes)
 //! ```
-//! The first spender in the order wins. The result does not depend on the number of threads: sequence numbers are
-//! assigned before outcomes are known, and no component changes anything that another one reads.
+//! When transactions spend the same output, the first in the log wins. The result does not depend on the number of
+//! threads, because log positions are assigned before outcomes are known, and no component changes anything that
+//! another component reads.
 
 mod decode;
 mod component;
@@ -52,23 +53,23 @@ pub struct AdmittedBundle<'a> {
     verdicts: Cow<'a, VerdictBitmap>,
 }
 
-/// Why a bundle in the log is skipped as a whole. None of its transactions takes effect, and its gateway may have them
-/// certified again.
+/// The reason why an entire bundle in the log is skipped. None of its transactions takes effect, and the gateway may
+/// have them certified again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionFault {
-    /// The bytes are not a bundle.
+    /// The bundle is malformed.
     #[error(transparent)]
     Bundle(#[from] BundleFault),
-    /// The certificates do not admit the bundle.
+    /// The bundle's validator certificates are invalid or insufficient.
     #[error(transparent)]
     Certificate(#[from] CertificateFault),
 }
 
 impl<'a> AdmittedBundle<'a> {
-    /// Checks a bundle's form and certificates.
+    /// Checks a bundle's encoding and validator certificates.
     ///
     /// # Errors
-    /// If the form or the certificates are invalid.
+    /// Fails if the encoding or the certificates are invalid.
     pub fn admit(
         certified: &'a CertifiedBundle,
         validators: &ValidatorSet,
@@ -77,11 +78,11 @@ impl<'a> AdmittedBundle<'a> {
         Self::admit_knowing(certified, validators, limits, &[])
     }
 
-    /// Like [`Self::admit`], for a caller that has made or verified the signatures of the certificates in `verified`.
-    /// Everything else about them is checked again, because the validator set may have changed since.
+    /// Like [`Self::admit`], but skips signature verification for the certificates in `verified`, which the caller has
+    /// already signed or verified. All other checks are repeated, because the validator set may have changed.
     ///
     /// # Errors
-    /// As [`Self::admit`].
+    /// Fails under the same conditions as [`Self::admit`].
     pub fn admit_knowing(
         certified: &'a CertifiedBundle,
         validators: &ValidatorSet,
@@ -95,11 +96,11 @@ impl<'a> AdmittedBundle<'a> {
         Ok(Self { bytes, layout, verdicts: Cow::Borrowed(verdicts) })
     }
 
-    /// A bundle that was admitted once, for a restore to apply it again. Certificates are not stored, so the submissions pass
-    /// of which a member was `sequenced`. The others had no effect.
+    /// Reconstructs a previously admitted bundle, so that a restore can apply it again. Certificates are not stored, so
+    /// a submission counts as valid if `sequenced` lists any of its members. The other submissions had no effect.
     ///
     /// # Errors
-    /// If the bytes are not a bundle.
+    /// Fails if the bundle is malformed.
     pub fn recorded(bundle: &'a [u8], sequenced: &[u32], limits: &Limits) -> Result<Self, BundleFault> {
         let bytes = bundle::unpack(bundle, limits)?;
         let layout = BundleLayout::read(&bytes, limits)?;
@@ -112,11 +113,11 @@ impl<'a> AdmittedBundle<'a> {
         Ok(Self { bytes, layout, verdicts })
     }
 
-    /// Checks that no transaction of another ledger has passed. A certificate does not name its ledger, so a validator whose key
-    /// also serves another one would otherwise certify for both.
+    /// Checks that every transaction certified as valid belongs to this ledger. A certificate does not identify its
+    /// ledger, so a validator key that two ledgers share would otherwise certify for both.
     ///
     /// # Errors
-    /// If one has.
+    /// Fails if a transaction that is certified as valid belongs to another ledger.
     pub fn of_ledger(self, identity: &LedgerIdentity) -> Result<Self, AdmissionFault> {
         let beginning = canonical_bytes(&(identity.cluster, identity.group));
         let is_own =
@@ -139,53 +140,54 @@ impl<'a> AdmittedBundle<'a> {
 /// The conditions under which a batch is applied.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchContext<'a> {
-    /// The place of the batch's first transaction.
+    /// The log position of the batch's first transaction.
     pub next: Sequence,
     /// The batch's log time.
     pub log_time: LogTime,
     /// The limits of the protocol.
     pub limits: &'a Limits,
-    /// How long transactions may be valid, in milliseconds.
+    /// The maximum validity period of a transaction, in milliseconds.
     pub validity_ms_max: u64,
-    /// The history from which look-ups are answered.
+    /// The extent of the retained history that is available for lookups.
     pub history: &'a KeptHistory,
     /// The active protocol version.
     pub protocol: Protocol,
 }
 
-/// The result for one member of a bundle.
+/// The result of applying one transaction (member) of a bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberResult {
-    /// It, or a member of its group, failed stateless validation or does not satisfy a signing policy. It has no log position.
+    /// The transaction, or a member of its atomic group, failed stateless validation or does not satisfy a signing
+    /// policy. It has no log position.
     Rejected,
-    /// It, or a member of its group, is valid for too long. It has no place in the order, and may get one
-    /// later.
+    /// The transaction, or a member of its atomic group, expires too far in the future. It is not sequenced now, but
+    /// may be later.
     ValidityTooLong {
-        /// The latest `valid_until` that would have been taken.
+        /// The latest `valid_until` that would have been accepted.
         latest: LogTime,
     },
-    /// It, or a member of its group, expired so long ago that its outcome may have been forgotten. It gets no place in the
-    /// order, although it may have had one.
+    /// The transaction, or a member of its atomic group, expired so long ago that its outcome may have been pruned. It
+    /// is not sequenced now, but may have been earlier.
     Forgotten,
-    /// It was sequenced before, and this is its only outcome.
+    /// The transaction was sequenced in an earlier batch, and its original outcome is final.
     Duplicate {
-        /// Its place in the order.
+        /// The transaction's original log position.
         sequence: Sequence,
-        /// The outcome that was recorded then.
+        /// The transaction's original outcome.
         outcome: RecordedOutcome,
     },
-    /// It was sequenced in this batch. The number is an index into [`BatchEffects::records`].
+    /// The transaction was sequenced in this batch. The value is an index into [`BatchEffects::records`].
     Sequenced(usize),
 }
 
 /// An output that a batch consumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConsumedOutput {
-    /// The output as it was while it was live.
+    /// The output before it was spent.
     pub output: LiveOutput,
-    /// The place of the transaction that consumed it.
+    /// The log position of the transaction that consumed the output.
     pub spender: Sequence,
-    /// Whether the same batch created it, in which case the state never contained it.
+    /// Whether the same batch also created the output, in which case the stored state never contained it.
     pub born_in_batch: bool,
 }
 
@@ -196,15 +198,16 @@ pub struct BatchEffects {
     pub results: Vec<MemberResult>,
     /// The outcomes of the transactions that this batch sequenced, in order.
     pub records: Vec<OutcomeRecord>,
-    /// Their leaves in the Merkle log, in order.
+    /// The Merkle leaf hashes of `records`, in the same order.
     pub leaves: Vec<Hash>,
-    /// Outputs that were created and are still live after the batch, in order of creation.
+    /// The outputs that the batch created and left unspent, in order of creation.
     pub created: Vec<LiveOutput>,
     /// Outputs that were consumed, in order of consumption.
     pub consumed: Vec<ConsumedOutput>,
-    /// Terms that settled and the index keys of committed notes, each with the place of its transaction, in order.
+    /// The ids of settled terms and the index keys of committed notes, each with its transaction's log position, in log
+    /// order.
     pub settled: Vec<(TermsId, Sequence)>,
-    /// Assets that were described, each with the place of its transaction, in order.
+    /// The committed asset descriptions, each with its transaction's log position, in log order.
     pub descriptions: Vec<(AssetDescription, Sequence)>,
     /// Terms whose locked funds were returned, in order.
     pub refunds: Vec<(TermsId, Refund)>,
@@ -215,10 +218,11 @@ pub struct BatchEffects {
 /// Applies an admitted bundle to the state that `view` shows, on a ledger without signing policies.
 ///
 /// # Errors
-/// If the state cannot be read, or a transaction uses policies. Then nothing is known about the batch, and the replica stops.
+/// Fails if the state cannot be read, or if a transaction uses signing policies. The batch's result is then unknown,
+/// and the replica stops.
 ///
 /// # Panics
-/// If `threads` breaks its contract. No content of a bundle causes a panic.
+/// Panics if `threads` violates the contract of [`Parallel`]. The content of a bundle never causes a panic.
 pub fn apply(
     view: &dyn LedgerView,
     threads: &dyn Parallel,
@@ -231,10 +235,10 @@ pub fn apply(
 /// The part of [`apply`] that depends on the state.
 ///
 /// # Errors
-/// As [`apply`].
+/// Fails under the same conditions as [`apply`].
 ///
 /// # Panics
-/// As [`apply`], or if the bundle was decoded for another protocol version.
+/// Panics under the same conditions as [`apply`], or if the bundle was decoded for another protocol version.
 pub fn apply_decoded(
     view: &dyn LedgerView,
     threads: &dyn Parallel,
@@ -253,7 +257,7 @@ pub fn apply_decoded(
 /// If the state cannot be read.
 ///
 /// # Panics
-/// As [`apply_decoded`].
+/// Panics under the same conditions as [`apply_decoded`].
 pub fn apply_with_policies(
     view: &dyn LedgerView,
     policies: &dyn PolicyView,
@@ -277,8 +281,8 @@ pub fn apply_with_policies(
     Ok((effects, policies.effects))
 }
 
-/// The outputs that a command creates from those that were chosen for it. For readers of the history, which stores
-/// commands with the outputs that they consumed.
+/// Computes the outputs that a command creates from its selected inputs. Readers of the history need this, because it
+/// stores a command only with the outputs that the command consumed.
 ///
 /// # Errors
 /// If the chosen outputs do not cover the command.
@@ -290,7 +294,7 @@ pub fn command_outputs(
     resolve::command_outputs(id, command, chosen)
 }
 
-/// A member with its place in the order.
+/// A transaction of a bundle that has been assigned a log position.
 #[derive(Debug, Clone, Copy)]
 struct SequencedMember {
     member: usize,
@@ -301,13 +305,14 @@ struct SequencedMember {
 /// One submission: a single transaction or an atomic group.
 #[derive(Debug, Clone)]
 struct Unit {
-    /// The members that are sequenced here, as a range of [`Placement::transactions`].
+    /// The submission's newly sequenced transactions, as a range of [`SequencedBundle::transactions`].
     places: Range<usize>,
-    /// The first member of the group that was sequenced before, because of which the others are rejected.
+    /// The index of the first group member that was already sequenced, if any. It causes the other members to be
+    /// rejected.
     barred_by: Option<usize>,
 }
 
-/// The members of a bundle that have a place in the order, and the results so far.
+/// A bundle whose transactions have been assigned log positions but not yet outcomes.
 struct Placement {
     transactions: Vec<SequencedMember>,
     units: Vec<Unit>,
@@ -362,7 +367,7 @@ fn assemble(
         );
         effects.expired_by = effects.expired_by.max(prepared.body().valid_until);
         for output in resolved.consumed {
-            // outputs are created in the order of their places
+            // `effects.created` is sorted by log position and output index, so a binary search works.
             let find = || effects.created.binary_search_by_key(&(output.place, output.id), |it| (it.place, it.id)).ok();
             let creation = (output.place.sequence >= context.next).then(find).flatten();
             let slot = creation.and_then(|index| is_consumed.get_mut(index));

@@ -18,7 +18,7 @@ pub struct Symbol {
     bytes: [u8; SYMBOL_BYTES_MAX],
 }
 
-/// Text that cannot be a symbol.
+/// The error returned when text is not a valid asset symbol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a symbol is 1 to 16 ASCII letters, digits, '.', '-' or '_', found {found:?}")]
 pub struct SymbolSyntax {
@@ -103,7 +103,7 @@ impl BorshDeserialize for Symbol {
     }
 }
 
-/// The unit that a quantity counts: one issuer's promise under one symbol. `USD` of two issuers are two asset types.
+/// An asset, identified by its issuer and symbol. `USD` from two different issuers is two asset types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
 pub struct AssetType {
     /// The party that issues and redeems the asset.

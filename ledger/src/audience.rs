@@ -1,4 +1,4 @@
-//! The audience of a transaction: the parties that see it, whole, on a private ledger.
+//! The audience of a transaction: the parties that may read all of it on a private ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,9 @@ use crate::terms::Terms;
 use crate::transaction::{Body, Command, Input, Intent, Unlock};
 
 impl OutcomeRecord {
-    /// The audience of this record's transaction, some of it repeatedly: its signers, and if it has committed, those whose
-    /// holdings it changes and those whom its terms name. [`BatchUpdate::counterparties`] has the rest.
+    /// Returns the parties that may read this record's transaction, possibly with duplicates. These are its signers
+    /// and, if it committed, the parties whose holdings it changes or that its terms name.
+    /// [`BatchUpdate::counterparties`] returns the rest of the audience.
     pub fn audience<'a>(&self, body: &'a Body) -> impl Iterator<Item = Party> + use<'a> {
         let named = self.outcome.is_committed().then(|| named_by(&body.intent));
         body.signers.iter().copied().chain(named.into_iter().flatten())
@@ -19,8 +20,8 @@ impl OutcomeRecord {
 }
 
 impl BatchUpdate {
-    /// By the place of each transaction that consumes allocations, the parties to their terms. A withdrawal or an expiry does not
-    /// name them itself.
+    /// Maps the log position of each transaction that consumes allocations to the parties to those allocations' terms.
+    /// A withdrawal or expiry transaction does not list these parties itself.
     #[must_use]
     pub fn counterparties(&self) -> BTreeMap<Sequence, BTreeSet<Party>> {
         let mut found = BTreeMap::<Sequence, BTreeSet<Party>>::new();
@@ -34,7 +35,7 @@ impl BatchUpdate {
 }
 
 impl Intent {
-    /// Whether it returns an allocation without naming its terms.
+    /// Whether the transaction withdraws or expires an allocation, which it does without including the terms.
     #[must_use]
     pub fn has_unnamed_counterparties(&self) -> bool {
         let is_unnamed = |input: &Input| matches!(input.unlock, Unlock::Withdraw | Unlock::Expire);
@@ -43,7 +44,8 @@ impl Intent {
 }
 
 impl Terms {
-    /// Whether both name the same parties, so that one transaction can have both without a larger audience.
+    /// Whether `self` and `other` have the same parties, so that combining them in one transaction does not widen the
+    /// audience.
     #[must_use]
     pub fn has_parties_of(&self, other: &Self) -> bool {
         let is_within =

@@ -1,8 +1,8 @@
 //! Batches as nodes store and serve them: the bundle, its outcomes, and data that its transactions do not contain
 //! themselves.
 //!
-//! A record is only its node's claim. Believe it after recomputing its outcomes (crate `checker`), or if it comes from
-//! your own disk.
+//! A record is not authenticated. Trust it only if it comes from the local disk, or after recomputing its outcomes with
+//! the `checker` crate.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ use crate::terms::Terms;
 use crate::transaction::{Command, Input, Intent, Movements, Origin, ReceivedTransaction, TermsAction, TermsEntry};
 use crate::view::{LiveOutput, Place};
 
-/// The part of a record that cannot be read, because it does not fit the other parts.
+/// An error that names the part of a batch record that is unreadable or inconsistent with the other parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0} cannot be read")]
 pub struct BatchFault(pub &'static str);
@@ -38,25 +38,26 @@ pub struct BatchFault(pub &'static str);
 pub struct BatchRecord {
     /// The head after the batch.
     pub head: Head,
-    /// The bundle's bytes as they were ordered, packed or not; empty for a change of the configuration.
+    /// The bundle's bytes exactly as they were sequenced, possibly packed. Empty for a configuration change.
     #[borsh(deserialize_with = "crate::identifier::read_bytes")]
     pub bundle: Vec<u8>,
-    /// Outcomes of the transactions sequenced in it, in order.
+    /// The outcomes of the transactions that this batch sequenced, in log order.
     pub records: Vec<OutcomeRecord>,
     /// For each record, the index of its member in the bundle.
     members: Vec<u32>,
-    /// Outputs that commands consumed, in order. Their transactions do not name them.
+    /// The outputs that commands consumed, in order. They are stored because a command does not list its inputs.
     chosen: Vec<StoredOutput>,
-    /// The places of the transactions that created the outputs that movements consumed, in order. All else about these
-    /// outputs is in the transactions that consumed them.
+    /// For each input of a committed `Movements` transaction, in order, the log position of the transaction that
+    /// created it. The consuming transaction contains all other data about the input.
     creators: Vec<Sequence>,
-    /// The change of the configuration, if the batch is one.
+    /// The configuration change that this batch applied, if any.
     #[borsh(serialize_with = "write_change", deserialize_with = "read_change")]
     pub change: Option<ConfigurationChange>,
 }
 
-/// From protocol 7 on, the change that activates a version has that version where others have 1 for `Some`. So a prover or auditor
-/// whose program does not know the new rules stops at this record, and does not accuse the ledger by the old ones.
+/// Encodes `change` as an `Option`, except that a change that activates protocol 7 or later uses that version as its
+/// tag instead of 1. A prover or auditor whose binary predates the new rules therefore stops at this record, instead of
+/// reporting violations of the old rules.
 fn write_change<W: Write>(change: &Option<ConfigurationChange>, writer: &mut W) -> io::Result<()> {
     change_tag(change.as_ref()).serialize(writer)?;
     change.as_ref().map_or(Ok(()), |change| change.serialize(writer))
@@ -104,20 +105,20 @@ pub struct BatchUpdate {
     pub head: Head,
     /// Outputs that were created, even if the same batch consumed them, in order.
     pub created: Vec<LiveOutput>,
-    /// Outputs that were consumed, with the places of their consumers, in order.
+    /// The consumed outputs, each with the log position of its spender, in order.
     pub consumed: Vec<(LiveOutput, Sequence)>,
     /// Terms proposed, with the allocations locked to them.
     pub proposals: Vec<(TermsEntry, Vec<LiveOutput>)>,
     /// Allocations settled or rejected, with the parties to their terms.
     pub revealed: BTreeMap<OutputId, BTreeSet<Party>>,
-    /// What its transactions did, in order.
+    /// The settlement events of the batch's transactions, in log order.
     pub events: Vec<SettlementEvent>,
 }
 
 /// The terms that a batch settled or refunded, in order.
 #[derive(Debug, Default)]
 pub struct ClosedTerms {
-    /// Each with the place of the transaction that settled them. The index keys of committed notes are among them.
+    /// The ids of settled terms and the index keys of committed notes, each with the log position of its transaction.
     pub settled: Vec<(TermsId, Sequence)>,
     /// One entry for each returned allocation.
     pub refunds: Vec<(TermsId, effects::Refund)>,
@@ -192,26 +193,26 @@ impl BatchRecord {
         &self.members
     }
 
-    /// Outputs that commands consumed, in order. Their transactions do not name them.
+    /// Returns the outputs that commands consumed, in order. A command does not list its own inputs.
     pub fn chosen(&self) -> impl Iterator<Item = LiveOutput> {
         self.chosen.iter().map(StoredOutput::output)
     }
 
-    /// Approximate size of the outputs that commands consumed, in bytes: here, and in the outcomes that name them.
+    /// Estimates the bytes that the inputs of commands occupy in this record, including their ids in the outcomes.
     #[must_use]
     pub const fn chosen_bytes_about(&self) -> usize {
         const CHOSEN_BYTES: usize = 256;
         self.chosen.len().saturating_mul(CHOSEN_BYTES)
     }
 
-    /// The places of the transactions that created the outputs that committed movements consumed, in order. All else about
-    /// these outputs is in the transactions that consumed them.
+    /// Returns, for each input of a committed `Movements` transaction, in order, the log position of the transaction
+    /// that created it. The consuming transaction contains all other data about the input.
     #[must_use]
     pub fn creators(&self) -> &[Sequence] {
         &self.creators
     }
 
-    /// The record at a place in the order, if it belongs to this batch.
+    /// Returns the outcome record at log position `sequence`, or `None` if it is not in this batch.
     #[must_use]
     pub fn record(&self, sequence: Sequence) -> Option<&OutcomeRecord> {
         let first = self.records.first()?.sequence.get();
@@ -265,7 +266,7 @@ impl BatchRecord {
             .map_err(|_reason| BatchFault("batches (transaction)"))
     }
 
-    /// The terms that some transactions propose. `positions` are those of their records.
+    /// Returns the terms proposed by the transactions whose indices in [`Self::records`] are `positions`.
     ///
     /// # Errors
     /// If the stored bundle does not decode.

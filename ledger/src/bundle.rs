@@ -26,10 +26,10 @@ const VERSION: u8 = 1;
 /// Why bytes are not a valid bundle.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BundleFault {
-    /// The bytes end too early or too late, or have another version.
+    /// The bundle is truncated, has trailing bytes, or has an unknown version.
     #[error("not a bundle of version {VERSION}: {0}")]
     Malformed(&'static str),
-    /// More bytes or transactions than the limits allow.
+    /// The bundle has more bytes or transactions than the limits allow.
     #[error("the bundle exceeds the limit of {0}")]
     TooLarge(&'static str),
 }
@@ -37,10 +37,10 @@ pub enum BundleFault {
 /// One submission inside a bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Submission {
-    /// The number of transactions that its gateway had applied when it arrived. Its place in the order is never lower, which
-    /// keeps the order in line with real time.
+    /// The number of transactions that the gateway had applied when the submission arrived. The submission's log
+    /// position is never lower, which keeps the log consistent with real time.
     pub stamp: Sequence,
-    /// Its members, as indexes into [`BundleLayout::members`].
+    /// The submission's transactions, as indices into [`BundleLayout::members`].
     pub members: Range<usize>,
 }
 
@@ -160,7 +160,7 @@ impl BundleBuilder {
         self.bytes.len()
     }
 
-    /// Transactions so far.
+    /// Returns the number of transactions added so far.
     #[must_use]
     pub const fn transactions(&self) -> usize {
         self.transactions

@@ -20,10 +20,10 @@ pub struct VerdictBitmap {
 }
 
 impl VerdictBitmap {
-    /// Packs verdicts.
+    /// Packs one verdict per transaction into a bitmap.
     ///
     /// # Panics
-    /// With 2^32 verdicts or more. Bundles hold a few thousand.
+    /// Panics if there are 2^32 or more verdicts. A bundle holds only a few thousand.
     #[must_use]
     pub fn of(verdicts: &[bool]) -> Self {
         // from the last verdict of a byte to the first, so that the first one ends up in the lowest bit
@@ -112,7 +112,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Its signature, for verifying several together.
+    /// Returns the certificate's signer, message and signature, for batch verification.
     #[must_use]
     pub fn claim(&self) -> SignatureClaim {
         SignatureClaim { signer: self.validator, message: self.attested.message(), signature: self.signature }
@@ -130,15 +130,15 @@ impl Certificate {
 /// The validators' keys, and how many of them have to agree. Part of the replicated configuration.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ValidatorSet {
-    /// Grows by one with every change of the configuration.
+    /// The configuration's version number, which increases by one with every change.
     pub epoch: u64,
-    /// Certificates that a bundle needs, from different validators; at least 1.
+    /// The number of certificates from distinct validators that a bundle needs; at least 1.
     pub required: u16,
     /// The validators' keys.
     pub keys: BTreeSet<Party>,
 }
 
-/// Why certificates do not admit a bundle.
+/// The reason why a bundle's validator certificates are refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateFault {
     /// A certificate is for another bundle, or has the wrong number of verdicts.
@@ -164,9 +164,9 @@ pub enum CertificateFault {
     /// There are fewer certificates than required.
     #[error("{found} of {required} certificates")]
     TooFew {
-        /// Different validators that signed.
+        /// The number of distinct validators that signed.
         found: usize,
-        /// Validators that are required.
+        /// The number of validators that must sign.
         required: u16,
     },
 }

@@ -1,7 +1,7 @@
-//! Decodes a [`ConfigurationChange`] into what it means.
+//! Decodes the settings and governor-signed changes that are embedded in a [`ConfigurationChange`].
 //!
-//! That enum is released and cannot get new variants, so settings and governors' changes are encoded as `RemoveProvers`. Match on
-//! [`DecodedChange`] instead of the raw change, which would show them as removed provers.
+//! [`ConfigurationChange`] is released and cannot gain variants, so settings and governor-signed changes are encoded as
+//! `RemoveProvers`. Match on [`DecodedChange`] instead of the raw change, which would show them as removed provers.
 //!
 //! This module is internal to the workspace, and is not covered by the compatibility promise.
 
@@ -13,11 +13,11 @@ use crate::setting::Setting;
 /// The meaning of a configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DecodedChange<'a> {
-    /// The change means what its variant says.
+    /// An ordinary change, with no embedded setting or signed change.
     Plain(&'a ConfigurationChange),
-    /// It changes a replicated setting.
+    /// A change to a replicated setting.
     Setting(Setting),
-    /// It carries a change that governors have signed.
+    /// A change that governors have signed.
     Signed(Box<SignedChange>),
 }
 
@@ -31,19 +31,20 @@ impl<'a> DecodedChange<'a> {
         Setting::of(change).filter(|setting| protocol >= setting.protocol()).map_or(Self::Plain(change), Self::Setting)
     }
 
-    /// Decodes what a change claims to be, whichever protocol is active. A recorded change has taken effect in this sense.
+    /// Decodes a change under the newest protocol, whichever protocol is active. A change that is recorded in a batch
+    /// took effect with this meaning.
     #[must_use]
     pub fn claimed(change: &'a ConfigurationChange) -> Self {
         Self::under(Protocol::NEWEST, change)
     }
 
-    /// The signed change, if it is one.
+    /// Returns the governor-signed change, or `None` for any other kind of change.
     #[must_use]
     pub fn signed(self) -> Option<SignedChange> {
         if let Self::Signed(signed) = self { Some(*signed) } else { None }
     }
 
-    /// The setting, if it is one.
+    /// Returns the setting, or `None` for any other kind of change.
     #[must_use]
     pub fn setting(self) -> Option<Setting> {
         if let Self::Setting(setting) = self { Some(setting) } else { None }

@@ -1,7 +1,7 @@
-//! Order-free validation: every rule that needs only the transaction itself.
+//! Stateless validation: every rule that needs only the transaction itself.
 //!
-//! Rules run in the order of their numbers, so that the reason with the lowest number is reported. Only this module can
-//! make a [`Checked`] transaction.
+//! Rules run in the order of their error codes, so the rejection with the lowest code is reported. Only this module can
+//! construct a [`Checked`] transaction.
 
 mod command;
 mod movements;
@@ -19,7 +19,7 @@ use crate::policy::{KeyClaim, Policy, SIGNATURES_MAX};
 use crate::rejection::{Counted, Rejection};
 use crate::transaction::{Intent, ReceivedTransaction};
 
-/// The ledger for which transactions have to be meant.
+/// The cluster id and Raft group that a transaction must specify to be valid on this ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LedgerIdentity {
     /// The ledger's identifier.
@@ -28,7 +28,7 @@ pub struct LedgerIdentity {
     pub group: u16,
 }
 
-/// A transaction that passed every order-free rule, signatures included.
+/// A transaction that passed stateless validation, including signature verification.
 #[derive(Debug, Clone, Copy)]
 pub struct Checked<'a> {
     received: &'a ReceivedTransaction,
@@ -69,10 +69,10 @@ pub fn check_submissions<'a>(
         .collect()
 }
 
-/// Checks every order-free rule except the signatures.
+/// Checks every stateless rule except signature verification.
 ///
 /// # Errors
-/// The reason with the lowest number among those that apply.
+/// Returns the applicable rejection with the lowest error code.
 pub fn check_structure(
     received: &ReceivedTransaction,
     identity: &LedgerIdentity,
@@ -129,7 +129,7 @@ fn check_signers(received: &ReceivedTransaction) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Combines two verdicts. Of two rejections, the one with the lower number is reported.
+/// Combines two verdicts. If both are rejections, returns the rejection with the lower error code.
 fn lower(a: Result<(), Rejection>, b: Result<(), Rejection>) -> Result<(), Rejection> {
     match (a, b) {
         (Err(a), Err(b)) => Err(if b.code() < a.code() { b } else { a }),
@@ -137,13 +137,14 @@ fn lower(a: Result<(), Rejection>, b: Result<(), Rejection>) -> Result<(), Rejec
     }
 }
 
-/// Members of an atomic group are valid only together with all others, in their order.
+/// Checks that an atomic group is within the size limit, complete and in its signed order.
 fn check_group(members: &[ReceivedTransaction], limits: &Limits) -> Result<(), Rejection> {
     at_most(Counted::GroupMembers, members.len(), limits.group_members_max)?;
     if group_is_complete(members) { Ok(()) } else { Err(Rejection::GroupIncomplete {}) }
 }
 
-/// True for a transaction outside any group, and for a complete group of different transactions in its order.
+/// Whether `members` is either a single ungrouped transaction, or a complete atomic group of distinct transactions in
+/// its signed order.
 #[must_use]
 pub fn group_is_complete(members: &[ReceivedTransaction]) -> bool {
     let mut named = members.iter().map(|member| member.transaction().body.atomic);
@@ -156,7 +157,7 @@ pub fn group_is_complete(members: &[ReceivedTransaction]) -> bool {
     distinct.len() == ids.len() && named.all(|name| name == Some(group))
 }
 
-/// If one member is rejected, all others are rejected with it.
+/// Rejects every member of an atomic group if any member is rejected.
 fn spread_over_group(verdicts: Vec<Result<(), Rejection>>) -> Vec<Result<(), Rejection>> {
     let first = verdicts
         .iter()
@@ -184,7 +185,7 @@ fn reject_false_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &mu
 }
 
 fn check_signatures(received: &ReceivedTransaction) -> Result<(), Rejection> {
-    // a single signature need not be verified twice
+    // Skip batch verification for a single signature, so that it is not verified twice.
     if received.signature_count() > 1 && KeyClaim::all_hold(claims_of(received)) {
         return Ok(());
     }

@@ -1,4 +1,5 @@
-//! The ledger's running commitments. Each batch leads to a new head, and may complete tiles of the log.
+//! The ledger's running cryptographic commitments. Each batch produces a new head, and may complete tiles of the Merkle
+//! log.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
@@ -10,7 +11,7 @@ use crate::identifier::ClusterId;
 use crate::merkle::{MerkleLog, TileId};
 use crate::quantity::{LogTime, Sequence};
 
-/// The log, digest and head after the batches so far.
+/// The Merkle log, UTXO set digest and head after the latest applied batch.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Commitments {
     log: MerkleLog,

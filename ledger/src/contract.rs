@@ -32,11 +32,11 @@ pub struct Grant {
 pub struct Allocation {
     /// The terms that the allocation can settle.
     pub terms: TermsId,
-    /// The leg that it funds, counted from 0.
+    /// The zero-based index of the leg that the allocation funds.
     pub leg: u16,
-    /// The locked asset, which is the leg's.
+    /// The locked asset, which must equal the leg's asset.
     pub asset: AssetType,
-    /// The locked amount, which is exactly the leg's.
+    /// The locked quantity, which must equal the leg's quantity.
     pub quantity: Quantity,
     /// The leg's payer, who may withdraw the allocation.
     pub payer: Party,

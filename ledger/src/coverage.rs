@@ -13,7 +13,7 @@ use crate::identifier::Party;
 /// A node's report of which batches are proved and archived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// False before protocol 12, when all sets are empty.
+    /// Whether the ledger tracks proof coverage. Before protocol 12 it does not, and all the sets are empty.
     pub is_tracked: bool,
     /// The batches that the required number of provers have proved.
     pub proved: BatchSet,
@@ -34,7 +34,7 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// The first batch from this one on that is neither proved nor acknowledged.
+    /// Returns the first batch at or after `from` that is neither proved nor acknowledged.
     #[must_use]
     pub fn first_needed(&self, from: u64) -> u64 {
         self.proved.union(&self.acknowledged).first_missing(from)
@@ -46,7 +46,7 @@ impl Coverage {
 pub struct BatchSet(Vec<(u64, u64)>);
 
 impl BatchSet {
-    /// The batches that are in at least `required` of the sets, and in at least one.
+    /// Returns the batches that occur in at least `required` of the sets. A `required` of 0 is treated as 1.
     pub fn quorum<'a>(sets: impl IntoIterator<Item = &'a Self>, required: usize) -> Self {
         // element `n` has the batches that were in more than `n` sets so far
         let mut levels = vec![Self::default(); required.max(1)];
@@ -106,7 +106,7 @@ impl BatchSet {
         self.first_missing(batch) != batch
     }
 
-    /// The first batch from this one on that the set does not have.
+    /// Returns the first batch at or after `from` that is not in the set.
     #[must_use]
     pub fn first_missing(&self, from: u64) -> u64 {
         let range = self.0.get(self.0.partition_point(|(_, last)| *last < from));

@@ -1,9 +1,10 @@
 //! The dependencies between the transactions of a batch: conflicts by kind, levels that can run in parallel, the longest
 //! chain, and an execution order that is equivalent to the order of the log.
 //!
-//! Flows in: the effects of a batch's transactions, in log order. Flows out: for every output that two transactions name,
-//! which one has to come first, and why. It counts what a transaction *names*, whether or not it commits. So the analysis
-//! needs no state, and a transaction that loses an output depends on the winner like any successor.
+//! The input is the effects of a batch's transactions, in log order. The result states, for every output that two
+//! transactions access, which transaction must come first and why. Every *declared* access counts, whether or not the
+//! transaction commits. The analysis therefore needs no state, and the loser of a double spend depends on the winner
+//! like any other successor.
 //!
 //! The accesses to each output are read in order. The analysis keeps the last change of the output (its creation or a
 //! consumption) and the references since then. Every access conflicts with that last change. A change also conflicts with
@@ -26,20 +27,22 @@ use crate::identifier::{OutputId, TransactionId, tagged_hash};
 /// How two transactions conflict over an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConflictKind {
-    /// The later one consumes or references what the earlier one creates (or references what it consumes).
+    /// The later transaction consumes or references an output that the earlier transaction creates, or references an
+    /// output that the earlier transaction consumes.
     ReadAfterWrite,
-    /// Both consume the output: the first to commit wins.
+    /// Both transactions consume the output, and the first to commit wins.
     WriteAfterWrite,
-    /// The later one consumes what the earlier one references (or creates what it named too early).
+    /// The later transaction consumes an output that the earlier transaction references, or creates an output that the
+    /// earlier transaction tried to use.
     WriteAfterRead,
 }
 
-/// Two transactions, by their places in the batch, and the output or terms over which they conflict.
+/// A conflict between two transactions of a batch over an output or terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Conflict {
-    /// The place of the transaction that comes first.
+    /// The index in the batch of the earlier transaction.
     pub earlier: usize,
-    /// The place of the one that depends on it.
+    /// The index in the batch of the later, dependent transaction.
     pub later: usize,
     /// The kind of the conflict.
     pub kind: ConflictKind,
@@ -47,14 +50,14 @@ pub struct Conflict {
     pub output: OutputId,
 }
 
-/// The dependencies of one batch. Places count its transactions from 0, in log order.
+/// The dependency graph of one batch. Transactions are identified by their zero-based index in log order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dependencies {
     transactions: Vec<TransactionId>,
     conflicts: Vec<Conflict>,
-    /// The level of each place.
+    /// The depth of each transaction in the dependency graph.
     levels: Vec<usize>,
-    /// For each place, the predecessor that determines its level, if any.
+    /// For each transaction, the predecessor that determines its level, if any.
     deciding: Vec<Option<usize>>,
 }
 
@@ -78,7 +81,7 @@ impl Dependencies {
         dependencies
     }
 
-    /// Sets the level of the next place. Its conflicts are those from `first` on, in which it is the later side.
+    /// Computes the level of the next transaction from its conflicts, which are `self.conflicts[first_conflict..]`.
     fn assign_level(&mut self, first: usize) {
         let predecessors = self.conflicts.get(first..).unwrap_or_default().iter().map(|conflict| conflict.earlier);
         let ranked = predecessors.map(|place| (self.level(place), std::cmp::Reverse(place)));
@@ -106,8 +109,8 @@ impl Dependencies {
         &self.conflicts
     }
 
-    /// The edges of the dependency graph as (earlier, later), without duplicates, sorted by the later place and then by
-    /// the earlier one. Every edge leads forward in the order, so the graph has no cycle.
+    /// Returns the distinct edges of the dependency graph as `(earlier, later)` indices, sorted by `later` and then by
+    /// `earlier`. Every edge points forward in the log, so the graph is acyclic.
     #[must_use]
     pub fn edges(&self) -> Vec<(usize, usize)> {
         let mut edges: Vec<(usize, usize)> =
@@ -117,8 +120,9 @@ impl Dependencies {
         edges.into_iter().map(|(later, earlier)| (earlier, later)).collect()
     }
 
-    /// The places by level, ascending within each. Level 0 depends on nothing in the batch. Every other place is one level
-    /// above its highest predecessor. The transactions of a level do not depend on each other.
+    /// Returns the transaction indices grouped by level, ascending within each level. Level 0 depends on nothing in the
+    /// batch, and every other transaction is one level above its highest predecessor. The transactions of a level are
+    /// independent of each other.
     #[must_use]
     pub fn levels(&self) -> Vec<Vec<usize>> {
         let mut levels: Vec<Vec<usize>> = Vec::new();
@@ -133,7 +137,7 @@ impl Dependencies {
         levels
     }
 
-    /// An execution order: level by level, and by place within a level.
+    /// Returns the transaction indices in execution order: by level, and by index within a level.
     ///
     /// This order has the same outcomes as the order of the log, even if the transactions of a level run at the same time.
     /// An outcome depends on earlier accesses to the outputs that the transaction names. If one of two accesses to an
@@ -144,8 +148,8 @@ impl Dependencies {
         self.levels().into_iter().flatten().collect()
     }
 
-    /// The longest chain of dependent transactions, from first to last: no number of threads needs fewer steps. Of several,
-    /// this is the one with the smallest places, compared from its end.
+    /// Returns the longest chain of dependent transactions, from first to last. Its length is a lower bound on the
+    /// steps of any parallel execution. Ties go to the chain with the smallest indices, compared from the end.
     #[must_use]
     pub fn critical_path(&self) -> Vec<usize> {
         let highest = self.levels.iter().enumerate().max_by_key(|(place, level)| (**level, std::cmp::Reverse(*place)));
@@ -181,8 +185,8 @@ fn accesses(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> 
     needed.chain(consumed).chain(settled).chain(noted).chain(created)
 }
 
-/// The accesses to each output so far. The hash table holds only indexes into a list. Most outputs are named once, and a table
-/// with a few bytes per output stays in the processor's caches even if the batch is large.
+/// The latest accesses to each output. The hash table holds only indices into a list, because most outputs are accessed
+/// once, and a table with a few bytes per output stays in the CPU caches even for a large batch.
 struct Histories<'a> {
     hashing: SeededIds,
     places: HashTable<usize>,
@@ -207,7 +211,8 @@ impl<'a> Histories<'a> {
     }
 }
 
-/// The accesses to one output on which later ones can depend directly.
+/// The latest write to an output and the reads since then, which are the accesses that the next access can directly
+/// depend on.
 #[derive(Debug, Default)]
 struct LastAccesses {
     last_change: Option<(usize, AccessKind)>,

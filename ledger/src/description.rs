@@ -1,7 +1,8 @@
-//! Signed descriptions: the nodes' word on the first description of an asset, which anyone can verify offline.
+//! Signed descriptions: node signatures that identify the first description of an asset, and that anyone can verify
+//! offline.
 //!
-//! A receipt could not serve. It does not show that there was no earlier description, which a ledger accepts once it has forgotten
-//! the first, and it ends with pruning.
+//! A receipt is not sufficient for this. It does not rule out an earlier description, because a ledger accepts a second
+//! description once the first has been pruned. Receipts also become unavailable after pruning.
 
 use std::collections::BTreeSet;
 
@@ -16,34 +17,34 @@ use crate::quantity::Sequence;
 use crate::signature::{SignatureClaim, SigningKey, message};
 use crate::transaction::{Body, Command, Intent};
 
-/// The description of an asset that counts: the first that a ledger committed.
+/// The first description of an asset that a ledger committed, which is the authoritative description.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct FirstDescription {
-    /// The ledger.
+    /// The id of the ledger that committed the description.
     pub cluster: ClusterId,
-    /// Its Raft group.
+    /// The ledger's Raft group.
     pub group: u16,
-    /// The place of the transaction that has the description.
+    /// The log position of the transaction that contains the description.
     pub sequence: Sequence,
-    /// What the issuer says.
+    /// The issuer's description of the asset.
     pub description: AssetDescription,
 }
 
 impl FirstDescription {
-    /// The claim that this description, at this place, is the first.
+    /// Creates the statement that `description`, at log position `sequence`, is the asset's first description.
     #[must_use]
     pub const fn new(cluster: ClusterId, group: u16, sequence: Sequence, description: AssetDescription) -> Self {
         Self { cluster, group, sequence, description }
     }
 
-    /// Signs the claim with a node's key.
+    /// Signs this statement with a node's key.
     #[must_use]
     pub fn sign(&self, key: &SigningKey) -> HeadSignature {
         HeadSignature { node: key.party(), signature: key.sign(&self.message()) }
     }
 
-    /// Whether this is a signature of the claim by the node that it names.
+    /// Whether `signed` is a valid signature of this statement by `signed.node`.
     #[must_use]
     pub fn is_signed(&self, signed: &HeadSignature) -> bool {
         SignatureClaim { signer: signed.node, message: self.message(), signature: signed.signature }.holds()
@@ -58,20 +59,20 @@ impl FirstDescription {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct SignedDescription {
-    /// What all signatures are about.
+    /// The statement that the nodes signed.
     pub first: FirstDescription,
     /// The signatures. At most one per node counts.
     pub signatures: Vec<HeadSignature>,
 }
 
 impl SignedDescription {
-    /// Joins them, and verifies nothing.
+    /// Combines a description with its signatures, without verifying them.
     #[must_use]
     pub const fn new(first: FirstDescription, signatures: Vec<HeadSignature>) -> Self {
         Self { first, signatures }
     }
 
-    /// How many of the trusted nodes signed it, each counted once.
+    /// Returns the number of distinct `trusted` nodes that have validly signed the description.
     #[must_use]
     pub fn signers_among(&self, trusted: &[Party]) -> usize {
         let counted = self.signatures.iter().filter(|it| trusted.contains(&it.node) && self.first.is_signed(it));

@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::identifier::OutputId;
 
-/// The sum of the identifiers of all live outputs.
+/// The UTXO set digest: the sum of the ids of all unspent outputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, BorshSerialize, BorshDeserialize)]
 pub struct UnspentDigest {
     lanes: [u64; 4],

@@ -1,5 +1,6 @@
-//! The effects that a transaction asks for, taken from its body: the outputs that it consumes, references and creates, the terms
-//! that it proposes and settles, and the log times that it needs. The order decides whether they happen ([`crate::apply`]).
+//! The effects that a transaction's body requests: the outputs that it consumes, references and creates, the terms that
+//! it proposes and settles, and its constraints on log time. Stateful validation ([`crate::apply`]) decides whether
+//! they take effect.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -29,7 +30,7 @@ pub struct Effects {
     pub proposed: Vec<TermsId>,
     /// Terms settled, in ascending order.
     pub settled: Vec<TermsId>,
-    /// The notes, in their order.
+    /// The ids of the transaction's notes, in the order in which they appear.
     pub noted: Vec<NoteId>,
 }
 
@@ -78,13 +79,14 @@ impl Effects {
         self.consumed.iter().map(|(id, _)| id).chain(self.created.iter().map(|(id, _)| id))
     }
 
-    /// The identifiers of everything that can change only once: these outputs, settled terms, and notes.
+    /// Returns the transaction's write set: the ids of consumed and created outputs, settled terms and notes.
     pub fn changed_names(&self) -> impl Iterator<Item = &[u8; 32]> {
         let once = self.settled.iter().map(TermsId::as_bytes).chain(self.noted.iter().map(NoteId::as_bytes));
         self.changed().map(OutputId::as_bytes).chain(once)
     }
 
-    /// The identifiers of everything that must not have changed: referenced outputs, and proposed terms.
+    /// Returns the transaction's read set: the ids of referenced outputs and proposed terms, which must still be
+    /// unspent and unsettled.
     pub fn needed_names(&self) -> impl Iterator<Item = &[u8; 32]> {
         self.referenced.iter().map(|(id, _)| id.as_bytes()).chain(self.proposed.iter().map(TermsId::as_bytes))
     }
@@ -142,18 +144,18 @@ pub(crate) fn small_index(position: usize) -> u16 {
 /// A committed transaction that returned funds which were locked to terms, without settling them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Refund {
-    /// The transaction that returned them.
+    /// The transaction that refunded the allocation.
     pub transaction: TransactionId,
-    /// Its place in the order.
+    /// The refunding transaction's log position.
     pub sequence: Sequence,
-    /// The right by which it did so.
+    /// The reason for the refund.
     pub reason: RefundReason,
 }
 
 /// Why locked funds returned to their payer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum RefundReason {
-    /// The payer took them back.
+    /// The payer withdrew the allocation.
     Withdrawn,
     /// A party rejected the terms.
     Rejected,

@@ -12,7 +12,8 @@ use crate::limits::Limits;
 use crate::protocol::Protocol;
 use crate::quantity::LogTime;
 
-/// The shortest time for which history can be kept, in milliseconds. No transaction can be valid for longer than history is kept.
+/// The minimum history retention period, in milliseconds. A transaction's validity period cannot exceed the retention
+/// period.
 pub const KEEP_HISTORY_MS_MIN: u64 = 10_000;
 /// Approximate size of an entry without its bundle but with a few certificates, in bytes.
 const HEADER_BYTES: usize = 1024;
@@ -50,25 +51,25 @@ pub struct CertifiedBundle {
 /// A change of the replicated configuration. Every change that has an effect starts a new epoch.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ConfigurationChange {
-    /// Lets certificates by these keys count.
+    /// Adds keys to the validator set.
     AddValidators(Vec<Party>),
-    /// Stops certificates by these keys from counting.
+    /// Removes keys from the validator set.
     RemoveValidators(Vec<Party>),
     /// Sets how many certificates a bundle needs.
     RequireCertificates(u16),
-    /// Binds a node's number for ever to the key that signs its heads, and adds the key to the validators.
+    /// Permanently binds a node id to the key that signs the node's heads, and adds the key to the validator set.
     RegisterNode {
-        /// The node's number.
+        /// The node id.
         node: u64,
         /// The key with which the node signs heads.
         key: Party,
     },
-    /// Sets how long history is kept, in milliseconds of log time, at least [`KEEP_HISTORY_MS_MIN`]; `None` keeps all of it.
-    /// No transaction can be valid for longer ([`crate::history`]).
+    /// Sets the history retention period in milliseconds of log time, at least [`KEEP_HISTORY_MS_MIN`]. `None` disables
+    /// pruning. The period also limits how long a transaction can be valid ([`crate::history`]).
     KeepHistory(Option<u64>),
-    /// Lets attestations by these keys count.
+    /// Adds keys to the set of provers whose attestations are accepted.
     AddProvers(Vec<Party>),
-    /// Stops attestations by these keys from counting.
+    /// Removes keys from the set of provers whose attestations are accepted.
     RemoveProvers(Vec<Party>),
     /// Sets how many provers have to prove a batch before it counts as attested.
     RequireProvers(u16),
@@ -76,17 +77,17 @@ pub enum ConfigurationChange {
     RaiseProtocol(Protocol),
 }
 
-/// The provers whose attestations are kept, and how many of them have to agree.
+/// The provers whose attestations are accepted, and how many of them must agree.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ProverSet {
-    /// Provers that have to agree on a batch before it counts as attested.
+    /// The number of provers that must agree on a batch before it counts as attested.
     pub required: u16,
     /// The provers' keys.
     pub keys: BTreeSet<Party>,
 }
 
 impl ProverSet {
-    /// No provers. Once there are some, one is enough.
+    /// Returns the initial prover set, which has no keys and a quorum of one.
     #[must_use]
     pub const fn genesis() -> Self {
         Self { required: 1, keys: BTreeSet::new() }
@@ -100,11 +101,11 @@ impl ProverSet {
 /// The replicated configuration: everything that replicas agree on besides the ledger itself.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Configuration {
-    /// The validators. Their epoch is that of the whole configuration.
+    /// The validator set, whose epoch is also the epoch of the whole configuration.
     pub validators: ValidatorSet,
     /// The keys that sign heads, by node.
     pub nodes: BTreeMap<u64, Party>,
-    /// How long history is kept, in milliseconds of log time; `None` keeps all of it.
+    /// The history retention period in milliseconds of log time, or `None` to retain all history.
     pub keep_history_ms: Option<u64>,
     /// The provers whose attestations count.
     pub provers: ProverSet,
@@ -114,7 +115,7 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// The configuration of a new ledger: no validators, one certificate required, all history kept, no provers.
+    /// Returns the configuration of a new ledger: no validators or provers, one certificate required, and no pruning.
     #[must_use]
     pub fn genesis() -> Self {
         let validators = ValidatorSet { epoch: 0, required: 1, keys: BTreeSet::new() };
@@ -168,8 +169,8 @@ impl Configuration {
 }
 
 impl Configuration {
-    /// How long a transaction may be valid, in milliseconds. Never longer than history is kept, so that a transaction that is
-    /// submitted again is recognised.
+    /// Returns the maximum validity period of a transaction, in milliseconds. It never exceeds the history retention
+    /// period, so that a resubmitted transaction is recognised as a duplicate.
     #[must_use]
     pub fn validity_ms_max(&self, limits: &Limits) -> u64 {
         limits.validity_ms_max.min(self.keep_history_ms.unwrap_or(u64::MAX))
@@ -201,10 +202,10 @@ impl LogEntry {
         }
     }
 
-    /// Decodes an entry for a program that knows the versions up to `newest`.
+    /// Decodes an entry for a binary that supports protocol versions up to `newest`.
     ///
     /// # Errors
-    /// If the bytes are not exactly one entry of such a version.
+    /// Fails unless the bytes are exactly one entry of a supported version.
     pub fn decode(bytes: &[u8], newest: Protocol) -> io::Result<Self> {
         let fault = |message: String| Err(io::Error::new(io::ErrorKind::InvalidData, message));
         let Some((version, rest)) = bytes.split_first() else { return fault("empty log entry".to_owned()) };

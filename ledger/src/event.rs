@@ -1,7 +1,7 @@
 //! Events: what a committed transaction did, in business terms.
 //!
-//! They are derived from transactions, and neither hashed nor stored by nodes. A transaction does not state a payment
-//! without a reference: nodes infer those from the parties' net changes.
+//! Events are derived from transactions, and nodes neither hash nor store them. A payment without a reference is not
+//! declared in its transaction, so nodes infer it from the parties' net changes.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ use crate::quantity::Sequence;
 use crate::terms::{Leg, Terms};
 use crate::transaction::{Body, Command, Intent, Movements, Origin, ReceivedTransaction, TermsAction, Unlock};
 
-/// What happened.
+/// The kind of a settlement event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum EventKind {
     /// A payment was made.
     Paid,
-    /// An issuer paid out of new supply.
+    /// An issuer created new supply and paid it to a party.
     Issued,
     /// Funds were locked to terms.
     Proposed,
@@ -36,11 +36,11 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Every kind.
+    /// All event kinds.
     pub const ALL: [Self; 7] =
         [Self::Paid, Self::Issued, Self::Proposed, Self::Settled, Self::Rejected, Self::Withdrawn, Self::Expired];
 
-    /// The kind as one word.
+    /// Returns the kind's lowercase name, such as `"paid"`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -55,20 +55,21 @@ impl EventKind {
     }
 }
 
-/// One thing that a transaction did.
+/// The effect of a committed transaction on one set of terms or one payment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettlementEvent {
-    /// The transaction.
+    /// The id of the transaction that caused the event.
     pub transaction: TransactionId,
-    /// Its place in the order.
+    /// The transaction's log position.
     pub sequence: Sequence,
-    /// The event's place among those of the transaction, from 0.
+    /// The event's zero-based index within its transaction.
     pub number: u16,
-    /// What happened.
+    /// The kind of event.
     pub kind: EventKind,
     /// The terms; `None` for a payment.
     pub terms: Option<TermsId>,
-    /// The payment, or the legs of the terms. Empty if funds were withdrawn or expired: such a transaction does not reveal them.
+    /// The payment, or the legs of the terms. Empty for a withdrawal or expiry, whose transaction does not include the
+    /// terms.
     pub legs: Vec<Leg>,
     /// The nonce of the terms, if the legs are known.
     pub nonce: u64,
@@ -146,7 +147,8 @@ impl SettlementEvent {
         }
     }
 
-    /// The parties that the event itself names, some of them repeatedly.
+    /// Returns the payers and receivers of the event's legs and the payers of its allocations, possibly with
+    /// duplicates.
     pub fn parties(&self) -> impl Iterator<Item = Party> {
         let of_legs = self.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
         of_legs.chain(self.allocations.iter().map(|(_, locked)| locked.payer))
@@ -178,7 +180,7 @@ const fn kind_of(action: TermsAction) -> EventKind {
     }
 }
 
-/// The payment that `payer` has given a reference.
+/// Returns the event kind and leg of a payment to which `payer` attached a reference.
 fn payment(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
     match intent {
         Intent::Movements(movements) => {

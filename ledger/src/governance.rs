@@ -1,9 +1,10 @@
 //! Governors: m of n keys whose signatures every change of a ledger's settings needs, from protocol 8 on.
 //!
-//! A change states all settings before and after it. So a governor reads offline what it does, and whoever knows the governors
-//! learns the keys of nodes and provers from it. It is bound to one epoch of one incarnation, and takes effect at most once.
+//! A change contains all settings before and after it. A governor can therefore review it offline, and a client that
+//! trusts the governors can learn the node and prover keys from it. A change is bound to one epoch of one incarnation,
+//! and takes effect at most once.
 //!
-//! Deliberately absent: a way back to a ledger without governors.
+//! By design, governance cannot be disabled once it is enabled.
 
 mod carrier;
 mod change;
@@ -19,26 +20,26 @@ use crate::head::Head;
 #[derive(Debug, Clone, PartialEq, Eq, borsh::BorshSerialize, borsh::BorshDeserialize)]
 #[non_exhaustive]
 pub struct GovernanceStatus {
-    /// The head that it reflects.
+    /// The head at which the status was read.
     pub head: Head,
     /// The active settings.
     pub settings: GovernedSettings,
-    /// The cluster's incarnation. Zeros until it has one.
+    /// The cluster's incarnation id, or all zeros if it has not been assigned yet.
     pub incarnation: [u8; 16],
     /// The number of signed changes that have taken effect.
     pub changes: u64,
-    /// What was restored, while that waits for the governors' approval.
+    /// The point to which the ledger was restored, while the restore awaits the governors' approval.
     pub restored: Option<RestorePoint>,
 }
 
 impl GovernanceStatus {
-    /// The status with these parts.
+    /// Creates a status with no pending restore.
     #[must_use]
     pub const fn new(head: Head, settings: GovernedSettings, incarnation: [u8; 16], changes: u64) -> Self {
         Self { head, settings, incarnation, changes, restored: None }
     }
 
-    /// Whether the ledger was restored, and orders no transaction until its governors have approved that.
+    /// Whether the ledger was restored and sequences no transactions until its governors approve the restore.
     #[must_use]
     pub fn awaits_governors(&self) -> bool {
         self.settings.has_governors() && self.settings.incarnation != self.incarnation

@@ -7,7 +7,7 @@ use crate::identifier::{ClusterId, Hash, Party, canonical_bytes, tagged_hash};
 use crate::quantity::{LogTime, Sequence};
 use crate::signature::{Signature, SignatureClaim, SigningKey, message};
 
-/// The ledger after a batch.
+/// A summary of the ledger's state after a batch, which nodes sign and compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Head {
     /// The ledger whose state this head commits to.
@@ -16,11 +16,11 @@ pub struct Head {
     pub group: u16,
     /// The batch's number, from 1; 0 before the first.
     pub batch: u64,
-    /// Transactions sequenced so far, which is the size of the log.
+    /// The number of transactions sequenced so far, which is the size of the log.
     pub size: Sequence,
     /// Root of the Merkle log of outcomes.
     pub log_root: Hash,
-    /// Digest of the live outputs.
+    /// The digest of the UTXO set.
     pub unspent: UnspentDigest,
     /// Log time of the batch.
     pub log_time: LogTime,
@@ -58,7 +58,7 @@ pub struct HeadSignature {
 /// A head and the signatures collected for it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct SignedHead {
-    /// The head that all signatures are about.
+    /// The head that the signatures cover.
     pub head: Head,
     /// The signatures. At most one per node counts.
     pub signatures: Vec<HeadSignature>,

@@ -1,8 +1,8 @@
-//! How far back history is kept. The log alone decides where it begins, so that all replicas give the same answers,
-//! no matter when each of them clears its disk.
+//! History retention. The start of the retained history depends only on the log, so all replicas respond identically,
+//! no matter when each deletes data from its disk.
 //!
-//! A transaction may be forgotten only after it has expired, because then it can never be executed again. Its validity is
-//! bounded, and never longer than history is kept.
+//! A transaction may be pruned only after it has expired, because it can then never be executed again. Its validity
+//! period is bounded, and never exceeds the retention period.
 
 use std::collections::VecDeque;
 
@@ -11,33 +11,34 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::protocol::Protocol;
 use crate::quantity::{LogTime, Sequence};
 
-/// The beginning of history moves from mark to mark, in steps of this fraction of the period for which it is kept.
+/// The number of pruning boundaries ([`Mark`]s) per retention period. Pruning advances from one boundary to the next.
 const MARKS_PER_PERIOD: u64 = 32;
-/// Limits the marks if the period is changed again and again.
+/// The maximum number of pending pruning boundaries, which matters if the retention period changes repeatedly.
 const MARKS_MAX: usize = 256;
-/// A gap between two marks is a leap if it is longer than two steps and than this, in milliseconds.
+/// A gap between two marks counts as a clock jump if it exceeds both this many milliseconds and twice the normal
+/// interval between marks.
 const LEAP_MS_MIN: u64 = 3_600_000;
 
-/// A place between two batches, at which the kept history can begin.
+/// A pruning boundary: a point between two batches at which the retained history can begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Mark {
-    /// The first batch after it.
+    /// The first batch after the boundary.
     pub batch: u64,
-    /// The place in the order of the first transaction after it.
+    /// The log position of the first transaction after the boundary.
     pub sequence: Sequence,
-    /// The log time of the first batch after it. No earlier batch has a later time.
+    /// The log time of the first batch after the boundary. No earlier batch has a later time.
     pub log_time: LogTime,
-    /// The log time by which everything before it has expired.
+    /// The log time by which all transactions before the boundary have expired.
     pub expired_by: LogTime,
 }
 
 impl Mark {
-    /// Before the first batch.
+    /// The boundary before the ledger's first batch.
     pub const BEGINNING: Self =
         Self { batch: 1, sequence: Sequence::new(0), log_time: LogTime::ZERO, expired_by: LogTime::ZERO };
 }
 
-/// The history that is kept: where it begins, and where it can begin later.
+/// Tracks the start of the retained history, and the later boundaries to which pruning can advance.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct KeptHistory {
     beginning: Mark,
@@ -53,7 +54,7 @@ impl Default for KeptHistory {
 }
 
 impl KeptHistory {
-    /// The place where it begins.
+    /// Returns the boundary at which the retained history begins.
     #[must_use]
     pub const fn beginning(&self) -> Mark {
         self.beginning
@@ -65,21 +66,21 @@ impl KeptHistory {
         self.expired_by
     }
 
-    /// Whether a transaction that is not in the history can be missing because it was forgotten.
+    /// Whether a transaction with this `valid_until` may have been sequenced and then pruned.
     #[must_use]
     pub fn may_have_forgotten(&self, valid_until: LogTime) -> bool {
         self.beginning != Mark::BEGINNING && valid_until <= self.beginning.expired_by
     }
 
-    /// Adds a batch with this number, first place and log time, whose transactions have all expired by `expired_by`.
-    /// Forgets batches that have expired and are older than `keep_ms`; `None` keeps everything.
+    /// Records a batch, given as its number, first log position and log time, whose transactions all expire by
+    /// `expired_by`. Prunes batches that have expired and are older than `keep_ms`. `None` disables pruning.
     pub fn advance(&mut self, batch: (u64, Sequence, LogTime), expired_by: LogTime, keep_ms: Option<u64>) {
         self.advance_under(Protocol::FIRST, batch, expired_by, keep_ms);
     }
 
-    /// [`Self::advance`] by the rules of a protocol version. From [`Protocol::LEAPS_PRUNE_NOTHING`] on, the newest leap of log
-    /// time adds nothing to the age of history, because a wrong clock may have made it. Earlier leaps add one step each, so
-    /// that a ledger that is rarely used forgets too.
+    /// Like [`Self::advance`], under the rules of `protocol`. From [`Protocol::LEAPS_PRUNE_NOTHING`] on, the latest
+    /// jump in log time does not age the history, because a wrong clock may have caused it. Each earlier jump counts as
+    /// one interval between marks, so that a rarely used ledger is still pruned.
     pub fn advance_under(
         &mut self,
         protocol: Protocol,
@@ -107,7 +108,8 @@ impl KeptHistory {
         }
     }
 
-    /// The log time since the first mark that does not count as age.
+    /// Returns the milliseconds since the first mark that are attributed to clock jumps and do not count towards
+    /// retention.
     fn leaps_ms(&self, protocol: Protocol, keep_ms: u64) -> u64 {
         if protocol < Protocol::LEAPS_PRUNE_NOTHING {
             return 0;
@@ -144,7 +146,7 @@ mod tests {
             let kept = batch * 100 - history.beginning().log_time.unix_millis();
             let keep = keep_ms.unwrap_or(u64::MAX);
             assert!(history.beginning() == Mark::BEGINNING || kept >= keep, "{batch}: {kept} ms are kept");
-            // one step of a thirty-second, and a few batches
+            // Allow one interval between marks (1/32 of the period), plus three batches.
             let keep = keep.max(VALIDITY);
             assert!(kept <= keep.saturating_add(keep / MARKS_PER_PERIOD).saturating_add(300), "{batch}: {kept} ms");
         }
@@ -169,7 +171,7 @@ mod tests {
     #[test]
     fn a_leap_of_log_time_prunes_nothing_and_a_rarely_used_ledger_forgets() {
         const DAY: u64 = 86_400_000;
-        // the first kept batch after one batch on each of these days, of which thirty are kept
+        // Returns the first retained batch, given one batch on each of `days` and a retention period of 30 days.
         let beginning = |protocol, days: &[u64]| {
             let mut history = KeptHistory::default();
             for (batch, day) in (1..).zip(days) {
@@ -193,7 +195,8 @@ mod tests {
     fn every_forgotten_transaction_has_expired() {
         let history = after(1..=2_000, Some(2_000));
         let beginning = history.beginning();
-        // the last forgotten transaction was ordered one batch before the beginning, and had the longest validity
+        // The last pruned transaction was sequenced one batch before the retained history, and had the longest
+        // validity.
         let latest = time(beginning.batch - 1).plus_millis(VALIDITY);
         assert!(history.may_have_forgotten(latest));
         assert!(latest <= time(2_000));

@@ -1,7 +1,7 @@
-//! Hash maps keyed by identifiers. Identifiers are BLAKE3 hashes already, so a map needs no second strong hash.
-//! But senders could search for identifiers that share a bucket, and enough of them would turn each look-up into a
-//! scan. So each map has a seed that depends on its own keys: the bundle's digest, for example, or the transaction's
-//! identifier. It is not known before the search is over.
+//! Hash maps keyed by identifiers. Identifiers are already BLAKE3 hashes, so a map needs no second strong hash.
+//! However, a sender could search for identifiers that share a bucket, and turn each lookup into a scan. Each map
+//! therefore has a seed that depends on its own keys, such as the bundle's digest or the transaction's id, which the
+//! sender cannot know until the keys are chosen.
 //!
 //! Nothing iterates over these maps.
 
@@ -11,7 +11,7 @@ use std::hash::{BuildHasher, Hasher};
 /// A map keyed by identifiers.
 pub(crate) type IdMap<K, V> = HashMap<K, V, SeededIds>;
 
-/// Creates the hashers of one map.
+/// A seeded [`BuildHasher`] for an [`IdMap`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SeededIds {
     seed: [u64; 2],
@@ -54,7 +54,7 @@ impl Hasher for IdHasher {
         self.hash = high ^ low;
     }
 
-    // called with the length of the key, which is the same for all keys
+    // Ignores the key's length prefix, which is the same for all keys.
     fn write_usize(&mut self, _length: usize) {}
 
     fn finish(&self) -> u64 {

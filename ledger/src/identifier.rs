@@ -170,7 +170,7 @@ pub(crate) fn tagged_hash_of<T: BorshSerialize>(domain: &[u8; DOMAIN_BYTES], par
 /// The canonical encoding of a value (borsh).
 ///
 /// # Panics
-/// If a list has 2^32 items or more. No list that was decoded or that keeps the limits has so many.
+/// Panics if a list has 2^32 items or more, which is impossible for a list that was decoded or is within the limits.
 #[must_use]
 pub fn canonical_bytes<T: BorshSerialize>(value: &T) -> Vec<u8> {
     let mut bytes = buffer_for(value);
@@ -183,10 +183,11 @@ pub(crate) fn buffer_for<T: BorshSerialize>(value: &T) -> Vec<u8> {
     Vec::with_capacity(borsh::object_length(value).unwrap_or_default())
 }
 
-/// Appends the canonical encoding of a value. For long values: the caller can reserve the whole buffer first.
+/// Appends the canonical encoding of `value` to `bytes`. For a large value, this lets the caller reserve the buffer
+/// first.
 ///
 /// # Panics
-/// As [`canonical_bytes`].
+/// Panics under the same conditions as [`canonical_bytes`].
 pub fn append_canonical_bytes<T: BorshSerialize>(bytes: &mut Vec<u8>, value: &T) {
     value.serialize(bytes).expect("encoding into memory cannot fail: every length fits in 32 bits");
 }

@@ -1,7 +1,7 @@
 //! The ledger's rules: the parts of a settlement, when it is valid, and how it changes the state.
 //!
-//! Flows in: canonical bytes, a view of the state, an ordered bundle. Flows out: checked transactions,
-//! outcomes with evidence, net changes of the state, commitments (log root, digest, heads, receipts).
+//! The inputs are canonical bytes, a view of the state and a sequenced bundle. The outputs are validated transactions,
+//! outcomes with evidence, net state changes and commitments (log root, digest, heads and receipts).
 //!
 //! Deliberately absent: I/O, clocks, threads, randomness. Time, parallelism and the view of the state are
 //! arguments, so that every replica, validator, prover and simulator computes the same bytes.

@@ -4,31 +4,31 @@
 /// are constants of the protocol version: a replica with other limits would compute other outcomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Size of an encoded transaction, in bytes.
+    /// The maximum size of an encoded transaction, in bytes.
     pub transaction_bytes_max: usize,
-    /// Signers of one transaction.
+    /// The maximum number of signers of a transaction.
     pub signers_max: usize,
-    /// Consumed outputs of one transaction.
+    /// The maximum number of outputs that a transaction can consume.
     pub inputs_max: usize,
-    /// Referenced outputs of one transaction.
+    /// The maximum number of reference inputs of a transaction.
     pub references_max: usize,
-    /// Created outputs of one transaction.
+    /// The maximum number of outputs that a transaction can create.
     pub outputs_max: usize,
-    /// Supply changes of one transaction.
+    /// The maximum number of supply changes in a transaction.
     pub supply_max: usize,
-    /// Terms proposed, settled or rejected by one transaction.
+    /// The maximum number of terms that a transaction can propose, settle or reject.
     pub terms_max: usize,
-    /// Legs of one set of terms.
+    /// The maximum number of legs in one set of terms.
     pub legs_max: usize,
-    /// Members of one atomic group.
+    /// The maximum number of transactions in an atomic group.
     pub group_members_max: usize,
-    /// Longest time by which `valid_until` may lie ahead of log time, in milliseconds.
+    /// The maximum time by which `valid_until` can be ahead of log time, in milliseconds.
     pub validity_ms_max: u64,
-    /// Positions that one command may consume.
+    /// The maximum number of positions that a command can consume.
     pub command_inputs_max: usize,
-    /// Transactions of one bundle.
+    /// The maximum number of transactions in a bundle.
     pub bundle_transactions_max: usize,
-    /// Size of an encoded bundle, in bytes.
+    /// The maximum size of an encoded bundle, in bytes.
     pub bundle_bytes_max: usize,
 }
 

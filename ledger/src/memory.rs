@@ -1,9 +1,11 @@
-//! How far back the ledger remembers what may happen only once: references, descriptions of assets, and settled terms.
+//! Retention of the items that can be committed only once: references, asset descriptions and settled terms.
 //!
-//! Before [`Protocol::REFERENCES`] that is the kept history. From then on the memory begins where history began at that moment,
-//! and stays there unless a period is set. As with history, the log alone decides, so all replicas give the same answers.
+//! Before [`Protocol::REFERENCES`], these items are pruned together with the history. After its activation, they are
+//! retained from the point where the history then began, indefinitely unless a retention period is set. As with the
+//! history, pruning depends only on the log, so all replicas respond identically.
 //!
-//! Invariant: the memory's beginning never moves back, and never passes that of history.
+//! Invariant: the start of the retained references never moves backwards, and is never later than the start of the
+//! retained history.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -14,49 +16,50 @@ use crate::history::{KeptHistory, Mark};
 use crate::protocol::Protocol;
 use crate::quantity::{LogTime, Sequence};
 
-/// Where the memory begins, and where it can begin later.
+/// The reference retention state: the retention period, and the boundary before which references have been pruned.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ReferenceMemory {
     made_after_batch: u64,
     keep_ms: Option<u64>,
     beginning: Mark,
-    /// Where it would begin by its period alone.
+    /// Tracks where the retained references would begin if only their own retention period applied.
     aged: KeptHistory,
 }
 
 impl ReferenceMemory {
-    /// Remembers for ever all that this history has after this batch, and all that follows.
+    /// Starts reference retention after `batch`, indefinitely retaining the references still in `history` and all later
+    /// references.
     #[must_use]
     pub fn of(history: &KeptHistory, batch: u64) -> Self {
         Self { made_after_batch: batch, keep_ms: None, beginning: history.beginning(), aged: KeptHistory::default() }
     }
 
-    /// The last batch that was ordered under an earlier protocol.
+    /// Returns the last batch that was sequenced before [`Protocol::REFERENCES`] was active.
     #[must_use]
     pub const fn made_after_batch(&self) -> u64 {
         self.made_after_batch
     }
 
-    /// The place where it begins.
+    /// Returns the boundary at which the retained references begin.
     #[must_use]
     pub const fn beginning(&self) -> Mark {
         self.beginning
     }
 
-    /// The period in milliseconds of log time; `None` is for ever.
+    /// Returns the reference retention period in milliseconds of log time, or `None` if references are never pruned.
     #[must_use]
     pub const fn keep_ms(&self) -> Option<u64> {
         self.keep_ms
     }
 
-    /// The memory with another period; `None` if that is the same, or too short.
+    /// Returns a copy with the retention period `keep_ms`, or `None` if that period is unchanged or too short.
     #[must_use]
     pub fn keeping(&self, keep_ms: Option<u64>) -> Option<Self> {
         let is_allowed = keep_ms != self.keep_ms && keep_ms.is_none_or(|keep_ms| keep_ms >= KEEP_HISTORY_MS_MIN);
         is_allowed.then(|| Self { keep_ms, ..self.clone() })
     }
 
-    /// Adds a batch with this number, first place and log time, which `history` has already.
+    /// Records a batch, given as its number, first log position and log time. `history` must already include the batch.
     pub fn advance(&mut self, batch: (u64, Sequence, LogTime), history: &KeptHistory) {
         self.aged.advance_under(Protocol::REFERENCES, batch, LogTime::ZERO, self.keep_ms);
         let allowed = std::cmp::min_by_key(self.aged.beginning(), history.beginning(), |mark| mark.batch);
@@ -66,41 +69,42 @@ impl ReferenceMemory {
     }
 }
 
-/// The part of its past whose references a ledger has forgotten. They can be used again.
+/// The part of a ledger's history whose references have been pruned and can be used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ForgottenReferences {
-    /// The references of this batch and of all later ones are remembered.
+    /// The first batch whose references are still retained.
     pub before_batch: u64,
-    /// No forgotten reference was used after this log time.
+    /// An upper bound on the log time at which any pruned reference was used.
     pub until: LogTime,
 }
 
 impl ForgottenReferences {
-    /// All before this batch, up to this time.
+    /// Describes pruned references that were used before batch `before_batch` and no later than `until`.
     #[must_use]
     pub const fn new(before_batch: u64, until: LogTime) -> Self {
         Self { before_batch, until }
     }
 
-    /// What is forgotten by a memory that begins here; `None` if no transaction is.
+    /// Describes the references that were pruned before `beginning`, or returns `None` if no transaction precedes it.
     #[must_use]
     pub fn before(beginning: Mark) -> Option<Self> {
         (beginning.sequence > Sequence::default()).then_some(Self::new(beginning.batch, beginning.log_time))
     }
 }
 
-/// What a ledger knows about a party's reference at one head.
+/// The result of looking up a party's reference, as of one head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReferenceStatus {
-    /// The head that the answer reflects.
+    /// The head at which the lookup was made.
     pub head: Head,
     /// The event to which the party gave the reference, and the head after its batch.
     pub found: Option<(SettlementEvent, Head)>,
-    /// If that is a proposal to which nothing is locked any more, or which has settled: the event that ended it.
+    /// If the reference identifies a proposal that has settled or been fully refunded, the event that closed the
+    /// proposal.
     pub ended: Option<(SettlementEvent, Head)>,
-    /// Unless this is `None`, a reference that is not found may have been used all the same.
+    /// The range of pruned references, if any. When set, a reference that was not found may still have been used.
     pub forgotten: Option<ForgottenReferences>,
 }
 
@@ -117,7 +121,8 @@ impl ReferenceStatus {
 mod tests {
     use super::*;
 
-    /// Adds one batch a second, with history kept for so many seconds. Returns the first batches of history and memory.
+    /// Adds one batch per second, retaining history for `history_seconds`. Returns the first retained batch of the
+    /// history and of the references.
     fn run(
         (history, memory): &mut (KeptHistory, ReferenceMemory),
         batches: std::ops::Range<u64>,

@@ -1,7 +1,7 @@
 //! The append-only log of outcomes: the Merkle tree of RFC 6962 (section 2.1) over BLAKE3.
 //!
-//! Flows in: leaf hashes in log order. Flows out: the root of every prefix, complete tiles to store, and
-//! proofs that a leaf is in a prefix (inclusion) or that one prefix extends another (consistency).
+//! The input is leaf hashes in log order. The outputs are the root of every prefix, complete tiles to store, and proofs
+//! that a leaf is in a prefix (inclusion) or that one prefix extends another (consistency).
 //!
 //! Invariants:
 //! 1. The root depends only on the leaves and their order, not on how appends were grouped or on restarts.

@@ -1,9 +1,9 @@
 //! Notes: statements that a transaction carries beside its intent, from protocol version 5 on.
 //!
-//! A note moves nothing. It gives a payment or terms the reference under which a party knows them, or it describes an asset.
+//! A note transfers no value. It either attaches a party's reference to a payment or terms, or describes an asset.
 //!
-//! Invariant: no two committed notes that the ledger remembers ([`crate::memory`]) have the same [`NoteId`]. So a party's
-//! reference stands for one settlement, however often and by whomever it is sent.
+//! Invariant: no two committed notes that the ledger retains ([`crate::memory`]) have the same [`NoteId`]. A party's
+//! reference therefore identifies one settlement, no matter how often or by whom it is submitted.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -18,9 +18,9 @@ use crate::identifier::{NoteId, Party, TermsId, tagged_hash_of};
 pub const REFERENCE_BYTES_MAX: usize = 140;
 /// Longest name of an asset, in bytes.
 pub const ASSET_NAME_BYTES_MAX: usize = 64;
-/// Most decimals of an asset. With more, not one whole unit would fit in a quantity.
+/// The maximum number of decimals of an asset. With more, a single whole unit would overflow a quantity.
 pub const DECIMALS_MAX: u8 = 38;
-/// Most notes of one transaction. Each costs every replica a look-up.
+/// The maximum number of notes in a transaction. Each note costs every replica one lookup.
 pub const NOTES_MAX: usize = 1_024;
 
 const _: () = assert!(REFERENCE_BYTES_MAX <= 255 && ASSET_NAME_BYTES_MAX <= 255, "the length of a text is one byte");
@@ -31,33 +31,33 @@ pub struct ShortText<const BYTES_MAX: usize>(Box<str>);
 
 /// A party's own name for a settlement, such as the number of a trade. Letter case matters.
 pub type SettlementReference = ShortText<REFERENCE_BYTES_MAX>;
-/// The name of an asset, for people.
+/// The human-readable name of an asset.
 pub type AssetName = ShortText<ASSET_NAME_BYTES_MAX>;
 
-/// Why a text is no reference or name.
+/// The reason why text is not a valid reference or asset name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ShortTextSyntax {
-    /// It has no characters.
+    /// The text is empty.
     #[error("is empty")]
     Empty,
-    /// It is too long.
+    /// The text exceeds the length limit.
     #[error("has {bytes} bytes, but the limit is {bytes_max}")]
     TooLong {
-        /// Its length in bytes.
+        /// The length of the text in bytes.
         bytes: usize,
         /// The limit in bytes.
         bytes_max: usize,
     },
-    /// It has a character of the Unicode category Cc.
+    /// The text contains a control character (Unicode category Cc).
     #[error("has a control character, such as a tab or a line break")]
     Control,
-    /// People could not tell it from the same text without the space.
+    /// The text begins or ends with a space, which makes it look identical to the trimmed text.
     #[error("begins or ends with a space")]
     Padded,
 }
 
 impl<const BYTES_MAX: usize> ShortText<BYTES_MAX> {
-    /// The text.
+    /// Returns the text as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -96,7 +96,7 @@ impl<const BYTES_MAX: usize> fmt::Display for ShortText<BYTES_MAX> {
     }
 }
 
-// One length byte, then the text. Nothing decodes that the constructor refuses.
+// The encoding is one length byte followed by the text. Decoding applies the same validation as the constructor.
 impl<const BYTES_MAX: usize> BorshSerialize for ShortText<BYTES_MAX> {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         u8::try_from(self.0.len()).map_err(io::Error::other)?.serialize(writer)?;
@@ -113,36 +113,38 @@ impl<const BYTES_MAX: usize> BorshDeserialize for ShortText<BYTES_MAX> {
     }
 }
 
-/// The part of its transaction that a reference names.
+/// The payment or terms within a transaction to which a reference is attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum ReferenceTarget {
-    /// The output with this index, a position: the party pays it. A transfer command has only payment 0.
+    /// A payment by the party, identified by the index of the position that it creates. For a transfer command, the
+    /// index is always 0.
     Payment(u16),
     /// The terms with this index, which the transaction proposes or settles. A settle command has only terms 0.
     Terms(u16),
 }
 
-/// What an issuer says about its asset. The first description of an asset stays for ever.
+/// An asset's name and number of decimals, as declared by its issuer. The first description of an asset is permanent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct AssetDescription {
-    /// The asset. Its issuer signs.
+    /// The described asset, whose issuer must sign the transaction.
     pub asset: AssetType,
-    /// Its name, such as `US dollar`.
+    /// The asset's display name, such as `US dollar`.
     pub name: AssetName,
-    /// One whole unit is ten to this power minor units. At most [`DECIMALS_MAX`].
+    /// The number of decimal digits, so that one whole unit is `10^decimals` minor units. At most [`DECIMALS_MAX`].
     pub decimals: u8,
 }
 
 /// A statement that a transaction carries.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Note {
-    /// A party gives a payment or terms its reference.
+    /// Attaches a party's reference to a payment or terms.
     Reference {
-        /// The party whose reference it is. It signs, and it is a party to the terms.
+        /// The party that owns the reference. It must sign the transaction and, if the target is terms, be a party to
+        /// them.
         party: Party,
-        /// The reference.
+        /// The party's own identifier for the payment or terms.
         reference: SettlementReference,
-        /// The payment or the terms.
+        /// The payment or terms to which the reference is attached.
         target: ReferenceTarget,
     },
     /// An issuer describes its asset.
@@ -150,7 +152,7 @@ pub enum Note {
 }
 
 impl Note {
-    /// The identifier of what can be said only once: the party's reference, or the asset.
+    /// Returns the note's uniqueness key, which is derived from the party and reference, or from the described asset.
     #[must_use]
     pub fn id(&self) -> NoteId {
         match self {
@@ -178,7 +180,8 @@ impl NoteId {
         Self::from_bytes(tagged_hash_of(b"seriatim ref....", &[party.as_bytes()], reference))
     }
 
-    /// Its key in the index of settled terms, which has committed notes too. The hashes' domains keep the two apart.
+    /// Returns the note's key in the index that notes share with settled terms. Domain separation prevents the two
+    /// kinds of key from colliding.
     #[must_use]
     pub const fn index_key(&self) -> TermsId {
         TermsId::from_bytes(*self.as_bytes())

@@ -30,15 +30,15 @@ impl RecordedOutcome {
 /// The record of one transaction's outcome, which is a leaf of the Merkle log.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct OutcomeRecord {
-    /// The transaction's place in the order, which is the leaf's index.
+    /// The transaction's log position, which is also the leaf's index.
     pub sequence: Sequence,
     /// The transaction's identifier.
     pub transaction: TransactionId,
-    /// The number of transactions that its gateway had applied when it arrived.
+    /// The number of transactions that the gateway had applied when this transaction arrived.
     pub stamp: Sequence,
-    /// The log time of its batch.
+    /// The log time of the transaction's batch.
     pub log_time: LogTime,
-    /// Whether it committed, or why not.
+    /// Whether the transaction committed, or why it was rejected.
     pub outcome: RecordedOutcome,
 }
 

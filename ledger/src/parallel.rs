@@ -1,4 +1,4 @@
-//! The seam for threads: the ledger decides what can run in parallel, and the caller provides the threads.
+//! An abstraction over thread pools. The ledger decides what can run in parallel, and the caller provides the threads.
 
 use std::sync::OnceLock;
 
@@ -18,8 +18,8 @@ impl Parallel for Serial {
     }
 }
 
-/// Items per job. Decoding and hashing a transaction takes microseconds, and handing a job to a thread about one, so
-/// the hand-over costs little in comparison.
+/// The number of items per job. Decoding and hashing one transaction takes a few microseconds and dispatching a job
+/// takes about one, so the dispatch overhead is small.
 const CHUNK: usize = 16;
 
 /// The results of `job` for each item, in the order of the items, whatever order the jobs ran in.

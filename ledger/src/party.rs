@@ -1,4 +1,4 @@
-//! How people write a party: as 64 hexadecimal digits, or as an address whose checksum reveals every single typing error.
+//! The text forms of a party: 64 hexadecimal digits, or an address whose checksum detects every single-character error.
 
 use std::str::FromStr;
 
@@ -8,7 +8,7 @@ use curve25519_dalek::edwards::CompressedEdwardsY;
 
 use crate::identifier::{IdentifierSyntax, Party, bytes_of};
 
-/// The start of every address, before the `1`.
+/// The Bech32m human-readable prefix of an address, which precedes the separator `1`.
 const PREFIX: Hrp = Hrp::parse_unchecked("party");
 
 impl Party {
@@ -42,8 +42,8 @@ impl FromStr for Party {
     }
 }
 
-/// About half of all 32-byte values are not Ed25519 keys, and payments to them would be lost. With a key of small order, such as
-/// 0, anybody can sign.
+/// Whether the bytes are a valid Ed25519 public key that is not of small order. About half of all 32-byte values are
+/// not keys, and payments to them would be lost. Anyone can sign for a small-order key, such as 0.
 pub(crate) fn is_usable_key(bytes: [u8; 32]) -> bool {
     CompressedEdwardsY(bytes).decompress().is_some_and(|key| !key.is_small_order())
 }

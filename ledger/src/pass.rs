@@ -1,8 +1,10 @@
-//! Passes: with one, a caller reads on a private ledger what concerns a party.
+//! Read credentials, which let a caller read one party's data on a private ledger.
 //!
-//! Whoever has a pass can use it until it expires. It moves nothing: its message has a tag of its own.
+//! A credential is a bearer token that is valid until it expires. It cannot move funds, because its signed message has
+//! a separate domain tag.
 //!
-//! A party that sets a signing policy revokes all its passes, and uses [`crate::policy::ReadCredential`] from then on.
+//! Setting a signing policy revokes all of a party's [`Pass`] credentials. The party then uses
+//! [`crate::policy::ReadCredential`].
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,63 +15,63 @@ use crate::identifier::{ClusterId, Party, canonical_bytes, tagged_hash};
 use crate::quantity::LogTime;
 use crate::signature::{Signature, SignatureClaim, SigningKey, message};
 
-/// The longest validity of a pass, in milliseconds: a party that signs elsewhere has to sign once a day.
+/// The maximum validity of a read credential, in milliseconds. A party with an external signer must sign once a day.
 pub const VALIDITY_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// How far a signer's clock may be ahead of the node's, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 5 * 60 * 1_000;
 
-/// What a party signs to let somebody read for it.
+/// The content of a read credential, which a party signs to grant read access to its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct UnsignedPass {
-    /// The ledger.
+    /// The id of the ledger on which the credential is valid.
     pub cluster: ClusterId,
-    /// Its incarnation, so that a pass for a test ledger of the same name is of no use.
+    /// The ledger's incarnation, so that a credential for a test ledger with the same name is refused.
     pub incarnation: [u8; 16],
-    /// The party that signs.
+    /// The party that signs the credential and whose data it exposes.
     pub party: Party,
-    /// From this time on, nodes refuse it.
+    /// The time from which nodes refuse the credential.
     pub valid_until: LogTime,
 }
 
-/// A pass, whose signature is not verified yet. Its text is its canonical encoding in hexadecimal.
+/// A read credential whose signature has not been verified. Its text form is the canonical encoding in hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct Pass {
-    /// What was signed.
+    /// The signed content of the credential.
     pub content: UnsignedPass,
     /// The party's signature of [`UnsignedPass::message`].
     pub signature: Signature,
 }
 
-/// Why a pass is refused.
+/// The reason why a read credential is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PassFault {
-    /// The text or the bytes are no pass.
+    /// The text or bytes do not encode a read credential.
     #[error(
         "a read credential must be 304 hexadecimal digits, or 450 or 452 under a signing policy: create one with `seriatim wallet pass`"
     )]
     Malformed,
-    /// It names another ledger or incarnation.
+    /// The credential is for another ledger or incarnation.
     #[error("the read credential is for another ledger or predates a restore: create a new one")]
     OtherLedger,
-    /// Its time has passed.
+    /// The credential has expired.
     #[error("the read credential has expired: create a new one")]
     Expired,
-    /// It would be valid for too long.
+    /// The credential expires too far in the future.
     #[error(
         "the read credential is valid for more than 24 hours: create one with a shorter validity, and check the \
          signer's clock"
     )]
     ValidTooLong,
-    /// Its signature is not its party's.
+    /// The credential is not validly signed by its party.
     #[error("the read credential is not signed by its party: create a new one with the party's key")]
     FalseSignature,
 }
 
 impl UnsignedPass {
-    /// The pass with these parts.
+    /// Creates an unsigned read credential.
     #[must_use]
     pub const fn new(cluster: ClusterId, incarnation: [u8; 16], party: Party, valid_until: LogTime) -> Self {
         Self { cluster, incarnation, party, valid_until }
@@ -81,22 +83,22 @@ impl UnsignedPass {
         message(b"seriatim sign ps", &tagged_hash(b"seriatim pass 1.", &[&canonical_bytes(self)]))
     }
 
-    /// Adds a signature that was made elsewhere.
+    /// Attaches a signature from an external signer.
     #[must_use]
     pub const fn with_signature(self, signature: Signature) -> Pass {
         Pass { content: self, signature }
     }
 
-    /// Signs it.
+    /// Signs the credential with the party's key.
     #[must_use]
     pub fn sign(self, key: &SigningKey) -> Pass {
         self.with_signature(key.sign(&self.message()))
     }
 
-    /// Checks that it is for this ledger and this time.
+    /// Checks that the credential is for this ledger and incarnation, and is valid at `now`.
     ///
     /// # Errors
-    /// If it is not.
+    /// Fails if the credential is for another ledger or incarnation, has expired, or expires too far in the future.
     pub fn check(&self, cluster: ClusterId, incarnation: [u8; 16], now: LogTime) -> Result<(), PassFault> {
         if (self.cluster, self.incarnation) != (cluster, incarnation) {
             Err(PassFault::OtherLedger)
@@ -114,19 +116,19 @@ impl Pass {
     /// Reads the canonical encoding.
     ///
     /// # Errors
-    /// If the bytes are not exactly one pass.
+    /// Fails unless the bytes are exactly one read credential.
     pub fn decode(bytes: &[u8]) -> Result<Self, PassFault> {
         Self::try_from_slice(bytes).map_err(|_unreadable| PassFault::Malformed)
     }
 
-    /// The claim that the party has signed it.
+    /// Returns the credential's signer, message and signature, for verification.
     #[must_use]
     pub fn claim(&self) -> SignatureClaim {
         SignatureClaim { signer: self.content.party, message: self.content.message(), signature: self.signature }
     }
 }
 
-// without the signature, so that no log has a usable pass
+// Omits the signature, so that logs never contain a usable credential.
 impl fmt::Debug for Pass {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Pass").field("content", &self.content).finish_non_exhaustive()
@@ -147,7 +149,7 @@ impl FromStr for Pass {
     }
 }
 
-/// The bytes of a credential's text. Ignores the line breaks and spaces that mail programs add.
+/// Decodes a credential's hexadecimal text, ignoring the line breaks and spaces that email clients add.
 pub(crate) fn decode_text(text: &str) -> Result<Vec<u8>, PassFault> {
     let digits: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
     hex::decode(digits).map_err(|_no_digits| PassFault::Malformed)

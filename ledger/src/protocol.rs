@@ -1,24 +1,24 @@
 //! The protocol version, which governs the log's entries and the rules by which members apply them.
 //!
-//! A program knows every version up to [`Protocol::NEWEST`], and the log decides which one is active. An upgraded member
-//! continues with the active version, so members with different programs can work side by side until an operator raises
-//! the version. The entry that raises it is the first one of the new version. A program that does not know this version
-//! stops at that entry, before it can misread anything.
+//! A binary supports every version up to [`Protocol::NEWEST`], and the log determines which version is active. An
+//! upgraded member continues with the active version, so members with different binaries can work together until an
+//! operator raises the version. The entry that raises it is the first entry of the new version. A binary that does not
+//! support that version stops at this entry, before it can misread anything.
 //!
-//! | Version | New in it |
+//! | Version | Changes |
 //! |---|---|
 //! | 1 | everything up to the first release |
-//! | 2 | raising the version |
-//! | 3 | bundles are ordered and stored packed |
-//! | 4 | terms settle once |
-//! | 5 | transactions carry notes: references and descriptions of assets |
-//! | 6 | the cluster has an incarnation and a registry of its members' starts; a leap of log time prunes nothing |
-//! | 7 | references, descriptions and settled terms are remembered apart from history |
-//! | 8 | a ledger can have governors, who sign every change of its settings; replicas check which ledger a transaction names |
+//! | 2 | the version can be raised |
+//! | 3 | bundles are replicated and stored in compressed form |
+//! | 4 | terms settle only once |
+//! | 5 | transactions carry notes: references and asset descriptions |
+//! | 6 | the cluster has an incarnation and a registry of member starts; a clock jump prunes nothing |
+//! | 7 | references, descriptions and settled terms are retained independently of history |
+//! | 8 | optional governors sign every settings change; replicas check each transaction's ledger id |
 //! | 9 | a ledger can be private |
-//! | 10 | pruning waits for the required provers; a new prover key cannot skip a refuted or inconclusive batch |
+//! | 10 | pruning waits for required provers; a new prover key cannot skip a refuted or inconclusive batch |
 //! | 11 | parties can have signing policies |
-//! | 12 | the attested position passes no unproved batch; pruning can wait for the archive |
+//! | 12 | the attested position never skips an unproved batch; pruning can wait for the archive |
 
 use std::fmt;
 
@@ -31,20 +31,22 @@ pub struct Protocol(u8);
 impl Protocol {
     /// The version with which every ledger starts.
     pub const FIRST: Self = Self(1);
-    /// The newest version that this program knows.
+    /// The newest version that this binary supports.
     pub const NEWEST: Self = Self(12);
     /// From this version on, bundles are packed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
     /// ([`crate::Rejection::TermsSettled`]).
     pub const TERMS_SETTLE_ONCE: Self = Self(4);
-    /// From this version on, transactions may carry notes ([`crate::note`]). Before it, such a transaction gets no place.
+    /// From this version on, transactions may carry notes ([`crate::note`]). Under earlier versions, a transaction with
+    /// notes is not sequenced.
     pub const NOTES: Self = Self(5);
     /// From this version on, the cluster has an incarnation, and keeps a registry of its members' starts.
     pub const REGISTRY: Self = Self(6);
-    /// From this version on, history does not age by a leap of log time ([`crate::history::KeptHistory::advance_under`]).
+    /// From this version on, a jump in log time does not cause history to be pruned
+    /// ([`crate::history::KeptHistory::advance_under`]).
     pub const LEAPS_PRUNE_NOTHING: Self = Self(6);
-    /// From this version on, notes and settled terms outlast history ([`crate::memory`]).
+    /// From this version on, notes and settled terms are retained after their batches are pruned ([`crate::memory`]).
     pub const REFERENCES: Self = Self(7);
     /// From this version on, a ledger can have governors ([`crate::governance`]).
     pub const GOVERNORS: Self = Self(8);

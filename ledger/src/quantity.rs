@@ -1,4 +1,4 @@
-//! Exact numbers: quantities, positions in the order, and log time.
+//! Integer newtypes for quantities, log positions and log time.
 
 use std::fmt;
 
@@ -42,13 +42,13 @@ impl Quantity {
         }
     }
 
-    /// True above zero.
+    /// Whether the quantity is greater than zero.
     #[must_use]
     pub const fn is_positive(self) -> bool {
         self.0 > 0
     }
 
-    /// True below zero.
+    /// Whether the quantity is less than zero.
     #[must_use]
     pub const fn is_negative(self) -> bool {
         self.0 < 0
@@ -61,27 +61,28 @@ impl fmt::Display for Quantity {
     }
 }
 
-/// A place in the total order of transactions, from 0. Used as a size, it is the number of transactions before that place.
+/// A log position: a transaction's zero-based index in the total order. Used as a size, it is the number of
+/// transactions before that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, BorshSerialize, BorshDeserialize)]
 pub struct Sequence(u64);
 
 impl Sequence {
-    /// Wraps a place in the order.
+    /// Wraps a log position.
     #[must_use]
     pub const fn new(place: u64) -> Self {
         Self(place)
     }
 
-    /// The place as a number.
+    /// Returns the log position as an integer.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The place that is `count` transactions later.
+    /// Returns the log position that is `count` transactions later.
     ///
     /// # Panics
-    /// After 2^64 transactions, which no cluster reaches.
+    /// Panics on overflow, which would take 2^64 transactions.
     #[must_use]
     pub const fn plus(self, count: u64) -> Self {
         Self(self.0.checked_add(count).expect("the order never holds 2^64 transactions"))

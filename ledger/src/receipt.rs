@@ -18,7 +18,7 @@ pub struct Receipt {
     pub head: SignedHead,
 }
 
-/// Why a receipt proves nothing.
+/// The reason why a receipt fails verification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiptFault {
     /// The receipt is from another ledger.
@@ -32,11 +32,11 @@ pub enum ReceiptFault {
     /// Too few of the trusted nodes signed the head.
     #[error("{found} of the {trusted} trusted nodes signed the head, but {required} are required")]
     TooFewSignatures {
-        /// Valid signatures of different trusted nodes.
+        /// The number of distinct trusted nodes with a valid signature.
         found: usize,
         /// The number of trusted nodes.
         trusted: usize,
-        /// Signatures that are required.
+        /// The number of signatures required.
         required: usize,
     },
     /// The outcome is not in the log to which the head commits.
@@ -45,7 +45,8 @@ pub enum ReceiptFault {
 }
 
 impl Receipt {
-    /// Verifies the receipt. Trusts only the ledger's identifier and the nodes' keys, of which `required` have to have signed.
+    /// Verifies the receipt against the trusted ledger id and node keys. At least `required` of the `nodes` must have
+    /// signed the head.
     ///
     /// # Errors
     /// If the receipt does not prove its outcome.

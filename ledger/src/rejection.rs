@@ -1,13 +1,13 @@
 //! The reasons for which a transaction is rejected, with permanent numbers, precedence and evidence.
 //!
-//! Numbers 100–199 are order-free: the transaction alone shows them, and it never enters the order. Numbers 200–299 are
-//! order-bound: they depend on the place in the order and are outcomes, except [`Rejection::ValidityTooLong`]. If
-//! several reasons apply, the lowest number is reported, with four exceptions:
+//! Codes 100–199 are stateless: they depend only on the transaction, which is never sequenced. Codes 200–299 are
+//! stateful: they depend on the log position and are recorded as outcomes, except [`Rejection::ValidityTooLong`]. If
+//! several reasons apply, the lowest code is reported, with four exceptions:
 //!
-//! * The inputs of a transaction are judged in their own order, and so are its references.
+//! * A transaction's inputs are checked in the order in which they are listed, and so are its references.
 //! * Signatures are verified last, after [`Rejection::NoteInvalid`].
-//! * If a member of a group fails before the order, the others get [`Rejection::GroupMemberRejected`], too.
-//! * [`Rejection::GroupMemberSequenced`] rejects a group before its members are looked at.
+//! * If a group member fails stateless validation, the other members get [`Rejection::GroupMemberRejected`].
+//! * [`Rejection::GroupMemberSequenced`] rejects a group before its members are checked.
 
 use std::io::{self, Read, Write};
 
@@ -40,16 +40,18 @@ pub enum Counted {
 
 macro_rules! rejections {
     ($($(#[doc = $doc:literal])+ $code:literal $name:ident { $($(#[doc = $field_doc:literal])+ $field:ident: $type:ty,)* } => $advice:literal;)+) => {
-        /// A numbered reason with its evidence. It is the sender's mistake, and the same on every replica.
+        /// The reason why a transaction was rejected, with an error code and evidence. A rejection is caused by the
+        /// sender, and is identical on every replica.
         ///
-        /// Its encoding begins with the number, so that new reasons never change the encoding of those in the log.
+        /// The encoding begins with the error code, so adding a variant never changes the encoding of rejections
+        /// already in the log.
         #[derive(Debug, Clone, PartialEq, Eq, Hash)]
         pub enum Rejection {
             $($(#[doc = $doc])+ $name { $($(#[doc = $field_doc])+ $field: $type,)* },)+
         }
 
         impl Rejection {
-            /// The reason's permanent number.
+            /// Returns the rejection's permanent error code.
             #[must_use]
             pub const fn code(&self) -> u16 {
                 match self { $(Self::$name { .. } => $code,)+ }
@@ -94,7 +96,7 @@ macro_rules! rejections {
             }
         }
 
-        /// Every reason, in ascending order of the numbers.
+        /// All rejection reasons, in ascending order of error code.
         pub const CATALOGUE: &[RejectionEntry] = &[
             $(RejectionEntry {
                 code: $code,
@@ -113,15 +115,15 @@ pub struct RejectionEntry {
     pub code: u16,
     /// The name in source and on the wire.
     pub name: &'static str,
-    /// The finding, in detail.
+    /// A description of what the rejection means.
     pub meaning: &'static str,
     /// Advice for the sender.
     pub advice: &'static str,
 }
 
 // JSON receipts contain the meaning and advice of a recorded rejection, and released verifiers compare both with their
-// own text. Do not reword the numbers from 200, or 120, which is recorded if a faulty validator certifies an overflowing
-// command.
+// own text. Do not reword the entries with codes 200 and above, or code 120, which is recorded if a faulty validator
+// certifies an overflowing command.
 rejections! {
     /// The bytes are not the canonical encoding of one transaction.
     100 Malformed {} => "Encode the transaction with a client library for this protocol version, without trailing bytes.";
@@ -402,7 +404,7 @@ pub enum Part {
     Output,
     /// The list `supply` of the movements.
     Supply,
-    /// `terms` (the index is that of the terms entry).
+    /// The list `terms` of the movements. The index identifies the terms entry.
     Terms,
     /// The command's payments.
     Command,

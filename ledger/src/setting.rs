@@ -1,7 +1,8 @@
 //! Replicated settings that [`Configuration`](crate::entry::Configuration) has no field for.
 //!
-//! Log entries, records of batches and provers' evidence all have room for a [`ConfigurationChange`] and for nothing else. So a
-//! setting travels in one that had no effect before: the removal of a prover whose key is no key, but a tag and the setting.
+//! The formats of log entries, batch records and prover evidence can hold only a [`ConfigurationChange`]. A setting is
+//! therefore encoded as a change that previously had no effect: `RemoveProvers` with a pseudo-key that consists of a
+//! tag and the setting.
 
 use std::io;
 
@@ -12,23 +13,24 @@ use crate::entry::ConfigurationChange;
 use crate::identifier::{Party, canonical_bytes};
 use crate::protocol::Protocol;
 
-/// The first half of the key. Finding a private key whose public key begins like this takes 2^128 attempts.
+/// The prefix of a pseudo-key that encodes a setting. Finding a real key with this prefix takes 2^128 attempts.
 const TAG: &[u8; 16] = b"seriatim setting";
-/// The limit of separate gaps that a ledger can acknowledge. Each takes the place of a key in the governors' changes.
+/// The maximum number of separate gaps that a ledger can acknowledge. Each gap is encoded as one pseudo-key in
+/// governor-signed changes.
 #[doc(hidden)]
 pub const ACKNOWLEDGED_GAPS_MAX: usize = 128;
-/// Batch numbers have 7 bytes here, so that two fit into a key.
+/// The largest batch number that a setting can encode. Batch numbers take 7 bytes, so that two fit in one pseudo-key.
 const BATCH_MAX: u64 = (1 << 56) - 1;
 
 /// A change of a replicated setting. Like any change of the configuration, it is a batch and begins an epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub enum Setting {
-    /// Sets how long references are remembered ([`crate::memory`]), in milliseconds of log time, at least
-    /// [`KEEP_HISTORY_MS_MIN`](crate::entry::KEEP_HISTORY_MS_MIN); `None` remembers them for ever.
+    /// Sets the reference retention period ([`crate::memory`]) in milliseconds of log time, at least
+    /// [`KEEP_HISTORY_MS_MIN`](crate::entry::KEEP_HISTORY_MS_MIN). `None` retains references indefinitely.
     KeepReferences(Option<u64>),
-    /// From now on, nodes show a party only what concerns it ([`crate::pass`]). There is no way back, because that would show
-    /// everybody what was settled in private.
+    /// Makes the ledger private, so that each party can read only the data that involves it ([`crate::pass`]). This is
+    /// irreversible, because reverting it would expose private settlements.
     MakePrivate,
     /// Whether pruning may delete batches that the required provers have not attested. By default, it waits for them.
     PruneUnattested(bool),
@@ -58,7 +60,7 @@ fn read_batch<R: io::Read>(reader: &mut R) -> io::Result<u64> {
 }
 
 impl Setting {
-    /// The protocol version before which it has no effect.
+    /// Returns the first protocol version in which the setting takes effect.
     #[must_use]
     pub const fn protocol(&self) -> Protocol {
         match self {
@@ -69,7 +71,7 @@ impl Setting {
         }
     }
 
-    /// The change in which it is ordered.
+    /// Encodes the setting as the [`ConfigurationChange`] that is written to the log.
     #[must_use]
     pub fn change(&self) -> ConfigurationChange {
         ConfigurationChange::RemoveProvers(vec![self.key()])
@@ -80,14 +82,14 @@ impl Setting {
         gaps.ranges().map(|gap| Self::AcknowledgeGap { first_batch: *gap.start(), last_batch: *gap.end() })
     }
 
-    /// The tag and the setting in the form of a key.
+    /// Encodes the setting as a pseudo-key: the tag followed by the setting's bytes.
     pub(crate) fn key(&self) -> Party {
         let mut key = [0; 32];
         key.iter_mut().zip(TAG.iter().chain(&canonical_bytes(self))).for_each(|(slot, byte)| *slot = *byte);
         Party::from_bytes(key)
     }
 
-    /// The inverse of [`Self::change`].
+    /// Decodes a setting that [`Self::change`] encoded, or returns `None` for any other change.
     #[must_use]
     pub fn of(change: &ConfigurationChange) -> Option<Self> {
         let ConfigurationChange::RemoveProvers(keys) = change else { return None };

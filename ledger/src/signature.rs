@@ -67,7 +67,7 @@ impl std::fmt::Debug for Signature {
 pub struct SigningKey {
     seed: [u8; 32],
     party: Party,
-    // kept, because deriving it takes as long as two signatures
+    // Cached, because deriving the key pair takes as long as two signatures.
     pair: Arc<Ed25519KeyPair>,
 }
 
@@ -81,7 +81,7 @@ impl SigningKey {
         Self { seed, party: Party::from_bytes(party), pair: Arc::new(pair) }
     }
 
-    /// The secret from which the key is derived. Whoever has it can sign.
+    /// Returns the secret seed from which the key is derived. Anyone who has the seed can sign.
     #[must_use]
     pub const fn seed(&self) -> [u8; 32] {
         self.seed
@@ -116,7 +116,7 @@ impl std::fmt::Debug for SigningKey {
 /// One signature to verify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SignatureClaim {
-    /// The party that is said to have signed.
+    /// The party against whose key the signature is verified.
     pub signer: Party,
     /// The signed message.
     pub message: [u8; 48],
@@ -125,7 +125,7 @@ pub struct SignatureClaim {
 }
 
 impl SignatureClaim {
-    /// Whether the signature is the signer's.
+    /// Whether the signature is valid for the signer and message.
     #[must_use]
     pub fn holds(&self) -> bool {
         if self.is_cached() {
@@ -138,11 +138,11 @@ impl SignatureClaim {
         holds
     }
 
-    /// A stricter check that is quicker than [`Self::holds_by_zip_215`] on most processors. It accepts every signature that was
-    /// made in the usual way, and none that the rule rejects.
+    /// A stricter check that is faster than [`Self::is_valid_zip_215`] on most CPUs. It accepts every normally
+    /// generated signature, and none that ZIP-215 rejects.
     ///
-    /// It requires the commitment's bytes to be those of the point that the equation gives (RFC 8032 without the cofactor). The
-    /// rule multiplies both sides by 8, and accepts other encodings of the commitment.
+    /// The strict check requires the bytes of `R` to equal the encoding of the computed point (RFC 8032 without the
+    /// cofactor). ZIP-215 multiplies both sides by 8, and accepts non-canonical encodings of `R`.
     fn holds_strictly(&self) -> bool {
         let key = UnparsedPublicKey::new(&ED25519, self.signer.as_bytes());
         key.verify(&self.message, self.signature.as_bytes()).is_ok()
@@ -158,7 +158,7 @@ impl SignatureClaim {
 }
 
 thread_local! {
-    /// The claims that held on this thread, while [`verifying_once`] runs.
+    /// This thread's cache of valid signatures. It is `Some` only while [`verifying_once`] runs.
     static VERIFIED: RefCell<Option<HashSet<SignatureClaim>>> = const { RefCell::new(None) };
 }
 
@@ -170,8 +170,9 @@ fn cache(claim: SignatureClaim) {
     VERIFIED.with_borrow_mut(|verified| verified.as_mut().is_some_and(|verified| verified.insert(claim)));
 }
 
-/// Runs `run` on this thread and verifies each valid claim at most once there, and none that was signed there. For
-/// simulations, where one thread runs all nodes and clients, which verify each other's signatures.
+/// Calls `run` with a thread-local signature cache, so that each valid signature is verified at most once, and
+/// signatures made on this thread are not verified at all. This is for simulations, where one thread runs all nodes and
+/// clients.
 pub fn verifying_once<T>(run: impl FnOnce() -> T) -> T {
     VERIFIED.set(Some(HashSet::new()));
     let result = run();
@@ -179,11 +180,11 @@ pub fn verifying_once<T>(run: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Up to this many claims, verifying them one by one takes no longer than a batch.
+/// The largest number of signatures for which individual verification is no slower than batch verification.
 const UNBATCHED_MAX: usize = 1;
 
-/// Whether all claims hold. For many claims this takes about a third of the time of verifying each alone. The result
-/// depends on nothing but the claims.
+/// Whether all signatures are valid. For many signatures, this takes about a third of the time of verifying each
+/// separately. The result is deterministic.
 #[must_use]
 pub fn all_hold(claims: &[SignatureClaim]) -> bool {
     if is_caching() || claims.len() <= UNBATCHED_MAX {
@@ -192,10 +193,10 @@ pub fn all_hold(claims: &[SignatureClaim]) -> bool {
     equation::holds(claims)
 }
 
-/// The index of the first claim that does not hold.
+/// Returns the index of the first invalid signature, if any.
 #[must_use]
 pub fn first_false(claims: &[SignatureClaim]) -> Option<usize> {
-    // few claims are verified one by one in any case, which need not happen twice
+    // Skip `all_hold` for small inputs, where it would only duplicate the individual checks below.
     if claims.len() > UNBATCHED_MAX && all_hold(claims) {
         return None;
     }
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn every_way_to_verify_follows_the_same_rule() {
-        // the neutral point and zero: this key's signature over any message, once both sides are multiplied by 8
+        // `R` is the identity point and `s` is zero. Under cofactored verification, this is the key's signature of
+        // every message.
         let mut neutral = [0; 64];
         neutral[0] = 1;
         // not parsed as a party, which would fail for a key of small order

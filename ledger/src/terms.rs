@@ -1,4 +1,4 @@
-//! Settlement terms: payments between parties that all happen, or none.
+//! Settlement terms: payments between parties that settle atomically.
 
 use std::collections::BTreeSet;
 
@@ -27,12 +27,13 @@ pub struct Leg {
 pub struct Terms {
     /// The payments. An allocation names its leg by the index in this list.
     pub legs: Vec<Leg>,
-    /// Distinguishes equal trades: the trade's own number, if it has one.
+    /// A number that distinguishes otherwise identical trades, such as the trade's own id.
     pub nonce: u64,
 }
 
 impl Terms {
-    /// Terms whose nonce follows from the proposer's reference, so that all parties compute the same ones from their own books.
+    /// Creates terms whose nonce is derived from the proposer's reference, so that every party can compute identical
+    /// terms from its own records.
     #[must_use]
     pub fn referenced(legs: Vec<Leg>, proposer: &Party, reference: &SettlementReference) -> Self {
         let note = NoteId::of_reference(proposer, reference);

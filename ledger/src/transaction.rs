@@ -129,7 +129,7 @@ pub struct TermsEntry {
     pub terms: Terms,
 }
 
-/// A transaction that names its inputs, as most do.
+/// The content of a transaction that lists its inputs and outputs explicitly, unlike a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, BorshSerialize, BorshDeserialize)]
 pub struct Movements {
     /// Outputs that are consumed.
@@ -172,7 +172,7 @@ pub enum Command {
 /// The effect that a transaction asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Intent {
-    /// Consumes and creates the outputs that it names.
+    /// Consumes and creates explicitly listed outputs.
     Movements(Movements),
     /// Pays from positions that are chosen after ordering.
     Command(Command),
@@ -203,7 +203,8 @@ pub struct Body {
     pub seen_head: Option<SeenHead>,
     /// The parties that sign, in strictly ascending order.
     pub signers: Vec<Party>,
-    /// References and descriptions of assets. Without any, the encoding is that of protocol version 1.
+    /// The attached references and asset descriptions. If the list is empty, the body is encoded as in protocol version
+    /// 1.
     pub notes: Vec<Note>,
     /// The effect that the transaction asks for.
     pub intent: Intent,
@@ -212,7 +213,7 @@ pub struct Body {
     pub atomic: Option<AtomicGroupId>,
 }
 
-/// Stands where the kind of the intent would, and says that notes come first.
+/// The byte that is encoded instead of the intent's variant tag to signal that a list of notes precedes the intent.
 const NOTES_TAG: u8 = 2;
 
 impl BorshSerialize for Body {
@@ -353,7 +354,7 @@ impl ReceivedTransaction {
         &self.transaction
     }
 
-    /// As [`Self::transaction`], by value.
+    /// Consumes `self` and returns the decoded transaction. See [`Self::transaction`].
     #[must_use]
     pub fn into_transaction(self) -> Transaction {
         self.transaction

@@ -1,4 +1,4 @@
-//! The state before a batch, as order-bound validation sees it: look-ups only.
+//! The read-only view of the state before a batch that stateful validation uses.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -9,36 +9,37 @@ use crate::outcome::RecordedOutcome;
 use crate::quantity::{LogTime, Sequence};
 use crate::transaction::Origin;
 
-/// The place of a live output: its creator's place in the order, and its index among the creator's outputs.
+/// An output's location in the log: the creating transaction's log position, and the output's index in that
+/// transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Place {
-    /// The place of the creating transaction.
+    /// The log position of the creating transaction.
     pub sequence: Sequence,
     /// The output's index in that transaction.
     pub index: u16,
 }
 
-/// A live output with everything needed to consume it.
+/// An unspent output (UTXO), with all data needed to spend it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LiveOutput {
     /// The output's identifier.
     pub id: OutputId,
-    /// The transaction and index that created it.
+    /// The creating transaction's id and the output's index.
     pub origin: Origin,
-    /// Its place in the order.
+    /// The output's location in the log.
     pub place: Place,
     /// The position, allocation or grant that the output holds.
     pub contract: Contract,
 }
 
-/// A look-up that the storage could not answer. The replica stops, because a guess would make it diverge.
+/// A storage error during a state lookup. The replica stops, because continuing could make it diverge.
 #[derive(Debug, thiserror::Error)]
 #[error("the ledger's state cannot be read: {0}")]
 pub struct ViewFault(#[source] pub Box<dyn std::error::Error + Send + Sync>);
 
-/// The state before a batch.
+/// Read-only access to the ledger state before a batch.
 pub trait LedgerView: Sync {
-    /// The place of an output that exists and is not consumed.
+    /// Returns the output's location in the log, or `None` if it is spent or does not exist.
     ///
     /// # Errors
     /// If the storage fails.
@@ -50,20 +51,21 @@ pub trait LedgerView: Sync {
     /// If the storage fails.
     fn spender(&self, id: &OutputId, origin: &Origin) -> Result<Option<TransactionId>, ViewFault>;
 
-    /// The place and outcome of a transaction that was sequenced before.
+    /// Returns the log position and outcome of a transaction, or `None` if it is not in the retained history.
     ///
     /// # Errors
     /// If the storage fails.
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault>;
 
-    /// False only if no transaction with this identifier, which is valid until then, was sequenced before. Saves a look-up.
+    /// A cheap filter that avoids calls to [`Self::outcome`]. Returns `false` only if no transaction with this id and
+    /// `valid_until` has been sequenced.
     fn may_have_outcome(&self, _id: &TransactionId, _valid_until: LogTime) -> bool {
         true
     }
 
-    /// The terms with the smallest identifier among these that have settled, and the transaction that settled them. Each terms are
-    /// given with a place in the order, and only settlements from there on count. The ledger's memory limits the search.
-    /// Committed notes are found in the same way, by [`crate::NoteId::index_key`].
+    /// Returns the lowest id in `terms` that has settled, with the transaction that settled it. Each id is paired with
+    /// the log position at which its search starts, and the search covers only the retained references. Committed notes
+    /// are found in the same way, by [`crate::NoteId::index_key`].
     ///
     /// # Errors
     /// If the storage fails.
@@ -76,8 +78,8 @@ pub trait LedgerView: Sync {
     /// If the storage fails.
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault>;
 
-    /// The owner's first `limit` live positions of the asset with quantities above zero, in ascending order of output
-    /// identifier. Returns fewer than `limit` only if there are no more.
+    /// Returns the owner's first `limit` unspent, positive positions of the asset, in ascending order of output id.
+    /// Returns fewer than `limit` only if there are no more.
     ///
     /// # Errors
     /// If the storage fails.

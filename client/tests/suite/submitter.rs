@@ -1,4 +1,4 @@
-//! The pipeline: many transactions at once, each with its exact outcome.
+//! Tests of the submission pipeline, which sends many transactions concurrently and reports the outcome of each.
 
 use std::sync::Arc;
 use std::time::Duration;

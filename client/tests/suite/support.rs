@@ -1,4 +1,4 @@
-//! A ledger with parties that have funds.
+//! A shared test fixture: an in-memory ledger with funded parties.
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "tests")]
 
 use client::testkit::LocalLedger;
@@ -38,7 +38,7 @@ impl ClientFixture {
         Self { ledger, client, bank, alice, bob }
     }
 
-    /// Alice has 1,000 USD, Bob has 500 EUR.
+    /// Creates a fixture in which Alice has 1,000 USD and Bob has 500 EUR.
     pub(crate) async fn funded() -> Self {
         let fixture = Self::new().await;
         fixture.fund(&fixture.alice, "USD", 1_000).await;

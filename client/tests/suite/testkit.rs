@@ -71,5 +71,5 @@ async fn a_held_submission_commits_after_its_client_has_given_up() {
     assert_eq!(ledger.size(), 1);
 }
 
-// earlier releases implement these traits
+// Earlier releases implement `UnwindSafe` and `RefUnwindSafe` for these types, so this release must too.
 const _: fn(&(LocalLedger, LocalNode)) -> &(dyn UnwindSafe + RefUnwindSafe) = |both| both;

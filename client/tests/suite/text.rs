@@ -1,4 +1,4 @@
-//! The rule for references, and text as it is shown.
+//! Tests of reference normalisation, and of escaping text for display.
 
 use client::{ReferenceFault, ReferenceForms, look_alike, plain_text, quoted_text, visible_text};
 use proptest::prelude::*;

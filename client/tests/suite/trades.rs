@@ -1,4 +1,4 @@
-//! Trades between parties, from end to end over the real ledger.
+//! End-to-end tests of trades between parties, under the real ledger rules.
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ async fn one_transaction_carries_many_settlements_out_of_one_position() {
     let prepared = transaction.prepare().unwrap();
     let mut paid: Vec<_> = prepared.outputs().iter().map(|output| output.contract.value().unwrap()).collect();
     paid.sort_unstable_by_key(|(_, quantity)| *quantity);
-    // twenty payments to Alice, twenty to Bob, and his change: one position each
+    // The twenty payments to Alice are combined into one position, as are the twenty to Bob. The third is Bob's change.
     assert_eq!(paid, [(fixture.asset("USD"), quantity(200)), (eur, quantity(210)), (eur, quantity(290))]);
     let signed = prepared.sign(&key(3)).unwrap().finish().unwrap();
     let outcome = fixture.client.submit(&signed).await;
@@ -175,7 +175,7 @@ async fn a_group_happens_whole_or_not_at_all() {
         signed.map(|(member, name)| member.sign(&key(name)).unwrap().finish().unwrap()).collect::<Vec<_>>()
     };
 
-    // both spend the same position: the second one fails, so the first one does not happen either
+    // Both transactions spend the same position. The second is rejected, so the first is rejected with it.
     let torn = group(vec![pay(1, usd, bob).await, pay(2, usd, bank).await], &limits).unwrap();
     let outcomes = fixture.client.submit_group(&sign(torn, [2, 2])).await;
     assert_eq!(outcomes.iter().map(reason).collect::<Vec<_>>(), ["GroupMemberRejected", "InputSpent"]);

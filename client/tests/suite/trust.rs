@@ -1,4 +1,4 @@
-//! A member's trust, against scripted nodes that change their keys, fork, are restored, and lie.
+//! Tests of `Trust` against scripted nodes that change their keys, fork, are restored and falsify responses.
 
 mod scripted;
 mod file;
@@ -155,7 +155,7 @@ async fn a_change_that_was_never_submitted_is_left_once_the_governors_sign_a_lat
     liar.changes[1] = shelved;
     let disagreement = trust.update(&client_of(&[&liar, &ledger]), Acceptance::default()).await.unwrap_err();
     assert!(disagreement.to_string().contains("one of them is faulty"), "{disagreement}");
-    // heads do not say which change began their epoch
+    // A head does not identify the configuration change that began its epoch, so this update succeeds.
     update(&mut trust, &liar).await.unwrap();
     assert!(matches!(update(&mut trust, &ledger).await, Err(TrustFault::Unapproved { .. })));
     ledger.change(|_, _| {});
@@ -195,7 +195,7 @@ async fn an_approved_restore_to_a_backup_from_before_earlier_restores_is_followe
 
 #[tokio::test(start_paused = true)]
 async fn a_fork_stands_with_both_heads_until_it_is_accepted() {
-    // the proof from a full tree does not contain its root
+    // A consistency proof from a complete Merkle tree omits that tree's root, so test both tree shapes.
     for count in [1, 2] {
         let mut ledger = ScriptedLedger::governed();
         let mut fork = ledger.forked();

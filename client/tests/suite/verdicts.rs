@@ -1,4 +1,4 @@
-//! What files with receipts and proofs establish, and that nothing in them can be changed.
+//! Tests of the verdicts on receipt and proof files, and of tamper detection in those files.
 
 mod log;
 mod policies;

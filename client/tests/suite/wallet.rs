@@ -1,4 +1,4 @@
-//! The wallet follows the ledger, and never gives two builders the same input.
+//! Tests that the wallet tracks the ledger and never gives the same input to two transaction builders.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! A backup of a desk, running or not: a folder that a desk can start from.
+//! Backs up a running or stopped desk to a directory from which a desk can start.
 //!
-//! The outbox is copied first, then the journal, then the rest. So a transaction that was under way is in one of the first two, and
-//! every party of the journal has its key. The copy gets its name when it is whole and on disk.
+//! The outbox is copied first, then the journal, then everything else. An in-flight transaction is therefore in the
+//! outbox or the journal, and the backup has the key of every party in the journal. The backup gets its final name only
+//! when it is complete and durable.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a command of its own, outside the engine")]
 
 use std::collections::BTreeSet;
@@ -28,31 +29,29 @@ use crate::history::journal::file::FILE;
 use crate::instructions;
 
 const OUTBOX: &str = "outbox";
-/// The databases besides the journal. Each is copied as of one moment.
+/// The databases other than the journal. Each is copied as a point-in-time snapshot.
 const DATABASES: [&str; 3] = [instructions::store::FILE, "results.sqlite", "movements.sqlite"];
 const KEYS: &str = "keys";
-/// Where the desk has noted what it keeps elsewhere: in each line a usual name, a space and a path.
+/// The file that records the locations of files outside the data directory. Each line has a default file name, a space
+/// and a path.
 const LOCATIONS: &str = "locations.txt";
-/// Larger files are not searched for a key.
+/// The size in bytes of the largest file that is inspected as a possible key file.
 const KEY_FILE_BYTES_MAX: u64 = 4_096;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The files that a desk can keep outside its data directory; `None` for one that is not named.
+/// The paths of the files that a desk can store outside its data directory. A path is `None` if it was not specified.
 #[derive(Debug, Clone, Default)]
 pub struct DeskLocations {
-    /// The folder of its keys.
+    /// The desk's key directory.
     pub keys: Option<PathBuf>,
-    /// Its address book.
+    /// The desk's address book file.
     pub address_book: Option<PathBuf>,
-    /// The file with its administrator's token.
+    /// The file that contains the administrator token.
     pub token_file: Option<PathBuf>,
 }
 
 impl DeskLocations {
-    /// Notes them in the data directory, so that a backup finds them.
-    ///
-    /// # Errors
-    /// If the note cannot be written.
+    /// Records these locations in the data directory, so that a backup can find the files.
     pub fn note_in(self, data_dir: &Path) -> Result<(), DeskFault> {
         let (file, mut lines) = (data_dir.join(LOCATIONS), Vec::new());
         for (name, path) in self.named().into_iter().filter_map(|(name, path)| Some((name, path?))) {
@@ -65,12 +64,13 @@ impl DeskLocations {
             .map_err(|fault| DeskFault::file(&file, fault))
     }
 
-    /// Each with the name that it has in a data directory.
+    /// Pairs each location with its default name in the data directory.
     fn named(self) -> [(&'static str, Option<PathBuf>); 3] {
         [(KEYS, self.keys), (AddressBook::FILE, self.address_book), ("admin.token", self.token_file)]
     }
 
-    /// Those that are not in their usual place: as they are named here, or else as the desk has noted them.
+    /// Returns the files that are not in their default locations. Paths in `self` override the paths that the desk has
+    /// recorded.
     fn elsewhere(self, data_dir: &Path) -> Result<Vec<(&'static str, PathBuf)>, DeskFault> {
         let noted = match seams::files::read_text(&data_dir.join(LOCATIONS)) {
             Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
@@ -80,7 +80,7 @@ impl DeskLocations {
             |name: &str| noted.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ').map(Into::into));
         let found = self.named().into_iter().filter_map(|(name, path)| Some((name, path.or_else(|| noted(name))?)));
         let found: Vec<_> = found.filter(|(name, path)| !is_same_file(path, &data_dir.join(name))).collect();
-        // a desk needs no address book
+        // The address book is optional, so it may be missing.
         match found.iter().find(|(name, path)| *name != AddressBook::FILE && !path.exists()) {
             Some((name, path)) => {
                 Err(DeskFault::file(path, format!("does not exist: specify the location of the desk's {name}")))
@@ -90,35 +90,35 @@ impl DeskLocations {
     }
 }
 
-/// What a backup has.
+/// A summary of a desk backup's contents.
 #[derive(Debug, Default, Serialize)]
 pub struct DeskBackup {
-    /// Its folder.
+    /// The directory that contains the backup.
     pub directory: PathBuf,
-    /// The last batch that its journal has read.
+    /// The last batch recorded in the backup's journal.
     pub batch: u64,
-    /// The number of its keys.
+    /// The number of key files in the backup.
     pub keys: usize,
-    /// The number of PKCS#11 keys that its party files name. It contains neither those keys nor their PINs.
+    /// The number of PKCS#11 keys that the party files list. The backup contains neither these keys nor their PINs.
     pub hsm_keys: usize,
-    /// The key files that its party files name, but that do not exist.
+    /// The key files that the party files list, but that do not exist.
     pub missing_keys: Vec<PathBuf>,
-    /// The files of admin and recovery keys, which it omits because a desk does not need them.
+    /// The admin and recovery key files, which the backup omits because a desk does not need them.
     pub omitted_keys: BTreeSet<PathBuf>,
     /// The desk's party files, each with the newest policy that the desk has seen.
     #[serde(skip)]
     parties: Vec<(PartyFile, Policy)>,
-    /// The number of all its files.
+    /// The total number of files in the backup.
     pub files: usize,
-    /// Their size.
+    /// The total size of the backup in bytes.
     pub bytes: u64,
 }
 
-/// Copies a desk's data directory, and what it keeps elsewhere, to a new folder that only its owner can read. `progress` gets the
-/// bytes of the journal that are copied, and about their total.
+/// Copies a desk's data directory and external files to a new directory that only its owner can read. `progress`
+/// receives the number of journal bytes copied so far and the estimated total.
 ///
 /// # Errors
-/// If there is no journal, the target is not empty, or anything cannot be copied. Then no backup is left.
+/// Fails if there is no journal, the target is not empty, or a file cannot be copied. No partial backup is left behind.
 pub fn back_up(
     data_dir: &Path,
     locations: DeskLocations,
@@ -144,7 +144,8 @@ pub fn back_up(
     done.map(|()| backup)
 }
 
-/// Checks the target, and makes the folder in which the backup grows. Returns both.
+/// Validates the target and creates the staging directory for the backup. Returns the absolute target path and the
+/// staging path.
 fn prepare<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result<(PathBuf, PathBuf), DeskFault> {
     let failed = |fault: io::Error| DeskFault::file(target, fault);
     let absolute = fs::canonicalize(target).or_else(|_absent| std::path::absolute(target)).map_err(failed)?;
@@ -211,7 +212,7 @@ impl DeskBackup {
             {
                 continue;
             }
-            // a file that the desk does not use, because it has one of this kind elsewhere
+            // The desk does not use this file if an external location overrides it.
             let is_replaced = elsewhere.iter().any(|(taken, _)| *taken == text);
             let copy = if is_replaced { into.join(format!("{text}.unused")) } else { into.join(&name) };
             self.copy(&data_dir.join(&name), &copy)?;
@@ -245,7 +246,7 @@ impl DeskBackup {
                     self.omitted_keys.insert(path.clone());
                     continue;
                 }
-                // not `.key`, which could add a party
+                // Avoid the extension `.key`, with which the desk could load the file as another party.
                 let copy = into.join(
                     beside.map_or_else(|| name.with_extension(format!("key-{}-{index}", self.batch)), PathBuf::from),
                 );
@@ -277,7 +278,8 @@ impl DeskBackup {
                 .any(|(file, policy)| policy.may_read(&key) || file.keys.iter().any(|it| it.is_same(&source)))
     }
 
-    /// Copies a file or a folder, and what links lead to. What has gone meanwhile is left out.
+    /// Recursively copies a file or directory, following symbolic links. Files that are deleted during the copy are
+    /// skipped.
     fn copy(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
         let is_gone = |fault: &io::Error| fault.kind() == ErrorKind::NotFound && !from.is_symlink();
         let kind = match fs::metadata(from) {
@@ -318,7 +320,7 @@ impl DeskBackup {
         sync(to)
     }
 
-    /// Copies the journal as of one moment, while the desk goes on writing.
+    /// Copies a point-in-time snapshot of the journal while the desk continues to write.
     fn copy_journal(&mut self, from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<(), DeskFault> {
         let size = |path: &Path| fs::metadata(path).map_or(0, |file| file.len());
         create(to).map_err(|fault| DeskFault::file(to, fault))?;
@@ -353,14 +355,15 @@ fn vacuum_into(from: &Path, to: &Path) -> rusqlite::Result<()> {
     source.execute("VACUUM INTO CAST(? AS TEXT)", [to.as_os_str().as_encoded_bytes()]).map(drop)
 }
 
-/// Returns the last batch that the copy has read; `None` if it is no journal.
+/// Copies the journal and returns the last batch recorded in the copy, or `None` if the file is not a valid journal.
 fn snapshot(from: &Path, to: &Path) -> rusqlite::Result<Option<u64>> {
     vacuum_into(from, to)?;
     let copy = Connection::open(to)?;
     match format_of(&copy)? {
         0 => return Ok(None),
         1 => {}
-        // the desk goes on, and may tell a caller that a transaction of the outbox has not happened
+        // Mark the copied outbox as stale, because the running desk may later tell a caller that one of its
+        // transactions had no effect.
         _ => drop(copy.execute("UPDATE origin SET is_outbox_own = 0", [])?),
     }
     let head: Option<Vec<u8>> = copy.query_row("SELECT head FROM followed", [], |row| row.get(0))?;

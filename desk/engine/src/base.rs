@@ -1,4 +1,4 @@
-//! Errors, the seams to disks and keys, and small concurrency tools.
+//! Error types, the disk and key abstractions, and small concurrency primitives.
 
 pub(crate) mod error;
 pub(crate) mod keys;

@@ -1,4 +1,4 @@
-//! Puts the components together, and runs them from opening the files to following the ledger.
+//! Assembles the engine's components and runs them: opens the files, recovers, and follows the ledger.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -42,24 +42,24 @@ use crate::settle::settler::{Committer, Settler};
 use crate::settle::signing::ExternalSigning;
 use crate::settle::strategies::{Strategies, StrategyChoice};
 
-/// What an engine needs besides a client.
+/// The configuration for opening an [`Engine`].
 #[derive(Debug)]
 pub struct EngineOptions {
-    /// The disk that the paths are on.
+    /// The disk on which the engine stores its files.
     pub disk: Arc<dyn DeskDisk>,
-    /// The folder for its journal and outbox. Only one engine can use it at a time.
+    /// The directory for the journal and the outbox. Only one engine can use it at a time.
     pub data_dir: PathBuf,
-    /// The keys of the parties that it acts for.
+    /// The keys of the parties for which the engine acts.
     pub keys: Arc<dyn KeyService>,
     /// The file of the address book.
     pub address_book: PathBuf,
     /// The contention strategies.
     pub strategies: StrategyChoice,
-    /// Whether to set the journal aside and read the ledger anew.
+    /// Whether to move the existing journal aside and rebuild it from the ledger.
     pub new_journal: bool,
 }
 
-/// The components of a desk's engine. Give it no instruction before [`Self::until_started`] has returned.
+/// The components of a desk's engine. Do not submit instructions before [`Self::until_started`] has returned.
 #[derive(Debug)]
 pub struct Engine {
     client: Client,
@@ -82,16 +82,16 @@ pub struct Engine {
     reader: Reader,
     proofs: ProofKeeper,
     recovery: Recovery,
-    /// Whether it has caught up since its start.
+    /// Whether the engine has caught up with the ledger since it started.
     started: watch::Sender<bool>,
     stopping: CancellationToken,
 }
 
 impl Engine {
-    /// Opens the files. Needs no node, but must be called on a runtime.
+    /// Opens the engine's files. Does not contact a node, but must be called on an async runtime.
     ///
     /// # Errors
-    /// If a file cannot be used, another engine uses the folder, or a strategy cannot be chosen.
+    /// Fails if a file cannot be used, another engine is using the directory, or the strategy choice is invalid.
     pub fn open(client: Client, options: EngineOptions) -> Result<Arc<Self>, DeskFault> {
         let EngineOptions { disk, data_dir: folder, keys, address_book, strategies, new_journal } = options;
         disk.create_folder(&folder).map_err(|error| DeskFault::file(&folder, error))?;
@@ -103,7 +103,7 @@ impl Engine {
         })?;
         let former = || {
             let file = folder.join(journal::file::FILE);
-            // opening it says why it cannot be read, unless it is to be set aside
+            // If the journal is unreadable, open it to get a descriptive error, unless it is about to be replaced.
             let explained = |_| if new_journal { Ok(()) } else { Journal::open(&*disk, &file, None).map(drop) };
             former_parties(&*disk, &file).or_else(|fault| explained(fault).map(|()| BTreeSet::new()))
         };
@@ -193,8 +193,8 @@ impl Engine {
         }))
     }
 
-    /// Follows the ledger, and finishes what an earlier process has left. Waits for nodes that are down. Returns only if the
-    /// engine cannot go on.
+    /// Follows the ledger and completes the work that an earlier process left unfinished, waiting for nodes that are
+    /// down. Returns only on a fatal error.
     pub async fn run(self: Arc<Self>) -> DeskFault {
         let start = async {
             if let Err(fault) = self.recovery.run().await {
@@ -213,7 +213,7 @@ impl Engine {
             }
         };
         let fault = tokio::select! {
-            // in a fixed order, so that a simulation replays
+            // Poll in a fixed order, so that simulations are deterministic.
             biased;
             fault = start => fault,
             fault = self.follower.run() => fault,
@@ -222,12 +222,12 @@ impl Engine {
         fault
     }
 
-    /// Ends all answers from the journal, because what it has may have been undone.
+    /// Stops serving responses from the journal, because its contents may have been rolled back.
     pub fn distrust_journal(&self) {
         self.journal.set_verified(false);
     }
 
-    /// Waits until it has caught up with the ledger for the first time.
+    /// Waits until the engine has caught up with the ledger for the first time.
     pub async fn until_started(&self) {
         drop(self.started.subscribe().wait_for(|started| *started).await);
     }
@@ -237,13 +237,13 @@ impl Engine {
         *self.started.borrow()
     }
 
-    /// Why it should get no requests at the moment.
+    /// Returns the reason why the engine is not ready for requests, or `None` if it is ready.
     pub fn why_not_ready(&self) -> Option<String> {
         let catching_up = || format!("the desk is catching up with the ledger, at batch {}", self.follower.reached());
         self.follower.outage().or_else(|| (!self.has_started()).then(catching_up))
     }
 
-    /// No further line of a file begins. Instructions that are under way go on.
+    /// Begins a graceful shutdown. No further file lines are started, but in-flight instructions continue.
     pub fn stop(&self) {
         self.stopping.cancel();
     }
@@ -258,32 +258,32 @@ impl Engine {
         &self.client
     }
 
-    /// The events of the followed parties.
+    /// Returns the journal, which stores the events of the parties that the desk follows.
     pub fn journal(&self) -> &Journal {
         &self.journal
     }
 
-    /// Events and pages after a position.
+    /// Returns the reader that pages through the journal's events from a cursor.
     pub fn reader(&self) -> &Reader {
         &self.reader
     }
 
-    /// Proofs of settlements, also of those that the ledger has pruned.
+    /// Returns the store of settlement proofs, which also covers settlements that the ledger has pruned.
     pub fn proofs(&self) -> &ProofKeeper {
         &self.proofs
     }
 
-    /// Parties, their keys, and the address book.
+    /// Returns the registry of parties, their keys and the address book.
     pub fn names(&self) -> &Names {
         &self.names
     }
 
-    /// Descriptions of assets, and amounts as text.
+    /// Returns the component that looks up asset descriptions and converts amounts to and from text.
     pub fn assets(&self) -> &Assets {
         &self.assets
     }
 
-    /// Settlements and transactions as people read them.
+    /// Returns the component that builds human-readable views of settlements and transactions.
     pub fn presenter(&self) -> &Presenter {
         &self.presenter
     }
@@ -293,57 +293,57 @@ impl Engine {
         &self.pulse
     }
 
-    /// How far the journal has followed the ledger.
+    /// Returns the follower, which reads the ledger into the journal and tracks its progress.
     pub fn follower(&self) -> &Follower {
         &self.follower
     }
 
-    /// Settlements by their references.
+    /// Returns the component that finds settlements by reference.
     pub fn lookup(&self) -> &Lookup {
         &self.lookup
     }
 
-    /// Transactions that need no strategy.
+    /// Returns the sender for transactions that need no contention strategy.
     pub fn direct(&self) -> &DirectSender {
         &self.direct
     }
 
-    /// Carries out instructions.
+    /// Returns the component that executes instructions.
     pub fn settler(&self) -> &Arc<Settler> {
         &self.settler
     }
 
-    /// Keeps instructions until they can settle.
+    /// Returns the service that queues instructions until they can settle.
     pub fn day(&self) -> &Arc<Day> {
         &self.day
     }
 
-    /// Says what instructions would do.
+    /// Returns the component that previews instructions without executing them.
     pub fn dry_runs(&self) -> &Arc<DryRuns> {
         &self.dry_runs
     }
 
-    /// Transactions for keys that are kept elsewhere.
+    /// Returns the component that prepares transactions for external signers.
     pub fn signing(&self) -> &ExternalSigning {
         &self.signing
     }
 
-    /// What parties hold.
+    /// Returns the component that reads the parties' holdings.
     pub fn holdings(&self) -> &Arc<Holdings> {
         &self.holdings
     }
 
-    /// Balances at any moment, and the movements between two.
+    /// Returns the component that reports balances at any time, and the movements in a period.
     pub fn statements(&self) -> &Statements {
         &self.statements
     }
 
-    /// Keeps files while they are read.
+    /// Returns the temporary storage for files that are being processed.
     pub fn spool(&self) -> &Spool {
         &self.spool
     }
 
-    /// Carries out files of trades.
+    /// Returns the component that executes trade files.
     pub fn files(&self) -> &Files {
         &self.files
     }

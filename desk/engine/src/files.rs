@@ -8,7 +8,8 @@
 //! 2. Whatever changes the ledger is an instruction, so the caller's rights apply, and it is recorded.
 //! 3. Each line gets one report, in the order of the file, and a bounded number of lines is in memory.
 //!
-//! Deliberately absent: a memory of files, which [`crate::Results`] has only for people. A file that comes again settles nothing again, because its references are used.
+//! The engine deliberately does not deduplicate files, and [`crate::Results`] stores them only for users to view. A
+//! resubmitted file settles nothing twice, because its references are already used.
 
 mod spool;
 mod mappings;
@@ -62,31 +63,31 @@ pub use sums::FileSumView;
 
 type LineReports = BoxStream<'static, Result<LineReport, Problem>>;
 
-/// How to take a file.
+/// The options for reading and executing a trade file.
 #[derive(Debug, Clone, Default)]
 pub struct FileOptions {
-    /// Only report what is understood.
+    /// Whether to report how each line is interpreted without executing it.
     pub dry_run: bool,
-    /// Whether its lines become kept instructions.
+    /// Whether the file's lines become queued instructions.
     pub keep: bool,
-    /// What its kept instructions know it by.
+    /// The id by which queued instructions refer to this file.
     pub id: Option<u64>,
-    /// Whether the last report of a dry run has the sums by party and asset, with the funds.
+    /// Whether the last report of a dry run includes the totals and available funds by party and asset.
     pub with_sums: bool,
-    /// The party of lines that name only a counterparty. Not needed if the caller can act for only one.
+    /// The default party for lines that name only a counterparty. Optional if the caller can act for only one party.
     pub party: Option<String>,
-    /// `None` leaves it to the file.
+    /// The decimal separator of amounts, or `None` to detect it from the file.
     pub decimal_mark: Option<DecimalMark>,
-    /// `None` leaves it to the file.
+    /// The order of day and month in dates, or `None` to detect it from the file.
     pub date_order: Option<DateOrder>,
-    /// The answers to other questions. They come before those of a saved mapping.
+    /// The caller's other choices for how to read the file. They take precedence over a saved mapping.
     pub answers: FileMapping,
-    /// The name of a saved mapping, or `none`. Without it, the one counts that was saved for the file's header.
+    /// The name of a saved mapping, or `none`. By default, the mapping that was saved for the file's header is used.
     pub mapping: Option<String>,
 }
 
 impl FileOptions {
-    /// Takes the answer to a question, by the name of its option.
+    /// Sets the option named `option` from its text value.
     ///
     /// # Errors
     /// If the option does not take this value.
@@ -103,17 +104,17 @@ impl FileOptions {
     }
 }
 
-/// A file that leaves no question. Nothing of it has begun.
+/// A trade file that was read without ambiguities and is ready to execute.
 #[derive(Debug)]
 pub struct ReviewedFile {
     review: FileReview,
-    /// For a workbook, its unpacked sheets.
+    /// The file's content. For a workbook, this is the unpacked sheets.
     file: SpooledFile,
     owners: Vec<Party>,
     wishes: FileWishes,
 }
 
-/// Those of the options that count once the file is read.
+/// The subset of [`FileOptions`] that applies after the file has been read.
 #[derive(Debug, Clone, Copy)]
 struct FileWishes {
     dry_run: bool,
@@ -123,16 +124,16 @@ struct FileWishes {
 }
 
 impl ReviewedFile {
-    /// How its columns are read. `None` for ISO 20022.
+    /// Returns how the file's columns are interpreted, or `None` for ISO 20022.
     #[must_use]
     pub const fn reading(&self) -> Option<&TableReading> {
         self.review.reading()
     }
 
-    /// The mapping that reads further files with its header in the same way.
+    /// Returns a mapping that reads other files with the same header in the same way.
     ///
     /// # Errors
-    /// If it has no columns.
+    /// Fails unless the file is CSV or a workbook.
     pub fn mapping(&self, name: &str) -> Result<SavedMapping, Problem> {
         let reading = self
             .reading()
@@ -145,24 +146,24 @@ impl ReviewedFile {
 /// Why none of a file's lines was carried out.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FileFault {
-    /// It cannot be read, or a node or the disk has failed.
+    /// The file cannot be read, or a node or the disk has failed.
     #[error("{0}")]
     Failed(EngineError),
-    /// Options have to say how it is read.
+    /// The file is ambiguous, and the caller must specify how to read it.
     #[error("{0}")]
     Questions(Box<FileQuestions>),
 }
 
 /// A file that is being carried out.
 pub struct FileRun {
-    /// How many reports will come.
+    /// The number of lines, which is also the number of reports.
     pub lines: u64,
-    /// One for each line, in their order. If the disk fails, an error is the last item. Once this is dropped, no further line
-    /// begins. Lines also wait while some thousand reports are unread.
+    /// One report per line, in file order. If the disk fails, the last item is an error. Dropping the stream prevents
+    /// further lines from starting, and execution pauses while a few thousand reports are unread.
     pub reports: BoxStream<'static, Result<LineReport, Problem>>,
-    /// Turns the reports into the answer file.
+    /// Builds the response file from the reports.
     pub answer: FileAnswer,
-    /// Whether its sums are so large that its new instructions wait for an approval.
+    /// Whether the file's totals are so large that its new instructions need approval.
     pub needs_approval: bool,
     pub(crate) course: FileCourse,
 }
@@ -172,7 +173,7 @@ pub struct FileRun {
 pub(crate) struct FileCourse {
     pub(crate) is_dry_run: bool,
     pub(crate) is_kept: bool,
-    /// How far the journal was when it began.
+    /// The last batch in the journal when execution began.
     pub(crate) batch: u64,
 }
 
@@ -182,7 +183,7 @@ impl std::fmt::Debug for FileRun {
     }
 }
 
-/// Carries out files of trades.
+/// Reviews and executes trade files.
 #[derive(Debug)]
 pub struct Files {
     disk: Arc<dyn DeskDisk>,
@@ -216,16 +217,16 @@ impl Files {
         }
     }
 
-    /// Those in the data directory.
+    /// Returns the column mappings that are saved in the data directory.
     #[must_use]
     pub const fn mappings(&self) -> &Arc<Mappings> {
         &self.mappings
     }
 
-    /// Reviews a whole file, and then begins with its lines.
+    /// Reviews an entire file, and then starts executing its lines.
     ///
     /// # Errors
-    /// If the file cannot be read, or raises questions.
+    /// Fails if the file is unreadable or ambiguous.
     pub async fn run(
         &self,
         caller: Arc<dyn Caller>,
@@ -236,10 +237,10 @@ impl Files {
         self.begin(caller, reviewed).await
     }
 
-    /// Reads a whole file, with these saved mappings.
+    /// Reads and checks an entire file without executing it, using the saved `mappings`.
     ///
     /// # Errors
-    /// If the file cannot be read, or raises questions.
+    /// Fails if the file is unreadable or ambiguous.
     pub async fn review(
         &self,
         caller: &dyn Caller,
@@ -281,13 +282,10 @@ impl Files {
         self.disk.run(review).await?
     }
 
-    /// Begins with the lines of a file.
-    ///
-    /// # Errors
-    /// If a node or the disk fails.
+    /// Starts executing the lines of a reviewed file.
     pub async fn begin(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
         let ReviewedFile { review, file, owners, wishes: FileWishes { dry_run, with_sums, keep, id } } = reviewed;
-        // another desk, or the counterparty, may just have done its part
+        // Catch up first, because another desk or the counterparty may just have submitted its side of a trade.
         self.follower.until_current().await?;
         // a line may name any party of the caller
         let parties: Vec<_> =
@@ -305,7 +303,7 @@ impl Files {
         Ok(FileRun { lines: review.lines(), reports, answer, needs_approval, course })
     }
 
-    /// Gives the last report the sums of all.
+    /// Attaches the totals of all lines to the last report.
     fn summed(&self, reports: LineReports, lines: u64, sight: Sight) -> LineReports {
         let (names, assets) = (Arc::clone(&self.names), Arc::clone(self.lines.planner.assets()));
         let (holdings, mut sums, mut left) = (Arc::clone(&self.holdings), FileSums::default(), lines);
@@ -323,7 +321,8 @@ impl Files {
         summed.boxed()
     }
 
-    /// The parties whose file it may be.
+    /// Returns the names of the parties that may own the file: the `stated` party, or else every party for which the
+    /// caller can act.
     fn owners(&self, caller: &dyn Caller, stated: Option<&str>) -> Result<Vec<String>, Problem> {
         let mut parties = match stated {
             Some(text) => vec![self.names.party("party", text)?],
@@ -349,7 +348,7 @@ struct BookNames(Arc<AddressBook>);
 
 impl KnownNames for BookNames {
     fn party(&self, name: &str) -> Option<String> {
-        // any hash would be a party
+        // Refuse unknown hexadecimal ids, because an arbitrary hash could otherwise be mistaken for a party.
         let party =
             self.0.party(name).ok().filter(|party| self.0.name_of(party).is_some() || name.starts_with("party1"))?;
         Some(party.to_string())

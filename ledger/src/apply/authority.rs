@@ -1,4 +1,5 @@
-//! Compares signers with their policies, and applies policy changes, while log positions are assigned.
+//! Checks signers against their signing policies and applies policy changes. Both happen while log positions are
+//! assigned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +12,16 @@ use crate::quantity::{LogTime, Sequence};
 use crate::transaction::ReceivedTransaction;
 use crate::view::ViewFault;
 
-/// The policies before a batch.
+/// Read access to the signing policies in force before a batch.
 pub trait PolicyView: Sync {
-    /// The party's state, if it has a policy. Called for every signer of every transaction, so `None` must be cheap.
+    /// Returns the party's policy state, or `None` if it has no policy. This is called for every signer of every
+    /// transaction, so the `None` case must be cheap.
     ///
     /// # Errors
     /// If the storage fails.
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault>;
 
-    /// The clock as of the last batch.
+    /// Returns the clock that measures key recovery delays, as of the last batch.
     fn recovery_clock(&self) -> RecoveryClock;
 }
 
@@ -28,12 +30,12 @@ pub trait PolicyView: Sync {
 pub struct PolicyTable {
     /// The parties that have a policy.
     pub states: BTreeMap<Party, Arc<PolicyState>>,
-    /// The clock as of the last batch.
+    /// The clock that measures key recovery delays, as of the last batch.
     pub clock: RecoveryClock,
 }
 
 impl PolicyTable {
-    /// Adds a batch with this log time and these changes.
+    /// Advances the recovery clock to a batch's log time and applies the batch's policy changes.
     pub fn advance(&mut self, log_time: LogTime, records: &[PolicyRecord]) {
         self.clock = self.clock.advanced_to(log_time);
         self.states.extend(records.iter().map(|record| (record.signed.change.party, Arc::new(record.state.clone()))));
@@ -50,18 +52,18 @@ impl PolicyView for PolicyTable {
     }
 }
 
-/// Why the policies do not admit a member of a bundle.
+/// The reason why the signing policy checks refuse a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyRefusal {
     /// A signer's keys do not satisfy its policy.
     #[error("{} has not authorised the transaction, because {fault}", party.address())]
     Signer {
-        /// The first such signer.
+        /// The first signer whose policy is not satisfied.
         party: Party,
-        /// What is wrong with its keys.
+        /// The reason why the signer's keys do not satisfy its policy.
         fault: AuthorizationFault,
     },
-    /// The member of its atomic group with this index is not authorised.
+    /// Another member of the transaction's atomic group is not authorised. The value is that member's index.
     #[error("member {0} of the atomic group is not authorised: have its signers sign with their current keys")]
     GroupMember(usize),
     /// The policy change does not apply.
@@ -74,9 +76,10 @@ pub enum PolicyRefusal {
 pub struct PolicyEffects {
     /// The committed changes, in order.
     pub records: Vec<PolicyRecord>,
-    /// By member of the bundle. The result of such a member is [`super::MemberResult::Rejected`], unless its validity is at fault,
-    /// or a transaction with the same id already has a log position. A private ledger must not reveal that transaction's outcome
-    /// to an unauthorised sender.
+    /// The refusals, by the transaction's index in the bundle. The result of a refused transaction is
+    /// [`super::MemberResult::Rejected`], unless its validity period is out of range, or a transaction with the same id
+    /// already has a log position. A private ledger must not reveal that transaction's outcome to an unauthorised
+    /// sender.
     pub refusals: BTreeMap<usize, PolicyRefusal>,
 }
 
@@ -104,7 +107,7 @@ pub(super) fn check_signers(
     Ok(None)
 }
 
-/// The policies at the next log position of a batch.
+/// A view of the signing policies that includes the changes made so far in the current batch.
 pub(super) struct BatchPolicies<'a> {
     before: &'a dyn PolicyView,
     changed: BTreeMap<Party, Arc<PolicyState>>,
@@ -117,7 +120,7 @@ impl<'a> BatchPolicies<'a> {
         Self { before, changed: BTreeMap::new(), log_time, effects: PolicyEffects::default() }
     }
 
-    /// Updates the result that [`check_signers`] had before the batch.
+    /// Repeats [`check_signers`] if this batch has changed a signer's policy, and otherwise returns `earlier_refusal`.
     pub(super) fn recheck(
         &self,
         received: &ReceivedTransaction,
@@ -131,7 +134,7 @@ impl<'a> BatchPolicies<'a> {
         }
     }
 
-    /// Applies a change at this log position, or returns why it gets none.
+    /// Applies a policy change at log position `sequence`, or returns the reason why the change is refused.
     pub(super) fn change(
         &mut self,
         signed: &SignedPolicyChange,

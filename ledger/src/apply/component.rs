@@ -1,4 +1,5 @@
-//! Finds the parts of a batch that can be resolved in parallel. Transactions that share outputs that change form a component.
+//! Partitions a batch into components that can be resolved in parallel. Transactions belong to the same component if
+//! they share an output that the batch creates or consumes.
 
 use flaws::{Flaw, is_planted};
 
@@ -7,7 +8,8 @@ use crate::bundle::BundleLayout;
 use crate::id_map::SeededIds;
 use crate::transaction::Intent;
 
-/// Groups the units of the batch into components. Units are in order, and components are ordered by their first units.
+/// Groups the batch's submissions into components. Each component is in log order, and components are sorted by their
+/// first submission.
 ///
 /// An output links the transactions that create, consume or reference it. References alone link nothing, because an
 /// output that the batch neither creates nor consumes does not change. So the users of one grant need not wait for each
@@ -76,7 +78,8 @@ impl DisjointSets {
         }
     }
 
-    /// The sets, each ascending, ordered by their smallest members. Relies on a root coming before the rest of its set.
+    /// Returns the sets, each in ascending order, sorted by their smallest members. Relies on each root being the
+    /// smallest member of its set.
     fn into_components(mut self) -> Vec<Vec<usize>> {
         let mut components: Vec<Vec<usize>> = Vec::new();
         let mut component_of: Vec<usize> = Vec::with_capacity(self.parents.len());

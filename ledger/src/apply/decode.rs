@@ -16,7 +16,7 @@ use crate::transaction::ReceivedTransaction;
 pub struct DecodedBundle {
     pub(super) layout: BundleLayout,
     pub(super) protocol: Protocol,
-    /// `None` for a member that failed validation, or whose group did.
+    /// The decoded transactions. An entry is `None` if the transaction or its atomic group failed validation.
     pub(super) members: Vec<Option<Box<DecodedMember>>>,
     /// The sets of submissions that are independent of each other.
     pub(super) components: Vec<Vec<usize>>,
@@ -59,13 +59,14 @@ impl DecodedBundle {
         &self.layout
     }
 
-    /// The outputs that its transactions name as inputs or references.
+    /// Returns the ids of the outputs that the bundle's transactions consume or reference.
     pub fn inputs(&self) -> impl Iterator<Item = &OutputId> {
         let effects = self.members.iter().flatten().map(|member| &member.effects);
         effects.flat_map(|effects| effects.consumed.iter().chain(&effects.referenced)).map(|(id, _)| id)
     }
 
-    /// The parties whose policies applying reads, some of them repeatedly.
+    /// Returns the parties whose signing policies are read when the bundle is applied. A party may occur more than
+    /// once.
     #[doc(hidden)]
     pub fn parties(&self) -> impl Iterator<Item = &Party> {
         self.members.iter().flatten().map(|member| &member.received).flat_map(|received| {
@@ -78,8 +79,8 @@ impl DecodedBundle {
         })
     }
 
-    /// The terms and notes for which applying searches the whole history. For terms that settle from allocations, it searches only
-    /// since those were created.
+    /// Returns the keys of the terms and notes that must be looked up in the entire history when the bundle is applied.
+    /// Terms that settle from allocations are omitted, because their search starts where the allocations were created.
     pub fn new_claims(&self) -> impl Iterator<Item = TermsId> {
         self.members.iter().flatten().map(|member| &member.effects).flat_map(|effects| {
             let direct = effects.settled.iter().filter(|_| effects.settlements.is_empty());
@@ -88,9 +89,10 @@ impl DecodedBundle {
     }
 }
 
-/// The decoded members, if all of them passed. Validators vouch for decoding and grouping, too. Both are checked
-/// again, because a wrong certificate must not stop a replica or split a group. Notes and policies decode only once their
-/// version is active, because older programs cannot decode them.
+/// Decodes a submission's transactions, or returns `None` unless all of them passed validation. Validators also certify
+/// encoding and group completeness, but both are checked again, because a wrong certificate must not stop a replica or
+/// split a group. Notes and policies are accepted only once their protocol version is active, because older binaries
+/// cannot decode them.
 fn decode_passed(
     bundle: &AdmittedBundle<'_>,
     members: &Range<usize>,

@@ -18,24 +18,25 @@ use super::authority::{BatchPolicies, PolicyRefusal, PolicyView, check_signers};
 use super::decode::{DecodedBundle, DecodedMember};
 use super::{BatchContext, MemberResult, Placement, SequencedMember, Unit};
 
-/// A member that passed validation, with the state before the batch of everything that it touches. For a transaction
-/// that was sequenced before, only the earlier outcome and the refusal are filled in.
+/// A validated transaction, with the pre-batch state of everything that it touches. If the transaction was already
+/// sequenced, only the earlier outcome and the refusal are filled in.
 pub(super) struct PreparedMember<'a> {
     received: &'a ReceivedTransaction,
     prior: Option<(Sequence, RecordedOutcome)>,
     /// Set if a signer's keys do not satisfy the policy that it had before the batch.
     refusal: Option<Box<PolicyRefusal>>,
     pub(super) effects: &'a Effects,
-    /// For each consumed output, its place if it is live; in input order.
+    /// For each input, its location in the log if it was unspent before the batch.
     pub(super) consumed_live: Vec<Option<Place>>,
-    /// For each referenced output, its place if it is live; in reference order.
+    /// For each reference input, its location in the log if it was unspent before the batch.
     pub(super) referenced_live: Vec<Option<Place>>,
     /// False if the transaction signed a head that this ledger does not contain.
     pub(super) head_is_known: bool,
-    /// The first of its proposed and settled terms (by identifier) that settled before the batch, and the transaction that
-    /// settled them.
+    /// The lowest id among the transaction's proposed and settled terms that settled before this batch, with the
+    /// transaction that settled them.
     pub(super) settled_before: Option<(TermsId, TransactionId)>,
-    /// The same for its notes, by their keys in the index.
+    /// The lowest index key among the transaction's notes that were committed before this batch, with the transaction
+    /// that committed it.
     pub(super) noted_before: Option<(TermsId, TransactionId)>,
 }
 
@@ -57,7 +58,8 @@ impl PreparedMember<'_> {
     }
 }
 
-/// Looks the members up in parallel. The result is `None` for a member that failed validation.
+/// Reads the state that each transaction needs, in parallel. The result is `None` for a transaction that failed
+/// validation.
 pub(super) fn prepare_members<'a>(
     view: &dyn LedgerView,
     policies: &dyn PolicyView,
@@ -150,8 +152,8 @@ fn settled_before(
     view.first_settled(&named)
 }
 
-/// Why a new transaction gets no place, if it gets none. History has to remember a transaction for as long as it is valid,
-/// or it could be sequenced twice.
+/// Returns the result for a new transaction whose validity period prevents it from being sequenced. The history must
+/// retain a transaction for as long as it is valid, or it could be sequenced twice.
 fn reason_for_no_place(prepared: &PreparedMember<'_>, context: &BatchContext<'_>) -> Option<MemberResult> {
     let BatchContext { log_time, validity_ms_max, history, .. } = context;
     let valid_until = prepared.body().valid_until;
@@ -178,7 +180,7 @@ fn authorize<'a>(
     let mut first_refused = None;
     for (index, (member, prepared)) in members.clone().enumerate() {
         let refusal = match (prepared.received.policy_change(), next) {
-            // a change is never part of a group
+            // A policy change is never part of an atomic group.
             (Some(signed), Some(next)) if !prepared.is_duplicate(placed_here) => {
                 policies.change(signed, prepared.body().valid_until, next)?
             }
@@ -196,11 +198,11 @@ fn authorize<'a>(
     Ok(false)
 }
 
-/// Assigns a place to every new, authorised transaction. A transaction has only one outcome, so one that was sequenced before, or
-/// that occurs earlier in this bundle, is a duplicate.
+/// Assigns a log position to every new, authorised transaction. A transaction has only one outcome, so it is a
+/// duplicate if it was already sequenced or occurs earlier in this bundle.
 ///
-/// If some members of a group were sequenced before, alone or in another group, the group is barred: the other members
-/// get their places and are rejected there.
+/// If some members of a group were already sequenced, alone or in another group, the remaining members are assigned log
+/// positions and then rejected.
 pub(super) fn place(
     members: &[Option<PreparedMember<'_>>],
     submissions: &[Submission],

@@ -1,4 +1,5 @@
-//! Resolves the units of one component one after another. This serial rule defines the right outcomes.
+//! Decides the outcomes of one component's submissions, in log order. This serial execution defines the correct
+//! outcomes.
 
 mod command;
 mod holdings;
@@ -23,8 +24,8 @@ use super::{BatchContext, Placement, SequencedMember, Unit, live_output};
 
 use holdings::PayablePositions;
 
-/// The key of something that only one transaction can commit: the id of terms that settle, or a note's [`NoteId::index_key`].
-/// Both kinds share one index, whose keys have the type of the former.
+/// A key that only one transaction can commit: the id of settled terms, or a note's [`NoteId::index_key`]. Both kinds
+/// share one index, which is keyed by [`TermsId`].
 type OnceKey = TermsId;
 
 /// The outcome and the effects of one transaction.
@@ -46,7 +47,7 @@ impl Resolved {
     }
 }
 
-/// Resolves the units of a component in order. Each result comes with its place, an index into the placed
+/// Resolves a component's submissions in order. Each result is paired with its index among the bundle's sequenced
 /// transactions.
 pub(super) fn resolve_component(
     view: &dyn LedgerView,
@@ -104,13 +105,14 @@ struct Resolver<'a> {
     changes: IdMap<OutputId, OutputChange>,
     /// The terms that this component has settled and the notes that it has committed, with the transactions that did so.
     claimed: IdMap<OnceKey, TransactionId>,
-    /// Only present if the batch has commands: nothing else searches for positions.
+    /// The positions that commands can spend. `None` if the batch has no commands, because only commands search for
+    /// positions.
     holdings: Option<PayablePositions>,
     /// An upper bound on the transactions that are still to be resolved.
     remaining: usize,
 }
 
-/// A rejection, or a state that cannot be read.
+/// The reason why a transaction did not commit: it was rejected, or the state could not be read.
 enum ResolveError {
     Rejected(Rejection),
     Fault(ViewFault),
@@ -129,7 +131,7 @@ impl From<ViewFault> for ResolveError {
 }
 
 impl Resolver<'_> {
-    /// Resolves a unit, which commits as a whole or not at all: if one member is rejected, those before it are undone.
+    /// Resolves a submission atomically. If a member is rejected, the effects of the earlier members are undone.
     fn resolve_unit(
         &mut self,
         unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
@@ -193,7 +195,8 @@ impl Resolver<'_> {
         let mut claimed = if settle_once { prepared.effects.settled.clone() } else { Vec::new() };
         claimed.extend(prepared.effects.noted.iter().map(NoteId::index_key));
         self.remaining = self.remaining.saturating_sub(1);
-        // most components have one transaction, and nothing reads or undoes what the last one creates
+        // Skip this for the component's last transaction, whose outputs are never read or undone. Most components have
+        // only one transaction.
         if self.remaining > 0 {
             created.iter().for_each(|output| self.set_live(output));
             self.claimed.extend(claimed.iter().map(|key| (*key, transaction)));
@@ -245,13 +248,13 @@ impl Resolver<'_> {
         }
     }
 
-    /// Decides double spends: the first spender in the order wins. Takes the inputs in their order, and stops at the first
-    /// that is not live:
+    /// Detects double spends, where the first spender in the log wins. Consumes the inputs in order, and stops at the
+    /// first input that is not in the unspent set:
     ///
-    /// * [`Rejection::InputSpent`], with the winner, if it was consumed in an earlier batch, earlier in this batch, by an
-    ///   earlier member of this group, or by an earlier input of this transaction.
-    /// * [`Rejection::InputUnknown`] if no output with this origin and content exists at this place in the order: it is
-    ///   forged, its creator was rejected or comes later, or it was consumed and its creator is no longer in the kept history.
+    /// * [`Rejection::InputSpent`], with the winner, if the output was consumed in an earlier batch, earlier in this
+    ///   batch, by an earlier member of this group, or by an earlier input of this transaction.
+    /// * [`Rejection::InputUnknown`] if no output with this origin and content exists at this log position: it is
+    ///   forged, its creator was rejected or comes later, or it was consumed and its creator has been pruned.
     ///
     /// Adds each consumed input to `consumed`, so that the caller can restore them after a failure.
     fn try_consume_inputs(
@@ -269,7 +272,8 @@ impl Resolver<'_> {
             match self.state_of(named, *before)? {
                 OutputState::Live(place) => {
                     let output = LiveOutput { id: output, origin, place, contract: input.contract };
-                    // the planted bug leaves allocations live; without the feature `planted` it is compiled out
+                    // The injected bug leaves allocations unspent. It is compiled out without the `injected-bugs`
+                    // feature.
                     let stays = is_planted(Flaw::AllocationStays) && matches!(input.contract, Contract::Allocation(_));
                     if !stays {
                         self.consume(&output, prepared.id());
@@ -355,7 +359,7 @@ impl Resolver<'_> {
     }
 }
 
-/// Terms settle only once: no terms that the transaction proposes or settles may have settled, here or before the batch.
+/// Rejects a transaction that proposes or settles terms that have already settled, in this batch or an earlier one.
 fn check_terms(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
     let here = |terms: &TermsId| Some((*terms, *claimed.get(terms)?));
     let named = prepared.effects.proposed.iter().chain(&prepared.effects.settled);
@@ -365,7 +369,7 @@ fn check_terms(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMembe
     }
 }
 
-/// A note is committed only once, here or before the batch.
+/// Rejects a transaction with a note that has already been committed, in this batch or an earlier one.
 fn check_notes(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
     let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
     let here = keys().filter_map(|key| Some((key, *claimed.get(&key)?)));

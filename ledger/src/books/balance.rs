@@ -1,4 +1,4 @@
-//! Balances and their changes. Unlike a quantity, they have no largest size.
+//! Balances and balance changes. Unlike a single quantity, a balance may exceed 128 bits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,22 +10,22 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{AssetType, Contract, LogTime, Quantity};
 
-/// The digits of the low part, and the weight of the high part in minor units.
+/// The number of decimal digits in the low part of a [`MinorUnits`]. [`BASE`] is ten to this power.
 const LOW_DIGITS: usize = 19;
 const BASE: i128 = 10_000_000_000_000_000_000;
-/// The longest number that is parsed: a hundred billion of the largest quantity.
+/// The maximum number of digits to parse, which is enough for a hundred billion times the largest quantity.
 const DIGITS_MAX: usize = 50;
 
-/// A signed number of minor units, of any size. The encoding is part of the format of the movements.
+/// A signed number of minor units that may exceed 128 bits. Its encoding is part of the storage format of movements.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MinorUnits {
-    /// The number is `high` times [`BASE`] plus `low`, which is from 0 to below [`BASE`].
+    /// The high part. The value is `high * BASE + low`, where `0 <= low < BASE`.
     high: i128,
     low: i128,
 }
 
 impl MinorUnits {
-    /// Nothing.
+    /// Zero minor units.
     pub const ZERO: Self = Self { high: 0, low: 0 };
 
     const fn new(high: i128, low: i128) -> Self {
@@ -34,7 +34,7 @@ impl MinorUnits {
 
     /// The number, if it fits in 128 bits.
     pub fn to_i128(self) -> Option<i128> {
-        // the product alone may be below the smallest number
+        // For a negative value, `high * BASE` can underflow even though the total fits.
         let borrowed = i128::from(self.high < 0);
         (self.high + borrowed).checked_mul(BASE)?.checked_add(self.low - borrowed * BASE)
     }
@@ -102,7 +102,7 @@ impl fmt::Display for MinorUnits {
     }
 }
 
-/// Most numbers are small, and every movement has two.
+/// The compact storage encoding of [`MinorUnits`]. Most values are small, and every movement stores two.
 #[derive(BorshSerialize, BorshDeserialize)]
 enum StoredUnits {
     Zero,
@@ -131,12 +131,13 @@ impl BorshDeserialize for MinorUnits {
     }
 }
 
-/// What a party holds of one asset, or by how much that changes. The encoding is part of the format of the movements.
+/// A party's balance of one asset, or a change in that balance. Its encoding is part of the storage format of
+/// movements.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct AssetBalance {
-    /// What it can pay.
+    /// The amount that is available to spend.
     pub free: MinorUnits,
-    /// What its open proposals lock.
+    /// The amount that is locked in the party's open proposals.
     pub locked: MinorUnits,
 }
 
@@ -160,7 +161,7 @@ impl AssetBalance {
         }
     }
 
-    /// Free and locked together.
+    /// Returns the sum of the free and locked amounts.
     pub fn total(self) -> MinorUnits {
         self.free + self.locked
     }
@@ -181,7 +182,7 @@ impl Neg for AssetBalance {
     }
 }
 
-/// The balances of a party. An asset of which it has nothing is absent.
+/// A party's balances by asset. Zero balances are omitted.
 pub type AssetBalances = BTreeMap<AssetType, AssetBalance>;
 
 /// Adds a change to the balance of an asset.

@@ -13,7 +13,7 @@ use crate::{AssetType, Contract, EventKind, Leg, LogTime, OutcomeRecord, Party, 
 /// How an event was derived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventSource {
-    /// The transaction states it, with a reference or with terms.
+    /// The transaction declares the event explicitly, through a reference or terms.
     Stated,
     /// A payment or issue without a reference, inferred from the parties' net changes.
     Inferred,
@@ -26,31 +26,31 @@ pub enum EventSource {
 /// A change of a party's free funds, or of the funds that are locked until a certain time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change {
-    /// The holder.
+    /// The party whose balance changes.
     pub party: Party,
-    /// The asset.
+    /// The asset whose balance changes.
     pub asset: AssetType,
-    /// Negative for a debit.
+    /// The amount of the change, which is negative for a debit.
     pub units: MinorUnits,
-    /// `None` for free funds.
+    /// The time until which the funds are locked, or `None` for free funds.
     pub locked_until: Option<LogTime>,
 }
 
-/// An event with its effects.
+/// A settlement event with the balance changes that it caused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeEvent {
-    /// Derived events are numbered after those that their transaction states.
+    /// The settlement event. Within a transaction, derived events are numbered after the explicitly declared events.
     pub event: SettlementEvent,
-    /// How it was derived.
+    /// How the event was derived.
     pub source: EventSource,
-    /// The parties that it concerns, ascending.
+    /// The parties that the event involves, in ascending order.
     pub parties: Vec<Party>,
-    /// Its effects on those parties.
+    /// The balance changes that the event caused.
     pub changes: Vec<Change>,
 }
 
 impl EventSource {
-    /// Every source.
+    /// All variants of [`EventSource`].
     pub const ALL: [Self; 4] = [Self::Stated, Self::Inferred, Self::Redemption, Self::Other];
 
     /// The name on the wire.
@@ -91,7 +91,7 @@ impl ChangeEvent {
         self.parties.dedup();
     }
 
-    /// The event without the effects on other parties.
+    /// Returns a copy of the event with only the watched parties and their balance changes.
     #[must_use]
     pub fn only_for(&self, is_watched: impl Fn(&Party) -> bool) -> Self {
         let parties = self.parties.iter().copied().filter(&is_watched).collect();
@@ -107,7 +107,8 @@ impl ChangeEvent {
     }
 }
 
-/// All events of a batch, in order. `created` are the outputs that outlast the batch, and `stated` the events of its transactions.
+/// Derives all events of a batch, in order. `created` holds the new outputs that the batch left unspent, and `stated`
+/// holds the events that its transactions declare.
 pub fn changes_of(
     records: &[OutcomeRecord],
     created: &[LiveOutput],
@@ -141,7 +142,8 @@ pub fn changes_of(
     all
 }
 
-/// A reference can only label a payment, so an issuer pays itself under the reference, and redeems that in the next transaction.
+/// Whether `payment` only supplies the reference for the redemption `next`. A reference can label only a payment, so an
+/// issuer pays itself under the reference and redeems that amount in the next transaction.
 fn labels_redemption(payment: &ChangeEvent, next: &ChangeEvent) -> bool {
     (payment.source, payment.event.kind, next.source) == (EventSource::Stated, EventKind::Paid, EventSource::Redemption)
         && payment.event.sequence.plus(1) == next.event.sequence
@@ -150,11 +152,11 @@ fn labels_redemption(payment: &ChangeEvent, next: &ChangeEvent) -> bool {
 
 #[derive(Default)]
 struct TransactionEffect<'a> {
-    /// Each with the events that name it.
+    /// For each party, the effect on its outputs and the events that involve it.
     parties: BTreeMap<Party, (PartyEffect, Vec<&'a SettlementEvent>)>,
     events: Vec<&'a SettlementEvent>,
-    /// The assets of allocations that return to another party than their payer. That party has not been paid, because the
-    /// allocation can still settle.
+    /// The assets of allocations that are refunded to a party other than the payer. No payment to that party is
+    /// inferred, because the allocation can still settle.
     conditional: BTreeSet<AssetType>,
 }
 
@@ -202,7 +204,8 @@ impl TransactionEffect<'_> {
 
 type DerivedEvent = (EventSource, EventKind, Option<Leg>, Vec<Change>);
 
-/// Reads the net changes of one asset as issues, as redemptions, or as payments by one party. Conservation implies the supply's change.
+/// Interprets the net changes of one asset as issues, as redemptions, or as payments by a single party. Assets are
+/// conserved, so the net total equals the change in supply.
 fn infer(changes: &[Change]) -> Option<Vec<DerivedEvent>> {
     let (gains, losses): (Vec<Change>, Vec<Change>) = changes.iter().partition(|it| it.units > MinorUnits::ZERO);
     let derive = |source, kind, payer, of: &Change, changes| {

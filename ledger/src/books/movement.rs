@@ -1,4 +1,4 @@
-//! Attributes what one transaction did to one party's outputs to the transaction's events.
+//! Attributes a transaction's effect on one party's outputs to the transaction's events.
 
 use std::collections::BTreeMap;
 
@@ -22,26 +22,26 @@ pub enum MovementCause {
     Lock,
     /// Locked funds were returned.
     Unlock,
-    /// The rest of the transaction's effect.
+    /// The part of the transaction's effect that no event accounts for.
     Unexplained,
 }
 
 /// One change of a party's balance.
 #[derive(Debug, Clone, Copy)]
 pub struct PartyMovement {
-    /// Why it changed.
+    /// The reason for the balance change.
     pub cause: MovementCause,
     /// The asset that moved.
     pub asset: AssetType,
-    /// What is added to the balance.
+    /// The signed amounts that are added to the balance.
     pub change: AssetBalance,
     /// The expiry of the allocation, if locked funds change.
     pub expires_at: Option<LogTime>,
-    /// The indexes of the event and the leg that explain it.
+    /// The event index and leg index to which the movement is attributed, if any.
     pub leg: Option<(usize, usize)>,
 }
 
-/// What one transaction did to one party's outputs.
+/// The net effect of one transaction on one party's outputs.
 #[derive(Debug, Default)]
 pub struct PartyEffect {
     change: AssetBalances,
@@ -63,7 +63,7 @@ impl PartyEffect {
         add_to(&mut self.change, contract.asset(), if is_created { held } else { -held });
     }
 
-    /// The movements, which add up to the effect. `events` are those that name the party, as far as they are known.
+    /// Splits the effect into movements that add up to it. `events` holds the known events that involve `party`.
     #[must_use]
     pub fn into_movements(
         mut self,
@@ -84,7 +84,7 @@ impl PartyEffect {
         for (index, event) in events.iter().enumerate() {
             self.add_legs(index, *event, party, &mut movements);
         }
-        // without its event, returned funds cannot be distinguished from settled ones
+        // Without the event, a refunded allocation cannot be distinguished from a settled allocation.
         let returned = self.released.iter().filter(|funds| has_all_events || by_terms.contains_key(&funds.terms));
         movements.extend(returned.map(|funds| of_funds(MovementCause::Unlock, funds)));
         movements.iter().for_each(|movement| add_to(&mut self.change, movement.asset, -movement.change));
@@ -99,7 +99,8 @@ impl PartyEffect {
         movements
     }
 
-    /// Adds what the party has delivered and received in an event. Locked funds that it has delivered are no longer `released`.
+    /// Adds a movement for each leg of an event that the party paid or received. An allocation that funded a leg is
+    /// removed from `consumed_allocations`.
     fn add_legs(
         &mut self,
         index: usize,

@@ -6,7 +6,7 @@
 //! length u32       of the bundle, in bytes, little-endian
 //! an LZ4 block     the bundle
 //! ```
-//! Digests, certificates and checks refer to the unpacked bundle. Its gateway packs it, once.
+//! Digests, certificates and checks refer to the unpacked bundle. The gateway packs each bundle once.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,7 @@ use crate::limits::Limits;
 /// The first byte of a packed bundle.
 const VERSION: u8 = 2;
 const _: () = assert!(VERSION != super::VERSION, "the first byte tells packed bundles from others");
-/// Version and length, in bytes.
+/// The size of the header in bytes: one for the version and four for the length.
 const HEADER_BYTES: usize = 5;
 
 /// Packs a bundle; `None` if that would not make it shorter.
@@ -30,7 +30,7 @@ pub fn pack(bundle: &[u8]) -> Option<Vec<u8>> {
     *header = [VERSION, first, second, third, fourth];
     let length = compress_into(bundle, block).ok()?.saturating_add(HEADER_BYTES);
     packed.truncate(length);
-    // it is kept for long, and the buffer was sized for the worst case
+    // The packed bundle is long-lived, and the buffer was sized for the worst case.
     packed.shrink_to_fit();
     (length < bundle.len()).then_some(packed)
 }
@@ -55,7 +55,7 @@ pub fn unpack<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Cow<'a, [u8]>, Bun
     let Some((length, block)) = header(bytes) else {
         return if is_packed(bytes) { Err(CORRUPT) } else { Ok(Cow::Borrowed(bytes)) };
     };
-    // before memory is allocated for it
+    // Check the declared length before allocating memory.
     if length > limits.bundle_bytes_max {
         return Err(BundleFault::TooLarge("bytes"));
     }

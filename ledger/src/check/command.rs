@@ -1,4 +1,4 @@
-//! The order-free rules of commands.
+//! Stateless validation of commands.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ pub(crate) fn command_owes(command: &Command) -> Result<BTreeMap<(Party, AssetTy
     Ok(owed)
 }
 
-/// Whether there are two legs or more, and none pays its own payer.
+/// Whether the terms have at least two legs, and no leg has the same payer and receiver.
 pub(super) fn well_formed(terms: &Terms) -> bool {
     terms.legs.len() >= 2 && terms.legs.iter().all(|leg| leg.payer != leg.receiver)
 }

@@ -1,4 +1,4 @@
-//! The order-free rules of transactions that name their inputs, in the order of their numbers.
+//! Stateless validation of transactions with explicit inputs. The rules appear in the order of their error codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,7 @@ pub(super) fn check_not_empty(movements: &Movements) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks the rules that follow those on signers. `id` is the transaction's identifier.
+/// Checks the stateless rules that come after the signer checks. `id` is the transaction's id.
 pub(super) fn check(movements: &Movements, body: &Body, id: &TransactionId) -> Result<(), Rejection> {
     let Body { signers, notes, .. } = body;
     let parts = MovementsContext { movements, signers, notes, terms: RevealedTerms::of(movements, id) };
@@ -56,16 +56,16 @@ pub(super) fn check(movements: &Movements, body: &Body, id: &TransactionId) -> R
     parts.supply_is_well_formed()
 }
 
-/// Terms that a transaction reveals.
+/// One set of terms in a transaction, with its precomputed id.
 struct IdentifiedTerms<'a> {
     id: TermsId,
     action: TermsAction,
     terms: &'a Terms,
-    /// The index of its first leg among the legs of all terms.
+    /// The index of these terms' first leg among all legs of the transaction.
     first_leg: usize,
 }
 
-/// The terms that a transaction reveals, in their order and by identifier.
+/// All terms that a transaction includes, in order and indexed by id.
 struct RevealedTerms<'a> {
     entries: Vec<IdentifiedTerms<'a>>,
     legs: usize,
@@ -84,7 +84,8 @@ impl<'a> RevealedTerms<'a> {
                 IdentifiedTerms { id: entry.terms.id(), action: entry.action, terms: &entry.terms, first_leg }
             })
             .collect();
-        // senders cannot choose terms that share a bucket: other terms make another transaction, and so other buckets
+        // Seeding the hasher with the transaction id prevents hash flooding, because changing the terms also changes
+        // the seed.
         let mut by_id = SeededIds::new(transaction.as_bytes()).map(entries.len());
         by_id.extend(entries.iter().enumerate().map(|(position, revealed)| (revealed.id, position)));
         Self { entries, legs, by_id }
@@ -107,7 +108,8 @@ struct MovementsContext<'a> {
 }
 
 impl MovementsContext<'_> {
-    /// Compares origins instead of identifiers: two contracts with the same origin cannot both exist.
+    /// Rejects a transaction that lists an input or reference twice. It compares origins instead of ids, because two
+    /// contracts with the same origin cannot both exist.
     fn names_each_input_once(&self) -> Result<(), Rejection> {
         let inputs = self.movements.inputs.iter().map(|input| (input.origin, &input.contract));
         let references = self.movements.references.iter().map(|reference| (reference.origin, &reference.contract));
@@ -288,7 +290,7 @@ impl MovementsContext<'_> {
             if input.unlock != Unlock::Settle {
                 continue;
             }
-            // its leg exists, because `allocations_match_their_legs` has passed
+            // The allocation's leg exists, because `allocations_match_their_legs` has passed.
             let terms = self.terms.get(&locked.terms, TermsAction::Settle);
             let number = terms.map(|revealed| revealed.first_leg.saturating_add(usize::from(locked.leg)));
             if let Some(funded) = number.and_then(|number| funded.get_mut(number))
@@ -313,8 +315,9 @@ impl MovementsContext<'_> {
         })
     }
 
-    /// Signers have agreed to the whole transaction. Every other party has to be paid all that settled legs, returned
-    /// allocations and payments with a reference owe it. So no output counts both as a payment and as something else.
+    /// Checks that every party that did not sign receives the sum of what settled legs, refunded allocations and
+    /// referenced payments owe it, so that no output counts twice. Signers are exempt, because they agreed to the whole
+    /// transaction.
     fn non_signers_are_paid(&self) -> Result<(), Rejection> {
         let mut due = PartySums::default();
         for (_, _, leg) in self.settled_legs() {
@@ -341,7 +344,7 @@ impl MovementsContext<'_> {
             let Contract::Position(held) = output else { continue };
             self.add_unless_signer(&mut paid, held.owner, held.asset, held.quantity);
         }
-        // an underpaid party is reported before any overflow, because its number is lower
+        // `Underpaid` takes precedence over `Overflow`, because its error code is lower.
         let mut overflow = Ok(());
         for ((party, asset), due) in due {
             let paid = paid.get(&(party, asset)).copied().unwrap_or(Some(Quantity::ZERO));

@@ -1,4 +1,4 @@
-//! The order-free rule of notes.
+//! Stateless validation of a transaction's notes.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! How a signed change travels through the order, the records of batches and provers' evidence.
+//! Encodes a signed change as a [`ConfigurationChange`], for the log, batch records and prover evidence.
 //!
-//! Like a [`Setting`](crate::setting::Setting), it is a removal of provers whose keys are no keys: a tag and a length, and then its
-//! canonical bytes in pieces of 32, the last one filled with zeros.
+//! Like a [`Setting`](crate::setting::Setting), a signed change is encoded as `RemoveProvers` with pseudo-keys. The
+//! first holds a tag and a length. The rest hold the change's canonical bytes in 32-byte chunks, with the last chunk
+//! padded with zeros.
 
 use borsh::BorshDeserialize;
 
@@ -10,14 +11,15 @@ use crate::change::DecodedChange;
 use crate::entry::ConfigurationChange;
 use crate::identifier::{Party, canonical_bytes};
 
-/// The first half of the first key. It ends with the version of the encoding.
+/// The prefix of the first pseudo-key, which identifies an encoded signed change. Its last byte is the encoding
+/// version.
 const TAG: &[u8; 16] = b"seriatim change1";
 
 impl SignedChange {
-    /// The change of the configuration in which it is ordered.
+    /// Encodes the signed change as the [`ConfigurationChange`] that is written to the log.
     ///
     /// # Panics
-    /// If it has 2^32 bytes, which the limits of keys and signatures forbid.
+    /// Panics if the encoding has 2^32 bytes or more, which the limits on keys and signatures prevent.
     #[must_use]
     pub fn carrier(&self) -> ConfigurationChange {
         let bytes = canonical_bytes(self);
@@ -31,7 +33,7 @@ impl SignedChange {
         ConfigurationChange::RemoveProvers([header.as_slice()].into_iter().chain(bytes.chunks(32)).map(key).collect())
     }
 
-    /// The inverse of [`Self::carrier`].
+    /// Decodes a signed change that [`Self::carrier`] encoded, or returns `None` for any other change.
     #[must_use]
     pub fn of(change: &ConfigurationChange) -> Option<Self> {
         let ConfigurationChange::RemoveProvers(keys) = change else { return None };
@@ -43,7 +45,8 @@ impl SignedChange {
     }
 }
 
-/// What a recorded change did, in the terms of a ledger without governors: the change itself, unless it carries a signed one.
+/// Expands a governor-signed change into the equivalent ordinary configuration changes. Any other change is returned as
+/// it is.
 #[must_use]
 pub fn plain_changes(change: &ConfigurationChange) -> Vec<ConfigurationChange> {
     match DecodedChange::claimed(change).signed() {

@@ -12,41 +12,43 @@ use crate::protocol::Protocol;
 use crate::quantity::LogTime;
 use crate::signature::{Signature, SignatureClaim, SigningKey, message};
 
-/// Most signatures of one change: those of all governors before and after it.
+/// The maximum number of signatures on a change, which allows for all old and all new governors.
 pub const SIGNATURES_MAX: usize = 2 * super::KEYS_MAX;
 
-/// What governors sign. With equal settings before and after, it only makes all other prepared changes void.
+/// A settings change for governors to sign. If `before` equals `after`, its only effect is to invalidate all other
+/// prepared changes.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct GovernedChange {
-    /// The ledger.
+    /// The id of the ledger to which the change applies.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
-    /// The only epoch in which it can take effect. It begins the next one.
+    /// The only epoch in which the change can take effect. Applying the change starts the next epoch.
     pub epoch: u64,
-    /// When it was prepared. Replicas do not judge that; it orders changes across a restore, which takes the epoch back.
+    /// The time at which the change was prepared. Replicas do not validate it. It orders changes across a restore,
+    /// which rolls the epoch back.
     pub prepared_at: LogTime,
-    /// The settings that it replaces.
+    /// The settings before the change.
     pub before: GovernedSettings,
-    /// The settings from then on.
+    /// The settings after the change.
     pub after: GovernedSettings,
-    /// If it approves a restore, and only then: what was restored.
+    /// The restore point that the change approves, or `None` if it does not approve a restore.
     pub restored: Option<RestorePoint>,
 }
 
-/// The place from which a restored ledger continues. Whatever came after it is lost.
+/// The point in the log from which a restored ledger continues. All later transactions are lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct RestorePoint {
     /// The last head that was restored.
     pub head: Head,
-    /// The hash of all that decides outcomes at that head, as `seriatim verify backup` prints it.
+    /// The hash of all state that determines outcomes at `head`, as printed by `seriatim verify backup`.
     pub state: Hash,
 }
 
 impl RestorePoint {
-    /// The place with this head and this state.
+    /// Creates a restore point from a head and its state hash.
     #[must_use]
     pub const fn new(head: Head, state: Hash) -> Self {
         Self { head, state }
@@ -57,28 +59,28 @@ impl RestorePoint {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct SignedChange {
-    /// What was signed.
+    /// The change that the signatures cover.
     pub change: GovernedChange,
-    /// The signatures by their keys. Those of keys that govern neither before nor after it do not count.
+    /// The signatures, by public key. Only the signatures of old or new governors count towards a quorum.
     pub signatures: BTreeMap<Party, Signature>,
 }
 
-/// Why a change has no effect.
+/// The reason why a governed change is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeFault {
-    /// The ledger's protocol has no governors.
+    /// The active protocol version does not support governors.
     #[error("governors need protocol 8, but the ledger uses {0}: run `seriatim admin raise-protocol`")]
     Protocol(Protocol),
-    /// It names another ledger.
+    /// The change was prepared for another ledger.
     #[error("the change was prepared for another ledger: check the endpoint")]
     OtherLedger,
-    /// It names another cluster of this ledger.
+    /// The change was prepared for another incarnation of this ledger.
     #[error(
         "the change was prepared for another incarnation of the ledger, before or after a restore: prepare it again"
     )]
     OtherIncarnation,
-    /// The configuration has changed since it was prepared.
+    /// The ledger's epoch differs from the epoch in which the change was prepared.
     #[error("the change was prepared in epoch {found}, but the ledger is in epoch {current}: prepare it again")]
     OtherEpoch {
         /// The change's epoch.
@@ -86,41 +88,42 @@ pub enum ChangeFault {
         /// The active epoch.
         current: u64,
     },
-    /// It starts from settings that the ledger does not have.
+    /// The change's `before` settings differ from the ledger's current settings.
     #[error("the change does not match the ledger's current settings: prepare it again on another node")]
     OtherSettings,
-    /// It approves a restore that did not happen, or does not approve the one that did.
+    /// The change approves a restore that did not happen, or fails to approve the pending restore.
     #[error("the change does not match the point to which the ledger was restored: prepare it again")]
     OtherRestore,
-    /// The ledger could not work after it.
+    /// The change breaks a rule, or would leave the ledger unable to operate.
     #[error("the change is not allowed: {0}")]
     NotAllowed(String),
-    /// A signature is not that of its key.
+    /// The signature by this key is invalid.
     #[error("the signature of {0} is invalid: the change was altered after it was signed. Prepare it again")]
     FalseSignature(Party),
     /// Too few of the present governors have signed.
     #[error("{found} of the governors have signed the change, but {required} must sign")]
     TooFewSignatures {
-        /// Governors that have signed.
+        /// The number of current governors that have signed.
         found: usize,
-        /// Governors that have to.
+        /// The number of current governors that must sign.
         required: u16,
     },
-    /// Too few of the governors after it have shown that they hold their keys.
+    /// Too few of the new governors have signed to prove that they hold their keys.
     #[error(
         "{found} of the governors that the change appoints have signed it, but {required} must sign to prove that \
          they hold their keys"
     )]
     TooFewSuccessors {
-        /// Governors that have signed.
+        /// The number of new governors that have signed.
         found: usize,
-        /// Governors that have to.
+        /// The number of new governors that must sign.
         required: u16,
     },
 }
 
 impl GovernedChange {
-    /// A change that alters nothing yet, for the caller to edit [`Self::after`]. After a restore, it approves that.
+    /// Creates a change with the current settings, whose [`Self::after`] the caller then edits. If a restore is
+    /// pending, the change approves it.
     #[must_use]
     pub fn prepare(status: &GovernanceStatus, prepared_at: LogTime) -> Self {
         let Head { cluster, group, epoch, .. } = status.head;
@@ -128,7 +131,7 @@ impl GovernedChange {
         Self { cluster, group, epoch, prepared_at, before: status.settings.clone(), after, restored: status.restored }
     }
 
-    /// The hash that governors sign, and by which they name the change to each other.
+    /// Returns the hash that governors sign and use to identify the change.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::from_bytes(tagged_hash(b"seriatim change1", &[&canonical_bytes(self)]))
@@ -146,10 +149,10 @@ impl GovernedChange {
         SignedChange { change: self, signatures: BTreeMap::new() }
     }
 
-    /// Checks the rules that need nothing but the change.
+    /// Checks the rules that do not depend on ledger state or signatures.
     ///
     /// # Errors
-    /// If no ledger would take it, whoever signs it.
+    /// Fails if the change is invalid on every ledger, regardless of its signatures.
     pub fn check_form(&self) -> Result<(), ChangeFault> {
         let Self { before, after, restored, .. } = self;
         if before.protocol < Protocol::GOVERNORS {
@@ -189,10 +192,10 @@ impl GovernedChange {
         after.defect().map_or(Ok(()), |defect| Err(ChangeFault::NotAllowed(defect)))
     }
 
-    /// Checks that it was prepared for the ledger as it is.
+    /// Checks that the change matches the ledger's current identity, incarnation, epoch, settings and restore point.
     ///
     /// # Errors
-    /// The first thing that differs.
+    /// Returns the first mismatch.
     pub fn check_binding(&self, status: &GovernanceStatus) -> Result<(), ChangeFault> {
         let Head { cluster, group, epoch, .. } = status.head;
         if (self.cluster, self.group) != (cluster, group) {
@@ -221,7 +224,7 @@ impl SignedChange {
         self.signatures.insert(key.party(), key.sign(&self.change.message()));
     }
 
-    /// How many of these keys have truly signed.
+    /// Returns the number of keys in `quorum` that have validly signed the change.
     #[must_use]
     pub fn signers_among(&self, quorum: &Quorum) -> usize {
         let message = self.change.message();
@@ -232,11 +235,12 @@ impl SignedChange {
         claims.filter(SignatureClaim::holds).count()
     }
 
-    /// Checks its form, and that enough of the governors before and after it have signed. Who those before it are is only its
-    /// own claim: compare [`GovernedChange::before`] with what you know.
+    /// Checks that the change is well formed and signed by a quorum of both the old and the new governors. The old
+    /// governors are read from the change itself, so the caller must compare [`GovernedChange::before`] with trusted
+    /// settings.
     ///
     /// # Errors
-    /// If it breaks a rule, a signature is false, or there are too few.
+    /// Fails if the change breaks a rule, has an invalid signature, or has too few signatures.
     pub fn verify(&self) -> Result<(), ChangeFault> {
         let GovernedChange { before, after, .. } = &self.change;
         self.change.check_form()?;

@@ -1,4 +1,4 @@
-//! Everything that governors decide, as one value.
+//! The ledger settings that governors control.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
@@ -11,10 +11,11 @@ use crate::identifier::Party;
 use crate::protocol::Protocol;
 use crate::setting::Setting;
 
-/// Most keys of one kind. It keeps a change small enough to read and to order.
+/// The maximum number of governors, voters, validators or provers. The limit keeps a change small enough to review and
+/// to replicate.
 pub const KEYS_MAX: usize = 256;
-/// The bit of the protocol's byte that says that the ledger is private. So open ledgers keep the encoding of protocol 8, whose
-/// programs have to read the change that leaves them behind.
+/// The bit in the encoded protocol byte that marks a private ledger. Public ledgers thus keep the protocol 8 encoding,
+/// which protocol 8 binaries need in order to read the change that raises the protocol.
 const PRIVATE_BIT: u8 = 0x80;
 /// This setting is encoded as an additional prover key, for which nobody can sign. Clients of earlier releases can therefore still
 /// verify the signed changes, which their trust files follow.
@@ -26,12 +27,12 @@ const PRUNE_UNATTESTED: Setting = Setting::PruneUnattested(true);
 pub struct Quorum {
     /// How many different keys have to sign.
     pub required: u16,
-    /// The keys that count.
+    /// The keys whose signatures count towards the quorum.
     pub keys: BTreeSet<Party>,
 }
 
 impl Quorum {
-    /// So many of these keys.
+    /// Creates a quorum that needs signatures from `required` of the `keys`.
     #[must_use]
     pub fn new(required: u16, keys: impl IntoIterator<Item = Party>) -> Self {
         Self { required, keys: keys.into_iter().collect() }
@@ -44,27 +45,27 @@ impl Quorum {
 pub struct GovernedSettings {
     /// The incarnation of the cluster that may continue the ledger.
     pub incarnation: [u8; 16],
-    /// The governors. A ledger without any has no keys here, and requires 0.
+    /// The governors' quorum. On an ungoverned ledger it has no keys and requires 0 signatures.
     pub governors: Quorum,
     /// The nodes that may be members and vote, with the keys that sign their heads.
     pub voters: BTreeMap<u64, Party>,
-    /// The validators, and the certificates that a bundle needs.
+    /// The validator keys, and the number of certificates that a bundle needs.
     pub validators: Quorum,
     /// The provers, and how many have to agree.
     pub provers: Quorum,
-    /// How long history is kept, in milliseconds of log time; `None` is for ever.
+    /// The history retention period in milliseconds of log time, or `None` to retain history indefinitely.
     pub keep_history_ms: Option<u64>,
-    /// How long references are remembered, likewise.
+    /// The reference retention period in milliseconds of log time, or `None` to retain references indefinitely.
     pub keep_references_ms: Option<u64>,
     /// The active protocol version.
     pub protocol: Protocol,
-    /// Whether a party reads only what concerns it.
+    /// Whether the ledger is private, so that each party can read only the data that involves it.
     pub is_private: bool,
     /// Whether pruning may delete batches that the required provers have not attested.
     pub prunes_unattested: bool,
     /// Whether pruning retains batches until the archive has stored them.
     pub waits_for_archive: bool,
-    /// The batches that attestation and pruning may pass without proofs.
+    /// The unproved batches that have been acknowledged, so that they no longer hold back attestation and pruning.
     #[doc(hidden)]
     pub acknowledged_gaps: BatchSet,
 }
@@ -123,7 +124,8 @@ impl BorshDeserialize for GovernedSettings {
 }
 
 impl GovernedSettings {
-    /// The settings of an open ledger without governors. Of its `voters`, those count that have registered a key.
+    /// Returns the settings of a public ledger without governors. Any `voters` that have not registered a key are
+    /// omitted.
     #[must_use]
     pub fn ungoverned(
         configuration: &Configuration,
@@ -148,20 +150,21 @@ impl GovernedSettings {
         }
     }
 
-    /// Whether changes need signatures.
+    /// Whether the ledger has governors, who must then sign every change.
     #[must_use]
     pub fn has_governors(&self) -> bool {
         !self.governors.keys.is_empty()
     }
 
-    /// The fewest keys with which a thief can have a payment applied that its owner has not signed.
+    /// Returns the minimum number of keys that an attacker must steal to commit a payment that the owner has not
+    /// signed.
     #[must_use]
     pub fn stolen_keys_needed(&self) -> u16 {
-        // two nodes suffice whatever is required: one sends a forged snapshot, and the other vouches for it
+        // Two node keys always suffice: one node sends a forged snapshot, and the other co-signs it.
         if self.has_governors() { self.governors.required.min(self.validators.required).min(2) } else { 1 }
     }
 
-    /// Why a ledger with governors cannot work with these settings, if it cannot.
+    /// Returns the reason why these settings are invalid for a governed ledger, or `None` if they are valid.
     pub(super) fn defect(&self) -> Option<String> {
         if !self.has_governors() {
             return Some("no governor would be left, and governance cannot be disabled".to_owned());
@@ -191,7 +194,8 @@ impl GovernedSettings {
         is_short.then(|| format!("history or references would be retained for less than {KEEP_HISTORY_MS_MIN} ms"))
     }
 
-    /// The changes of a ledger without governors that lead from these settings to those. Voters and governors have none.
+    /// Returns the ordinary configuration changes that turn `self` into `after`. Changes to voters and governors have
+    /// no such equivalent and are omitted.
     #[must_use]
     pub fn changes_to(&self, after: &Self) -> Vec<ConfigurationChange> {
         use ConfigurationChange as Change;

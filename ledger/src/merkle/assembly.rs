@@ -1,4 +1,5 @@
-//! Assembles proofs from the hashes of complete subtrees, which may come from different places, such as a node and an archive.
+//! Assembles proofs from the hashes of complete subtrees, which may come from different sources, such as a node and an
+//! archive.
 //!
 //! This module is internal to the workspace, and is not covered by the compatibility promise.
 
@@ -61,7 +62,8 @@ pub fn frontier(size: u64, hashes: &SubtreeHashes) -> Option<MerkleFrontier> {
     Some(MerkleFrontier::of_peaks(size, roots(0..size, hashes)?))
 }
 
-/// Appends leaves to a frontier. Reports its earlier peaks, and every subtree that a leaf completes.
+/// Appends leaves to a frontier. Calls `on_subtree` for each existing peak, and for every subtree that a new leaf
+/// completes.
 pub fn extend(frontier: &mut MerkleFrontier, leaves: impl Iterator<Item = Hash>, mut found: impl FnMut(Subtree, Hash)) {
     peaks(frontier.size()).zip(frontier.peaks()).for_each(|(subtree, hash)| found(subtree, *hash));
     for leaf in leaves {

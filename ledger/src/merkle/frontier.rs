@@ -44,7 +44,7 @@ impl MerkleFrontier {
     ///
     /// # Panics
     ///
-    /// At [`LEAVES_MAX`] leaves.
+    /// Panics if the log already has [`LEAVES_MAX`] leaves.
     pub fn append(&mut self, leaf: Hash) {
         self.append_observed(leaf, |_, _| ());
     }
@@ -53,7 +53,7 @@ impl MerkleFrontier {
     ///
     /// # Panics
     ///
-    /// At [`LEAVES_MAX`] leaves.
+    /// Panics if the log would exceed [`LEAVES_MAX`] leaves.
     pub fn append_all(&mut self, leaves: &[Hash]) {
         for leaf in leaves {
             self.append(*leaf);

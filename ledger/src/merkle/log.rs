@@ -1,4 +1,4 @@
-//! The log as a replica keeps it: the frontier, and the tile of each level that is still filling.
+//! A replica's in-memory state of the Merkle log: the frontier, and the partial tile of each level.
 
 use std::io;
 
@@ -11,11 +11,11 @@ use crate::Hash;
 
 /// An append-only Merkle log whose complete tiles are stored by the caller.
 ///
-/// Its encoding is the whole state except those tiles, and a decoded log continues identically.
-/// Decoding rejects a state whose parts contradict each other.
+/// The log's encoding contains all of its state except the complete tiles, so a decoded log behaves identically.
+/// Decoding rejects an inconsistent state.
 ///
-/// Invariant: `filling[n]` holds as many hashes as the n-th base-256 digit of the size (lowest first, no
-/// leading zero), and the frontier's peaks follow from those hashes.
+/// Invariant: `partial_tiles[n]` holds as many hashes as the n-th base-256 digit of the size (lowest first, no leading
+/// zero), and the frontier's peaks can be computed from those hashes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize)]
 pub struct MerkleLog {
     frontier: MerkleFrontier,
@@ -52,7 +52,7 @@ impl MerkleLog {
     ///
     /// # Panics
     ///
-    /// At [`LEAVES_MAX`](super::LEAVES_MAX) leaves.
+    /// Panics if the log would exceed [`LEAVES_MAX`](super::LEAVES_MAX) leaves.
     #[must_use = "complete tiles are not kept here: proofs need them stored"]
     pub fn append_all(&mut self, leaves: &[Hash]) -> Vec<(TileId, Vec<u8>)> {
         let Self { frontier, filling } = self;
@@ -74,13 +74,13 @@ impl MerkleLog {
         complete
     }
 
-    /// The hashes of a tile that is still filling; `None` for one that is complete and hence stored.
+    /// Returns the hashes of a partial tile, or `None` if the tile is complete and therefore in storage.
     pub(super) fn filling(&self, id: TileId) -> Option<&[Hash]> {
         let filling = self.filling.get(usize::from(id.level))?;
         (id.index == tile_index(id.level, self.size())).then_some(filling)
     }
 
-    /// Whether the frontier and the filling tiles agree.
+    /// Whether the frontier and the partial tiles agree.
     fn is_consistent(&self) -> bool {
         let bytes = self.size().to_le_bytes();
         let digits = bytes.iter().rposition(|digit| *digit != 0).map_or(0, |last| last.saturating_add(1));
@@ -116,7 +116,7 @@ fn tile_index(level: u8, position: u64) -> u64 {
     position.checked_shr(height).unwrap_or(0)
 }
 
-/// Adds the node above leaf `position` to its level's filling tile; returns that tile if this completes it.
+/// Adds the node above leaf `position` to its level's partial tile. Returns the tile if it is now complete.
 fn push(filling: &mut Vec<Vec<Hash>>, level: u8, position: u64, hash: Hash) -> Option<(TileId, Vec<u8>)> {
     let level_index = usize::from(level);
     if filling.len() == level_index {

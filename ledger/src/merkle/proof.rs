@@ -26,9 +26,9 @@ pub enum ProofFault {
     /// The proof has the wrong length for its claim.
     #[error("the proof has {found} hashes instead of {expected}")]
     Length {
-        /// Hashes that such a proof has.
+        /// The number of hashes that the proof should have.
         expected: usize,
-        /// Hashes that were found.
+        /// The number of hashes that the proof has.
         found: usize,
     },
     /// The proof does not lead to the root; for two trees, to the root of the newer one.

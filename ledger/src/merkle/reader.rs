@@ -1,5 +1,5 @@
-//! Reads the log's history: roots and proofs of any prefix, from stored tiles and from those that are still filling.
-//! Stored tiles are checked against the log before use, so that a damaged disk causes a fault and not a wrong proof.
+//! Computes roots and proofs for any prefix of the log, from stored and partial tiles. Stored tiles are verified
+//! against the log before use, so that disk corruption causes an error instead of a wrong proof.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -36,19 +36,19 @@ pub enum LogFault<E> {
         /// The requested size of the newer tree.
         new_size: u64,
     },
-    /// The source lacks a tile that was complete: it lost the tile, or holds another log.
+    /// A complete tile is missing from the tile source, which has lost it or holds a different log.
     #[error("tile {0} is not stored")]
     TileMissing(TileId),
-    /// The source holds other content under the tile's key: its disk or its bookkeeping is broken.
+    /// The stored tile does not match the log, because of disk corruption or a storage bug.
     #[error("tile {0} differs from the one that was stored")]
     TileCorrupt(TileId),
-    /// The source failed to answer.
+    /// The tile source returned an error.
     #[error("reading a tile failed")]
     Source(#[source] E),
 }
 
-/// Reads any prefix of a log. Keeps every tile that it has read (about 16 KiB each) until it is dropped, so that
-/// further proofs for neighbouring leaves cost only their own paths.
+/// Reads roots and proofs for any prefix of a log. The reader caches every tile that it loads (about 16 KiB each), so
+/// further proofs for neighbouring leaves are cheap.
 #[derive(Debug)]
 pub struct LogReader<'a, S> {
     log: &'a MerkleLog,

@@ -9,7 +9,7 @@ use std::ops::Range;
 /// A complete subtree: leaves `index * 2^height .. (index + 1) * 2^height`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subtree {
-    /// 0 for a leaf.
+    /// The subtree's height, which is 0 for a leaf.
     pub height: u32,
     /// The position among the subtrees of this height.
     pub index: u64,
@@ -25,7 +25,7 @@ impl Subtree {
     }
 }
 
-/// The side of the path on which a sibling lies.
+/// Whether a sibling node is to the left or the right of the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     Left,

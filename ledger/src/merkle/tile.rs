@@ -21,7 +21,7 @@ pub const TILE_BYTES: usize = TILE_HASHES * HASH_BYTES;
 /// Identifies a tile. The tiles of a level are numbered from the left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TileId {
-    /// 0 for tiles of leaf hashes.
+    /// The tile's level, which is 0 for tiles of leaf hashes.
     pub level: u8,
     /// Position within the level.
     pub index: u64,
@@ -53,7 +53,7 @@ pub trait TileSource {
     ///
     /// # Errors
     ///
-    /// If the source cannot answer.
+    /// Fails if the storage cannot be read.
     fn tile(&self, id: TileId) -> Result<Option<Self::Tile>, Self::Error>;
 }
 
@@ -98,7 +98,7 @@ impl TileNodes {
         self.rows.last()?.first().copied()
     }
 
-    /// The root of a subtree that lies in this tile; `None` if the tile is not filled so far.
+    /// Returns the root of a subtree within this tile, or `None` if the tile does not yet contain the whole subtree.
     pub(super) fn node(&self, subtree: Subtree) -> Option<Hash> {
         let height = subtree.height.checked_rem(TILE_HEIGHT)?;
         let row = self.rows.get(usize::try_from(height).ok()?)?;

@@ -49,7 +49,7 @@ pub enum AuthorizationFault {
     /// A key is not a spend key.
     #[error("{0} is not one of its spend keys: sign with the keys in its policy")]
     ForeignKey(PublicKey),
-    /// This many signatures are missing.
+    /// Too few spend keys have signed. The value is the number of missing signatures.
     #[error("too few of its spend keys have signed: collect {0} more")]
     ShortQuorum(usize),
 }
@@ -58,7 +58,7 @@ impl Authorization {
     /// Compares the keys with the signer's policy, if it has one. Does not verify signatures.
     ///
     /// # Errors
-    /// If they do not satisfy it.
+    /// Fails if the keys do not satisfy the policy.
     pub fn check(&self, current: Option<(&PolicyId, &Policy)>) -> Result<(), AuthorizationFault> {
         let (id, signatures, (current, policy)) = match (self, current) {
             (Self::FoundingKey(_), None) => return Ok(()),
@@ -86,7 +86,7 @@ impl Authorization {
         }
     }
 
-    /// The signatures to verify, if this is the party's approval of that transaction.
+    /// Returns the signatures that must be valid for this to be `party`'s approval of `transaction`.
     #[must_use]
     pub fn claims(&self, transaction: &TransactionId, group: Option<&AtomicGroupId>, party: &Party) -> Vec<KeyClaim> {
         match self {

@@ -10,27 +10,28 @@ use super::rules::{Policy, PolicyId};
 use crate::identifier::{ClusterId, Hash, Party, tagged_hash_of};
 use crate::signature::message;
 
-/// What a change does.
+/// The operation that a policy change performs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub enum PolicyAction {
     /// Replaces the policy, and cancels a pending recovery. The current admin quorum, the new admin quorum and every new key sign.
     Set(Policy),
-    /// Starts the recovery delay, in place of any pending recovery. The recovery quorum, the new admin quorum and every new key sign.
+    /// Starts the recovery delay, replacing any pending recovery. The recovery quorum, the new admin quorum and every
+    /// new key must sign.
     StartRecovery {
-        /// Counts the recoveries of the current policy, from 1.
+        /// The number of this recovery attempt under the current policy, starting at 1.
         attempt: u64,
         /// The policy that takes effect when the recovery completes.
         policy: Policy,
     },
     /// Cancels the pending recovery. The admin quorum signs.
     Veto {
-        /// The number of the recovery.
+        /// The number of the recovery attempt to cancel.
         attempt: u64,
     },
-    /// Activates the pending recovery's policy after the delay. Nobody signs.
+    /// Activates the pending recovery's policy after the delay. No signature is required.
     CompleteRecovery {
-        /// The number of the recovery.
+        /// The number of the recovery attempt to complete.
         attempt: u64,
     },
 }
@@ -50,24 +51,24 @@ impl PolicyAction {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct PolicyChange {
-    /// The ledger.
+    /// The id of the ledger to which the change applies.
     pub cluster: ClusterId,
     /// The party whose policy changes.
     pub party: Party,
     /// The policy that must be in force; `None` if the party must have none yet.
     pub previous: Option<PolicyId>,
-    /// What changes.
+    /// The operation to perform on the policy.
     pub action: PolicyAction,
 }
 
 impl PolicyChange {
-    /// The change with these parts.
+    /// Creates an unsigned policy change.
     #[must_use]
     pub const fn new(cluster: ClusterId, party: Party, previous: Option<PolicyId>, action: PolicyAction) -> Self {
         Self { cluster, party, previous, action }
     }
 
-    /// Identifies the change, whoever signs and relays it.
+    /// Returns the change's hash, which does not depend on who signs or relays it.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::from_bytes(tagged_hash_of(b"seriatim pchange", &[], self))

@@ -23,7 +23,7 @@ pub struct ReadCredential {
     pub content: UnsignedPass,
     /// The signature, not verified yet.
     pub signature: Signature,
-    /// The policy, and its key that signed; `None` for the founding key.
+    /// The policy id and the policy key that signed the credential, or `None` if the founding key signed.
     pub policy_key: Option<(PolicyId, PublicKey)>,
 }
 

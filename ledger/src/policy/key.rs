@@ -1,4 +1,4 @@
-//! The keys of a policy: Ed25519, or ECDSA P-256 with SHA-256 for key stores that lack Ed25519.
+//! The keys of a policy: Ed25519, or ECDSA P-256 with SHA-256 for key stores that do not support Ed25519.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -124,7 +124,7 @@ impl FromStr for PublicKey {
 /// One signature to verify, by a key of either algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyClaim {
-    /// The key that is said to have signed.
+    /// The public key against which the signature is verified.
     pub key: PublicKey,
     /// The signed message.
     pub message: [u8; 48],

@@ -10,7 +10,7 @@ use flaws::{Flaw, is_planted};
 use super::key::{KeySignatures, PublicKey};
 use crate::identifier::{Hash, Party, tagged_hash_of};
 
-/// The most keys in one quorum, and the most read-only keys.
+/// The maximum number of keys in a quorum, and of read-only keys in a policy.
 pub const KEYS_MAX: usize = 16;
 
 /// A set of keys, of which a given number must sign.
@@ -24,7 +24,7 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// Any `threshold` of these keys. A repeated key counts once.
+    /// Creates a quorum that needs any `threshold` of the `keys`. A repeated key counts once.
     pub fn new(threshold: u8, keys: impl IntoIterator<Item = PublicKey>) -> Self {
         Self { threshold, keys: keys.into_iter().collect() }
     }
@@ -55,7 +55,7 @@ impl Recovery {
     pub const DEFAULT_DELAY: Duration = Duration::from_secs(72 * 3_600);
     const DELAYS_MS: std::ops::RangeInclusive<u64> = 1_000..=365 * 24 * 3_600_000;
 
-    /// Recovery by this quorum. The delay must be between one second and 365 days.
+    /// Creates recovery settings for `quorum`. The delay must be between one second and 365 days.
     #[must_use]
     pub fn new(quorum: Quorum, delay: Duration) -> Self {
         Self { quorum, delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX) }
@@ -66,13 +66,13 @@ impl Recovery {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct Policy {
-    /// Signs transactions, including issuance.
+    /// The quorum that signs transactions, including issuance.
     pub spend: Quorum,
-    /// Changes the policy, and vetoes a recovery.
+    /// The quorum that can change the policy and veto a recovery.
     pub admin: Quorum,
     /// Keys that only read on a private ledger. Each spend and admin key can read, too.
     pub readers: BTreeSet<PublicKey>,
-    /// Without recovery keys, a lost admin quorum cannot be replaced.
+    /// The recovery settings. If `None`, lost admin keys cannot be replaced.
     pub recovery: Option<Recovery>,
 }
 
@@ -85,7 +85,7 @@ pub enum PolicyFault {
         "the {role} quorum requires {threshold} of {keys} different keys: set a threshold between 1 and the number of keys"
     )]
     Threshold {
-        /// `spend`, `admin` or `recovery`.
+        /// The quorum's role: `spend`, `admin` or `recovery`.
         role: &'static str,
         /// The requested threshold.
         threshold: u8,
@@ -140,7 +140,7 @@ impl Policy {
         self
     }
 
-    /// Every key, in any role.
+    /// Returns all of the policy's keys, in any role.
     #[must_use]
     pub fn keys(&self) -> BTreeSet<PublicKey> {
         self.quorums().flat_map(|(_, quorum)| &quorum.keys).chain(&self.readers).copied().collect()
@@ -190,7 +190,7 @@ impl Policy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct PolicyId {
-    /// 1 for the party's first policy.
+    /// The policy's version, which starts at 1 for the party's first policy.
     pub version: u64,
     /// The hash of the party, the previous id and the policy.
     pub hash: Hash,

@@ -1,4 +1,4 @@
-//! A party's replicated policy state, and the rules by which changes move it.
+//! A party's replicated policy state, and its transitions under policy changes.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
@@ -19,10 +19,10 @@ pub struct RecoveryClock {
 }
 
 impl RecoveryClock {
-    /// The most that one gap between batches counts, in milliseconds.
+    /// The maximum time that one gap between batches adds to the clock, in milliseconds.
     pub const GAP_MS_MAX: u64 = 3_600_000;
 
-    /// The clock in the next batch, which has this log time. Configuration changes are batches, too.
+    /// Returns the clock advanced to the next batch's `log_time`. Configuration changes count as batches.
     #[must_use]
     pub fn advanced_to(self, log_time: LogTime) -> Self {
         let gap_ms = log_time.unix_millis().saturating_sub(self.log_time.unix_millis());
@@ -31,7 +31,7 @@ impl RecoveryClock {
     }
 }
 
-/// What the ledger stores for a party that has a policy.
+/// The ledger's stored state for a party that has a signing policy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct PolicyState {
     /// The id of the policy in force.
@@ -44,18 +44,18 @@ pub struct PolicyState {
     pub revision: u64,
     /// The number of recoveries that were started under this policy.
     pub attempts: u64,
-    /// The last of those recoveries, unless it was vetoed.
+    /// The most recently started recovery, unless it was vetoed.
     pub pending: Option<PendingRecovery>,
 }
 
 /// A recovery that has started, and has been neither vetoed nor completed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct PendingRecovery {
-    /// The policy that it will activate.
+    /// The policy that takes effect when the recovery completes.
     pub policy: Policy,
-    /// The log time at which it started.
+    /// The log time at which the recovery started.
     pub started_at: LogTime,
-    /// The value of [`RecoveryClock::elapsed_ms`] from which it can complete.
+    /// The value of [`RecoveryClock::elapsed_ms`] from which the recovery can complete.
     pub due_ms: u64,
 }
 
@@ -64,7 +64,7 @@ pub struct PendingRecovery {
 pub struct PolicyRecord {
     /// The change's log position.
     pub sequence: Sequence,
-    /// The log time of its batch.
+    /// The log time of the batch that committed the change.
     pub log_time: LogTime,
     /// The change with its signatures.
     pub signed: SignedPolicyChange,
@@ -84,15 +84,15 @@ pub enum ChangeRefusal {
     /// The new policy is invalid.
     #[error(transparent)]
     Invalid(#[from] PolicyFault),
-    /// A quorum is incomplete.
+    /// Too few keys of a required quorum have signed.
     #[error("too few {role} keys have signed the change: collect {missing} more")]
     ShortQuorum {
-        /// `admin`, `new admin` or `recovery`.
+        /// The quorum's role: `admin`, `new admin` or `recovery`.
         role: &'static str,
         /// The number of missing signatures.
         missing: usize,
     },
-    /// A new key has not proved possession.
+    /// A new key has not signed the change as proof of possession.
     #[error("the new key {0} has not signed the change: every new key must sign, to prove that someone holds it")]
     UnprovedKey(PublicKey),
     /// A key that has no part in the change has signed.
@@ -101,7 +101,7 @@ pub enum ChangeRefusal {
     /// The party has no recovery keys.
     #[error("the party has no recovery keys: only its admin keys can change its policy")]
     NoRecoveryKeys,
-    /// The recovery does not have the next number.
+    /// The recovery's attempt number is not the next in sequence.
     #[error("this recovery was already started or is out of sequence: prepare a new one")]
     OtherAttempt,
     /// The named recovery is not pending.
@@ -131,7 +131,7 @@ impl PolicyState {
     /// The party's state after a change at this log position, in a batch with this clock. Does not verify signatures.
     ///
     /// # Errors
-    /// If the change does not apply to `current`, or lacks a signer.
+    /// Fails if the change does not apply to `current`, or is missing a required signature.
     pub fn after(
         current: Option<&Self>,
         signed: &SignedPolicyChange,

@@ -16,15 +16,15 @@ use crate::signature::{SignatureClaim, SigningKey, message};
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct PolicyStatement {
-    /// The ledger.
+    /// The id of the ledger on which the policy applied.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
-    /// The party.
+    /// The party that owns the policy.
     pub party: Party,
     /// The policy's id.
     pub id: PolicyId,
-    /// The policy.
+    /// The policy that was in force.
     pub policy: Policy,
     /// The position of the change that activated the policy. The range starts after it.
     pub since: Sequence,

@@ -3,8 +3,8 @@
 //! A signature (R, s) of key A over message M holds if `8·(R + k·A − s·B)` is the neutral point, where k is SHA-512 of R, A and M.
 //! R and A may be any encoding of a point, and s has to be reduced. A batch adds up these terms, each with a weight of 128 bits.
 //!
-//! The libraries that do this decode every key anew, which is a third of their work. Here decoded keys are kept. The tests compare
-//! the results with those of `ed25519-zebra`.
+//! Existing batch verification libraries decompress every key on each call, which is a third of their work. This module
+//! caches decompressed keys. The tests compare its results with `ed25519-zebra`.
 #![expect(clippy::arithmetic_side_effects, reason = "arithmetic on scalars is modular")]
 
 use std::collections::{BTreeMap, HashMap};
@@ -19,18 +19,20 @@ use curve25519_dalek::{EdwardsPoint, Scalar};
 use super::SignatureClaim;
 use crate::identifier::{Party, tagged_hash};
 
-/// Decoded keys that a process keeps, in 13 MB at most. When more arrive, it begins anew.
+/// The capacity of the cache of decompressed keys, which then takes at most 13 MB. The cache is cleared when it is
+/// full.
 const KEYS_MAX: usize = 50_000;
 
 static KEYS: LazyLock<RwLock<HashMap<Party, EdwardsPoint>>> = LazyLock::new(RwLock::default);
 
-/// Whether all claims hold.
+/// Whether all signatures are valid under ZIP-215.
 pub(super) fn holds(claims: &[SignatureClaim]) -> bool {
-    // encodings are compared, because coordinates that a fault of the arithmetic has set to zero would equal every point
+    // Compare encodings, because a point whose coordinates were zeroed by an arithmetic fault would compare equal to
+    // every point.
     weighted_sum(claims).is_some_and(|sum| sum.mul_by_cofactor().compress() == CompressedEdwardsY::identity())
 }
 
-/// `None` if a key or a signature cannot be decoded.
+/// Computes the weighted sum of the verification equations, or returns `None` if a key or signature cannot be decoded.
 fn weighted_sum(claims: &[SignatureClaim]) -> Option<EdwardsPoint> {
     let mut terms = Vec::with_capacity(2 * claims.len() + 1);
     let mut of_base = Scalar::ZERO;
@@ -55,8 +57,8 @@ fn challenge(commitment: &[u8; 32], claim: &SignatureClaim) -> Option<Scalar> {
     Some(Scalar::from_bytes_mod_order_wide(hashed.as_ref().try_into().ok()?))
 }
 
-/// The output stream of BLAKE3, keyed with a hash of the claims. So the result depends on nothing else, and the authors of the
-/// claims cannot choose a weight: changing a claim changes them all.
+/// Derives the batch weights from BLAKE3, keyed with a hash of all claims. Verification is therefore deterministic, and
+/// a signer cannot choose a weight, because changing any claim changes all weights.
 fn weights(claims: &[SignatureClaim]) -> impl Iterator<Item = Scalar> {
     let mut transcript = Vec::with_capacity(size_of_val(claims));
     for claim in claims {
@@ -112,7 +114,8 @@ mod tests {
         with_signature(claim, commitment, (response + more).as_bytes())
     }
 
-    /// Returns the verdict, which is the same alone and between true claims.
+    /// Returns whether the signature is valid, after asserting that single and batch verification agree with
+    /// `ed25519-zebra`.
     fn verdict(claim: SignatureClaim) -> bool {
         let expected = by_the_library(&claim);
         assert_eq!((holds(&[claim]), holds(&[signed(1, 1), claim, signed(2, 2)])), (expected, expected), "{claim:?}");
@@ -154,7 +157,7 @@ mod tests {
     fn a_response_that_is_not_reduced_is_refused() {
         let right = signed(4, 4);
         let (commitment, response) = right.signature.as_bytes().split_at(32);
-        // the order of the group is added as its predecessor and a carry
+        // Add the group order to the response, as (order − 1) plus an initial carry.
         let mut carry = 1;
         let add = |(left, right): (&u8, u8)| {
             let [sum, more] = (u16::from(*left) + u16::from(right) + carry).to_le_bytes();

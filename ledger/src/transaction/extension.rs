@@ -15,14 +15,16 @@ use crate::protocol::Protocol;
 use crate::quantity::LogTime;
 use crate::signature::transaction_message;
 
-/// Further kinds of operation get new variants, behind a new protocol version.
+/// The data that format 2 appends to a transaction. New operations are added as variants, gated by a new protocol
+/// version.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[borsh(use_discriminant = true)]
 #[repr(u8)]
 pub(super) enum Extension {
-    /// One per signer, at least one of which signs under a policy. They are not part of the transaction's id.
+    /// One authorization per signer, at least one of them under a signing policy. Authorizations are not part of the
+    /// transaction's id.
     Authorizations(Vec<Authorization>) = 2,
-    /// The id covers the change, but not its signatures.
+    /// A relayed policy change. The transaction's id covers the change, but not its signatures.
     PolicyChange(Box<SignedPolicyChange>) = 3,
 }
 

@@ -1,4 +1,4 @@
-//! The admission of bundles by certificates, and the limits of the harm that a wrong certificate does.
+//! Tests that bundles need valid certificates, and that a wrong certificate can do only limited harm.
 
 use ledger::apply::{AdmittedBundle, BatchContext, MemberResult, apply};
 use ledger::bundle::{BundleBuilder, BundleLayout};
@@ -230,7 +230,7 @@ fn a_transaction_that_may_have_been_forgotten_is_not_sequenced_again() {
         let batch = (hours + 2, Sequence::new(5), at(hours));
         ledger.history.advance(batch, at(hours + 24), Some(30 * hour));
     }
-    // history begins at about 30 hours, and a transaction from before that was valid for a day at most
+    // The retained history begins at about hour 30, and earlier transactions were valid for at most a day.
     let forgotten_until = ledger.history.beginning().expired_by;
     assert!(at(50) < forgotten_until && forgotten_until <= at(60), "{forgotten_until}");
     let until = |valid_until: LogTime| Submitted::new(vec![issue_until(valid_until)]);
@@ -241,7 +241,7 @@ fn a_transaction_that_may_have_been_forgotten_is_not_sequenced_again() {
     assert_eq!(effects.results, kinds);
     assert_eq!(effects.records[0].outcome, RecordedOutcome::Rejected(Rejection::Expired { log_time: at(60) }));
     assert!(effects.records[1].outcome.is_committed());
-    // if one member of a group may have been forgotten, the whole group gets no place
+    // If any member of a group may have been pruned, no member is sequenced.
     let [first] = <[Transaction; 1]>::try_from(forgotten.members).unwrap();
     let group = Submitted::new(grouped(&[first, issue_until(at(61))]));
     let effects = ledger.batch_certified(&Serial, at(60), &[group], &[true, true]);
@@ -284,7 +284,7 @@ fn no_certificate_survives_a_change_of_the_validators() {
     assert_eq!(changes_that_old_certificates_survive(), Vec::<usize>::new());
 }
 
-/// Proves that the test above finds the bug for which it is there.
+/// Checks that the validator change test detects the injected bug `OldEpochAccepted`.
 #[cfg(feature = "planted")]
 #[test]
 fn planted_bugs_are_found_here() {

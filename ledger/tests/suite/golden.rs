@@ -447,7 +447,7 @@ fn only_effective_and_allowed_changes_alter_the_configuration() {
     assert_eq!(change(&one, ConfigurationChange::RemoveValidators(vec![party(1)])), None);
     let two = change(&one, ConfigurationChange::AddValidators(vec![party(2)])).unwrap();
     assert_eq!(change(&two, ConfigurationChange::RequireCertificates(2)).unwrap().validators.required, 2);
-    // a key that was removed does not come back with its node
+    // Registering a node again does not restore its removed validator key.
     let removed = change(&two, ConfigurationChange::RemoveValidators(vec![party(1)])).unwrap();
     assert_eq!(change(&removed, ConfigurationChange::RegisterNode { node: 1, key: party(1) }), None);
 }
@@ -468,7 +468,7 @@ fn the_protocol_is_raised_by_one_in_an_entry_that_older_programs_refuse() {
     assert_eq!(LogEntry::decode(&entry.encode(), second).unwrap(), entry);
     let refused = LogEntry::decode(&entry.encode(), Protocol::FIRST).unwrap_err().to_string();
     assert_eq!(refused, "the log entry has version 2, but this binary supports up to version 1");
-    // such an entry cannot pass for one of the version before, nor an old one for a new one
+    // An entry with a wrong version byte does not decode, whether the version is too low or too high.
     for mut bytes in [entry.encode(), entries()[0].encode()] {
         bytes[0] ^= 3;
         assert!(LogEntry::decode(&bytes, Protocol::NEWEST).is_err());

@@ -1,5 +1,5 @@
-//! The Merkle log against the recursive definitions of RFC 6962, against mutated proofs, and against
-//! roots computed by another program.
+//! Tests the Merkle log against the recursive definitions of RFC 6962, mutated proofs, and roots from an independent
+//! implementation.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ fn leaves(count: u64) -> Vec<Hash> {
     (0..count).map(|index| leaf_hash(&index.to_be_bytes())).collect()
 }
 
-/// The definitions of RFC 6962, 2.1, word for word. Results are cached.
+/// A reference Merkle tree that follows the definitions of RFC 6962, section 2.1, literally. Results are cached.
 struct ReferenceTree {
     leaves: Vec<Hash>,
     known: RefCell<BTreeMap<(u64, u64), Hash>>,
@@ -70,12 +70,13 @@ impl ReferenceTree {
         path
     }
 
-    /// `PROOF(old, D[0:new])`; empty for an empty old tree, which the RFC leaves open.
+    /// Computes the consistency proof `PROOF(old, D[0:new])` of RFC 6962. It is empty for an empty old tree, which the
+    /// RFC leaves unspecified.
     fn proof(&self, old: u64, new: u64) -> Vec<Hash> {
         if old == 0 { Vec::new() } else { self.subproof(old, 0, new, true) }
     }
 
-    /// `SUBPROOF(m, D[start:end], known)`.
+    /// Computes `SUBPROOF(m, D[start:end], known)` of RFC 6962.
     fn subproof(&self, m: u64, start: u64, end: u64, known: bool) -> Vec<Hash> {
         let count = end - start;
         if m == count {
@@ -101,7 +102,8 @@ fn split(count: u64) -> u64 {
     k
 }
 
-/// The shape of `PATH(index, D[size])`. The root cannot tell two claims with the same shape apart.
+/// Returns the left and right steps of RFC 6962's `PATH(index, D[size])`. Verification cannot distinguish two claims
+/// with the same steps.
 fn inclusion_shape(index: u64, size: u64) -> Vec<PathStep> {
     if size == 1 {
         return Vec::new();
@@ -116,7 +118,7 @@ fn inclusion_shape(index: u64, size: u64) -> Vec<PathStep> {
     shape
 }
 
-/// The shape of `SUBPROOF(m, D[size], known)`.
+/// Returns the left and right steps of RFC 6962's `SUBPROOF(m, D[size], known)`.
 fn consistency_shape(m: u64, size: u64, known: bool) -> Vec<PathStep> {
     if m == size {
         return if known { Vec::new() } else { vec![PathStep::Start] };
@@ -131,7 +133,7 @@ fn consistency_shape(m: u64, size: u64, known: bool) -> Vec<PathStep> {
     shape
 }
 
-/// Stored tiles; `broken` ones cannot be read.
+/// An in-memory tile store that fails reads of the tiles in `unreadable`.
 #[derive(Debug, Default)]
 struct Store {
     tiles: BTreeMap<TileId, Vec<u8>>,
@@ -505,7 +507,7 @@ enum ProofMutation {
 }
 
 impl ProofMutation {
-    /// `None` if the proof would stay the same.
+    /// Returns the mutated proof, or `None` if the mutation changes nothing.
     fn of(&self, proof: &[Hash]) -> Option<Vec<Hash>> {
         let mut mutated = proof.to_vec();
         match self {

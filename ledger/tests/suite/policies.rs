@@ -31,7 +31,7 @@ const NEVER: LogTime = LogTime::from_unix_millis(10_000 * HOUR_MS);
 enum Answer {
     Committed,
     Duplicate,
-    /// By stateless validation, with this error number.
+    /// Stateless validation rejected the transaction with this error code.
     Invalid(u16),
     Refused(PolicyRefusal),
     Skipped,
@@ -46,7 +46,8 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// A ledger on which Alice has this policy, whose keys have these names.
+    /// Creates a ledger on which Alice has set `policy`. `keys` lists the names of the policy's keys, separated by
+    /// spaces.
     fn with(policy: Policy, keys: &str) -> Self {
         let mut ledger = Self::default();
         assert_eq!(ledger.change(PolicyAction::Set(policy), &format!("alice {keys}")), Committed);
@@ -113,7 +114,7 @@ impl Ledger {
     }
 }
 
-/// The key named `hsm` uses P-256.
+/// Signs `message` with the named test key. The key `hsm` uses P-256, and all others use Ed25519.
 fn sign(name: &str, message: &[u8; 48]) -> (PublicKey, Signature) {
     if name == "hsm" {
         let key = P256Key::from_seed([0xff; 32]);
@@ -134,7 +135,7 @@ fn single(name: &str) -> Policy {
     Policy::single(public(name))
 }
 
-/// Creates a grant, which needs no input.
+/// Returns a transaction body that creates a grant, and so needs no input.
 fn body(nonce: u64, signers: &[&str]) -> Body {
     let mut signers = Vec::from_iter(signers.iter().map(|name| party(name)));
     signers.sort();
@@ -144,7 +145,7 @@ fn body(nonce: u64, signers: &[&str]) -> Body {
     Body { cluster, group: 0, valid_until: NEVER, nonce, seen_head: None, signers, notes, intent, atomic: None }
 }
 
-/// Under a policy, `keys` sign for Alice. All other signatures are those of founding keys.
+/// Signs `body`. If `policy` is set, the named `keys` sign for Alice under it. All other signatures use founding keys.
 fn signed(body: &Body, policy: Option<PolicyId>, keys: &str) -> ReceivedTransaction {
     let authorize = |signer: &Party| match policy.filter(|_| *signer == party("alice")) {
         Some(id) => {
@@ -310,7 +311,7 @@ fn format_2_has_no_effect_before_its_protocol_version() {
 fn every_changed_byte_of_a_signed_part_fails_validation() {
     let id = PolicyId::of(&party("alice"), None, &single("a"));
     let change = relayed(Some(id), PolicyAction::Set(single("hsm")), "a hsm", 0);
-    // whoever relays a change chooses `valid_until` and the nonce
+    // `valid_until` and the nonce of a policy change are unsigned, because the relaying client chooses them.
     for (original, unsigned) in
         [(signed(&body(1, &["alice", &counterparty()]), Some(id), "a hsm"), 0..0), (change, 34..50)]
     {
@@ -365,7 +366,7 @@ fn public_keys_parse_as_people_type_them() {
     assert!(format!("p256:02{}", "ff".repeat(32)).parse::<PublicKey>().is_err());
 }
 
-/// A difference here invalidates stored logs and signed changes.
+/// Changing these encodings would invalidate stored logs and signed changes.
 #[test]
 fn the_encodings_never_change() {
     let policy = Policy::new(quorum(2, "a b hsm"), quorum(1, "c")).with_readers([public("d")]);

@@ -66,7 +66,7 @@ fn is_the_same_in_parallel(history: &[Batch]) {
     assert_eq!(canonical_bytes(&serial.ledger.commitments), canonical_bytes(&parallel.ledger.commitments));
 }
 
-/// Splits each batch in two, at the places given by `cuts`.
+/// Splits each batch in two, at the indices in `cuts`.
 fn split(history: &[Batch], cuts: &[usize]) -> Vec<Batch> {
     let halves = history.iter().zip(cuts.iter().cycle()).flat_map(|(batch, cut)| {
         let (first, second) = batch.submissions.split_at(cut % batch.submissions.len());
@@ -321,7 +321,8 @@ proptest! {
     }
 }
 
-/// The other tests are only useful if the generated histories reach commits and races.
+/// Checks that the generated histories contain commits and every kind of conflict, without which the property tests
+/// would prove little.
 #[test]
 fn histories_reach_commits_and_every_kind_of_race() {
     use proptest::strategy::ValueTree;

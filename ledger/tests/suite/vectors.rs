@@ -1,5 +1,5 @@
-//! Compares the vectors of docs/reference/encoding.md, which another implementation made from that page, with the ledger's own
-//! encoding, identifiers and signatures.
+//! Checks the ledger's encoding, ids and signatures against test vectors that an independent implementation generated
+//! from docs/reference/encoding.md.
 
 use std::fmt::Debug;
 use std::str::FromStr;
@@ -207,7 +207,7 @@ fn received(vector: &Value) -> ReceivedTransaction {
     ReceivedTransaction::decode(&hex::decode(text(&vector["transaction"])).unwrap()).unwrap()
 }
 
-/// A list of byte strings, as the file writes it.
+/// Converts byte strings to a JSON array of hexadecimal strings, as in the vectors file.
 fn hexadecimal<T: AsRef<[u8]>>(values: impl Iterator<Item = T>) -> Value {
     Value::Array(values.map(|bytes| Value::String(hex::encode(bytes))).collect())
 }

@@ -1,4 +1,4 @@
-//! Rings: each of three or more parties pays the next one, with its own asset.
+//! Tests of ring trades, in which each of three or more parties pays the next party in a different asset.
 
 use client::strategy::{CostModel, Request, StrategyOptions, open};
 use client::{Key, Proposal};
@@ -29,7 +29,7 @@ async fn rings_of_three_parties_and_more_do_not_contend() {
             quantity: Quantity::new(7),
         };
         let expires_at = fixture.client.now().plus_millis(3_600_000);
-        // all parties but one lock what they pay, and that one settles; each party does so for the same number of rings
+        // All parties but one allocate their legs, and the remaining party settles. The parties take turns to settle.
         let rings = (0..RINGS).map(async |ring| {
             let terms = Terms { legs: (0..count).map(leg).collect(), nonce: fixture.client.nonce() };
             let locks = (1..count).map(|next| {

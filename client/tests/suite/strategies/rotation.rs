@@ -21,9 +21,9 @@ use crate::support::{key, reason};
 
 const BEYOND_VALIDITY: Duration = Duration::from_secs(200);
 
-/// A strategy of party 0 that holds the keys 1, 11 and 12.
+/// Opens a strategy for party 0 whose signer holds keys 1, 11 and 12, so that it can follow key rotations.
 async fn following(fixture: &SwapFixture, config: &str) -> Arc<dyn Strategy> {
-    // the signer does not even share the strategy's cache
+    // The signer has a separate client, so it does not share the strategy's cache.
     let owner = StrategyOwner { signer: signer(&fixture.ledger.client(), 1, &[1, 11, 12]), assets: AssetScope::ALL };
     open_for(&fixture.client, owner, &config.parse().unwrap(), &StrategyOptions::default()).await.unwrap()
 }

@@ -27,7 +27,8 @@ impl Entropy for SeededEntropy {
     }
 }
 
-/// A strategy with its own client. A higher number is further from the node, so it loses every close race.
+/// Opens a strategy with its own client, as a separate process would. A higher `process_index` adds latency, so that
+/// the process loses every close race.
 async fn process(fixture: &StrategyFixture, config: &str, number: u64) -> Arc<dyn Strategy> {
     let node = FreezableNode::of(&fixture.ledger, None);
     node.change(|behaviour| behaviour.answer_time = Duration::from_millis(1 + 5 * number));

@@ -1,4 +1,4 @@
-//! Three parties that each hold cash and stock, and may owe both.
+//! A fixture with three parties that each hold cash and stock, and have grants for negative positions of both.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use client::testkit::{LocalLedger, LocalNode};
 use client::{Client, Key};
 use ledger::{AssetType, Leg, Party, Quantity, SettlementReference, Terms};
 
-/// How much each party starts with, of each asset.
+/// Each party's initial balance of each asset.
 pub(crate) const HOLDING: i128 = 1_000_000;
 /// The strategies that can swap in one transaction.
 pub(crate) const SWAPPING: [&str; 6] =
@@ -78,13 +78,13 @@ impl SwapFixture {
         Leg { payer: self.party(payer), receiver: self.party(receiver), asset, quantity: Quantity::new(units) }
     }
 
-    /// The buyer pays this much cash for this much of the seller's stock.
+    /// Returns terms in which `buyer` pays `cash` units of cash for `stock` units of the seller's stock.
     pub(crate) fn purchase(&self, buyer: usize, seller: usize, cash: i128, stock: i128) -> Terms {
         let legs = vec![self.leg(buyer, seller, self.cash, cash), self.leg(seller, buyer, self.stock, stock)];
         Terms { legs, nonce: self.client.nonce() }
     }
 
-    /// By how much a party's cash and stock have changed, according to the ledger.
+    /// Returns the changes in a party's cash and stock balances since the start, as read from the ledger.
     pub(crate) async fn gains(&self, number: usize) -> [i128; 2] {
         let held = self.client.all_holdings(&self.party(number)).await.unwrap();
         [self.cash, self.stock].map(|asset| {

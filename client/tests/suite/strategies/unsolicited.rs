@@ -1,4 +1,4 @@
-//! Whatever others send a party, it can spend its funds.
+//! Tests that unsolicited payments cannot prevent a party from spending its funds.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const SPENDING: [&str; 8] =
 const TENTH_OF_MAX: i128 = i128::MAX / 10;
 
 impl StrategyFixture {
-    /// Sends the hot party `count` positions of this size.
+    /// Issues `count` positions of `units` each to the hot party.
     pub(crate) async fn send(&self, asset: AssetType, count: usize, units: i128) {
         let together = usize::try_from((i128::MAX / units).min(1_500)).unwrap();
         for chunk in vec![Quantity::new(units); count].chunks(together) {
@@ -36,7 +36,8 @@ impl StrategyFixture {
         AssetType { issuer: self.bank.party(), symbol: format!("A{number}").parse().unwrap() }
     }
 
-    /// The co-signer of `command` has nothing to add to a payment.
+    /// Opens a strategy for the hot party. The `command` strategy needs a co-signer, which adds no signature to a
+    /// payment.
     async fn payer(&self, config: &str) -> std::sync::Arc<dyn Strategy> {
         let options = client::strategy::StrategyOptions {
             co_signer: Some(std::sync::Arc::new(client::strategy::SignsAll(self.hot.clone()))),

@@ -1,4 +1,4 @@
-//! The trust file as people and processes treat it.
+//! Tests of the trust file under manual edits and concurrent access.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

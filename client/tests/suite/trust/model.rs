@@ -1,4 +1,5 @@
-//! Random changes, restores and lies, against a model that simply remembers the whole ledger as it was at the last update.
+//! A property test of `Trust` under random changes, restores and forgeries. The model is a clone of the whole ledger as
+//! of the last update.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +19,11 @@ enum Step {
     ReplaceGovernors,
     VoidChanges,
     BackUp,
-    /// To one of the backups. The governors of before the restore may sign too.
+    /// Restores the backup with the given index. If the flag is set, the governors in office before the restore sign
+    /// too.
     Restore(usize, bool),
     Update,
-    /// At the liar alone, and then beside an honest node.
+    /// Updates from a Byzantine node, first alone and then together with an honest node.
     Lie(Lie, usize),
 }
 
@@ -34,7 +36,7 @@ enum Lie {
     SignedByStrangers,
     SignedByOne,
     NoGovernors,
-    /// The list of changes of an earlier time, or of an earlier incarnation.
+    /// The node returns the change list of an earlier time or an earlier incarnation.
     OldChanges,
 }
 
@@ -63,7 +65,7 @@ enum Expected {
     Conflict,
 }
 
-/// What an update at an honest node finds, for a member who last saw `seen`.
+/// Predicts the result of an update from an honest node, for a client whose last update saw `last_seen`.
 fn expected(seen: &ScriptedLedger, real: &ScriptedLedger) -> Expected {
     let common = seen.changes.iter().zip(&real.changes).take_while(|(one, other)| one == other).count();
     let governors = &seen.settings.governors;
@@ -92,7 +94,7 @@ struct Run {
     seen: ScriptedLedger,
     backups: Vec<ScriptedLedger>,
     trust: Trust,
-    /// The kinds of results and lies that occurred.
+    /// The kinds of update results and forgeries that this run has exercised.
     met: BTreeSet<String>,
 }
 
@@ -134,7 +136,7 @@ impl Run {
         self.check(&left, found).await;
     }
 
-    /// What holds after every update.
+    /// Asserts the invariants that must hold after every update.
     async fn check(&self, left: &ScriptedLedger, found: Expected) {
         let (trust, real) = (&self.trust, &self.real);
         assert_eq!((trust.keys(), trust.newest().head), (&LedgerKeys::of(&real.settings), real.head().head));
@@ -162,7 +164,7 @@ impl Run {
     async fn hear(&mut self, lie: Lie, place: usize) {
         let Some(liar) = self.liar(lie, place) else { return };
         let real_keys = LedgerKeys::of(&self.real.settings);
-        // a lie about changes that were followed before is not even read
+        // The update can succeed, because it does not read again the changes that it has already applied.
         let mut misled = self.trust.clone();
         if misled.update(&liar.client(), Acceptance::default()).await.is_ok() {
             assert_eq!((misled.keys(), misled.changes()), (&real_keys, self.real.changes.len()), "{lie:?}");
@@ -187,7 +189,7 @@ impl Run {
             Lie::Reorder => liar.changes.get_mut(place % count..place % count + 2)?.reverse(),
             Lie::NeverSubmitted => liar.changes.push(theft),
             Lie::SignedByStrangers | Lie::SignedByOne => {
-                // in place of the last change, so that the epoch fits
+                // Replace the last change, so that the epoch matches.
                 let last = liar.changes.pop()?.change;
                 (theft.change.epoch, theft.change.before) = (last.epoch, last.before.clone());
                 theft.signatures.clear();

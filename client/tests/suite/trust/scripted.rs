@@ -1,4 +1,5 @@
-//! A ledger that consists of heads and signed changes only. Each copy of it is a node, and a copy that was altered is a lying one.
+//! A mock ledger that consists only of heads and signed changes. Each clone acts as a node, and an altered clone acts
+//! as a Byzantine node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,16 +25,16 @@ pub(super) struct ScriptedLedger {
     pub(super) name: &'static str,
     pub(super) settings: GovernedSettings,
     pub(super) changes: Vec<SignedChange>,
-    /// Each signed by the nodes of its time.
+    /// The head of every batch, signed by the nodes that were running at the time.
     pub(super) heads: Vec<SignedHead>,
     pub(super) leaves: Vec<Hash>,
-    /// No proof begins before this size.
+    /// Consistency proofs from log sizes below this value are refused as pruned.
     pub(super) pruned_before: u64,
-    /// The voters that run and sign.
+    /// The keys of the voters that are running and sign new heads.
     pub(super) running: Vec<Party>,
-    /// Every key that was ever made.
+    /// The seed of every key that has been generated, by public key.
     keys: BTreeMap<Party, u64>,
-    /// The time in seconds. It also numbers keys, leaves and incarnations.
+    /// The current time in seconds. It also serves as the seed of new keys, leaves and incarnations.
     pub(super) clock: u64,
 }
 
@@ -42,7 +43,7 @@ fn key(number: u64) -> SigningKey {
 }
 
 impl ScriptedLedger {
-    /// Three nodes and a prover, without governors. Ledgers of the same `clock` have the same keys.
+    /// Creates a ledger with three nodes, a prover and no governors. Ledgers with the same `clock` have the same keys.
     pub(super) fn new(name: &'static str, clock: u64) -> Self {
         let configuration = Configuration { protocol: Protocol::GOVERNORS, ..Configuration::genesis() };
         let settings = GovernedSettings::ungoverned(&configuration, [1; 16], [], None);
@@ -58,7 +59,7 @@ impl ScriptedLedger {
         ledger
     }
 
-    /// The same with two of three governors.
+    /// Creates a ledger whose changes need the signatures of two of three governors.
     pub(super) fn governed() -> Self {
         let mut ledger = Self::new(NAME, 0);
         ledger.replace_governors();
@@ -88,7 +89,7 @@ impl ScriptedLedger {
         SignedHead { head, signatures: nodes.into_iter().map(|node| head.sign(&key(self.keys[node]))).collect() }
     }
 
-    /// `epochs` is 1 for a change of the configuration.
+    /// Appends a batch and signs its head. `epoch_increment` is 1 for a configuration change and 0 otherwise.
     pub(super) fn add_batch(&mut self, epochs: u64) {
         let (batch, epoch) = self.heads.last().map_or((0, 0), |last| (last.head.batch, last.head.epoch));
         let head = Head {
@@ -117,7 +118,7 @@ impl ScriptedLedger {
         GovernanceStatus::new(self.head().head, self.settings.clone(), self.settings.incarnation, count)
     }
 
-    /// A change that the governors before and after it have signed.
+    /// Prepares a change and signs it with both the old and the new governors.
     pub(super) fn prepare(&mut self, edit: impl FnOnce(&mut Self, &mut GovernedChange)) -> SignedChange {
         let mut change = GovernedChange::prepare(&self.status(), LogTime::from_unix_millis(1_000 * self.tick()));
         edit(self, &mut change);
@@ -131,7 +132,7 @@ impl ScriptedLedger {
         governors.keys.iter().take(governors.required.into()).for_each(|it| signed.sign(&key(self.keys[it])));
     }
 
-    /// The change takes effect. The nodes that it admits have yet to [join](Self::join).
+    /// Applies a signed change. Any nodes that it admits still have to [join](Self::join).
     pub(super) fn submit(&mut self, signed: SignedChange) {
         self.settings = signed.change.after.clone();
         self.changes.push(signed);
@@ -171,7 +172,7 @@ impl ScriptedLedger {
         self.change(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
     }
 
-    /// Goes back to a backup, with new nodes. The governors of its time sign, and those of `also`.
+    /// Restores `backup` with new nodes. The backup's governors sign the restore, as do `extra_signers`.
     pub(super) fn restore(&mut self, backup: &Self, also: Option<&Quorum>) {
         *self = Self { clock: self.clock, keys: std::mem::take(&mut self.keys), ..backup.clone() };
         let mut signed = self.prepare(|it, change| {
@@ -184,7 +185,7 @@ impl ScriptedLedger {
         self.join();
     }
 
-    /// A copy that makes other transactions from now on.
+    /// Returns a clone whose future transactions differ from this ledger's.
     pub(super) fn forked(&self) -> Self {
         Self { clock: self.clock + 1_000, ..self.clone() }
     }
@@ -198,7 +199,7 @@ pub(super) fn client_of(nodes: &[&ScriptedLedger]) -> Client {
     nodes.iter().fold(Client::builder(), |builder, node| builder.node(Arc::new((*node).clone()))).connect().unwrap()
 }
 
-/// RFC 6962, section 2.1.
+/// Computes the Merkle tree hash of RFC 6962, section 2.1.
 fn root(leaves: &[Hash]) -> Hash {
     match leaves {
         [] => empty_root(),
@@ -210,7 +211,7 @@ fn root(leaves: &[Hash]) -> Hash {
     }
 }
 
-/// RFC 6962, section 2.1.2.
+/// Computes the `SUBPROOF` function of a consistency proof (RFC 6962, section 2.1.2).
 fn subproof(old: usize, leaves: &[Hash], is_known: bool) -> Vec<Hash> {
     if old == leaves.len() {
         return if is_known { Vec::new() } else { vec![root(leaves)] };

@@ -1,4 +1,4 @@
-//! An expectation is met by exactly what was expected, whatever the author of the file has put into it.
+//! Tests that a `SettlementExpectation` matches only the expected settlement, even in a misleading proof file.
 
 use client::verdict::{ExpectedAmount, ProofFile, ProofVerdict, SettlementExpectation};
 use ledger::{Quantity, Unlock};
@@ -18,7 +18,8 @@ fn swapped(amount: ExpectedAmount) -> SettlementExpectation {
     bonds.leg(party(ALICE), party(BOB), amount, asset("USD", BANK))
 }
 
-/// `unmet` are words of the reason; none if it is met.
+/// Asserts that `file` fails `expectation` with a message that contains `expected_error`, or meets it if
+/// `expected_error` is empty.
 #[track_caller]
 fn check(file: &ProofFile, expectation: &SettlementExpectation, unmet: &str) {
     match file.verify(&mut keys()).unwrap().expect(expectation) {
@@ -64,7 +65,7 @@ fn only_a_settlement_is_settled() {
         check(&file, &swapped(whole("1000.50")), state.name());
         check(&file, &swapped(whole("1000.50")).state(state), "");
     }
-    // funds that were locked twice return after the settlement
+    // Funds that were allocated twice are refunded after the settlement, which does not change the verdict.
     check(
         &file(swap_id(), &[proposal(), ending(Unlock::Settle), ending(Unlock::Expire)]),
         &SettlementExpectation::settled(),
@@ -85,7 +86,7 @@ fn a_payment_under_the_same_reference_does_not_settle_a_proposal() {
 #[test]
 fn the_author_of_a_file_cannot_rescale_an_amount() {
     let usd = asset("USD", BANK);
-    // 10.00 USD, which the author wants to pass for 1000
+    // A payment of 10.00 USD, which the file's author tries to present as 1000 USD.
     let mut paid = file(payment_id(ALICE, "P-1"), &[transfer(ALICE, "P-1", usd, 1_000)]);
     check(&paid, &price(whole("10.00")), "");
     for (descriptions, why) in [

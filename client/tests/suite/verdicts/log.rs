@@ -1,4 +1,5 @@
-//! A log that is written by hand, with three nodes and a prover, so that it can also hold what no honest ledger orders.
+//! A synthetic log with three nodes and a prover. It can contain transactions that an honest ledger would never
+//! sequence.
 
 use checker::attestation::{ATTESTATION_VERSION, Findings, ProofStatistics, Versions};
 use checker::{Attestation, Frontier, Statement, Verdict};
@@ -21,7 +22,7 @@ pub(super) const BANK: u8 = 3;
 pub(super) const MALLORY: u8 = 4;
 pub(super) const NODES: [u8; 3] = [11, 12, 13];
 pub(super) const PROVER: u8 = 21;
-/// 2026-01-01 00:00 UTC.
+/// The log time of the first transaction: 2026-01-01 00:00 UTC, in Unix milliseconds.
 const START_MS: u64 = 1_767_225_600_000;
 
 pub(super) fn key(name: u8) -> SigningKey {
@@ -41,7 +42,7 @@ pub(super) fn keys() -> FixedKeys {
     FixedKeys::new(nodes).with_provers(vec![party(PROVER)], 1)
 }
 
-/// Alice pays 1000.50 of the bank's USD for 5 of Bob's BOND.
+/// Returns terms in which Alice pays 1000.50 of the bank's USD for 5 of Bob's BOND.
 pub(super) fn swap() -> Terms {
     let leg = |payer, receiver, asset, units| Leg {
         payer: party(payer),
@@ -104,7 +105,7 @@ pub(super) fn proposal() -> Body {
     body(&[ALICE], vec![reference(ALICE, "T-1", ReferenceTarget::Terms(0))], Intent::Movements(movements))
 }
 
-/// The end of the proposal.
+/// Returns the transaction that settles, rejects, withdraws or expires the proposal, according to `unlock`.
 pub(super) fn ending(unlock: Unlock) -> Body {
     let (usd, bond) = (asset("USD", BANK), asset("BOND", BOB));
     let locked = Input { origin: Origin { transaction: proposal().id(), index: 0 }, contract: allocation(), unlock };
@@ -127,7 +128,7 @@ pub(super) fn ending(unlock: Unlock) -> Body {
     body(signers, notes, Intent::Movements(movements))
 }
 
-/// A payment to Bob by a command.
+/// Returns a transfer command that pays Bob under the reference `text`.
 pub(super) fn transfer(payer: u8, text: &str, asset: AssetType, units: i128) -> Body {
     let command = Command::Transfer { asset, from: party(payer), to: party(BOB), quantity: Quantity::new(units) };
     body(&[payer], vec![reference(payer, text, ReferenceTarget::Payment(0))], Intent::Command(command))
@@ -148,12 +149,13 @@ pub(super) fn descriptions() -> Vec<SignedDescription> {
     vec![description(asset("USD", BANK), 2, 0, &NODES), description(asset("BOND", BOB), 0, 1, &NODES[1..])]
 }
 
-/// The proof of these transactions, with all descriptions.
+/// Builds a proof file for `bodies` that includes the descriptions of both assets.
 pub(super) fn file(subject: Hash, bodies: &[Body]) -> ProofFile {
     ProofFile::new(subject, HandLog::of(bodies).proofs(), descriptions())
 }
 
-/// The place of the first transaction that is given. The others follow two apart, and each batch has one transaction.
+/// The log position of the first supplied transaction. The rest follow at every second position, and each batch holds
+/// one transaction.
 pub(super) const FIRST: usize = 3;
 const SIZE: usize = 11;
 
@@ -186,7 +188,8 @@ impl HandLog {
         Self { records: (0..SIZE).map(record).collect(), transactions: bodies.iter().map(signed).collect() }
     }
 
-    /// The first has a head that is newer than its attestation, the second one that is older, and the third one of the same size.
+    /// Returns a proof of each transaction. The first proof's head is newer than its attestation, the second's is
+    /// older, and the third's has the same log size.
     pub(super) fn proofs(&self) -> Vec<TransactionProof> {
         let sizes = [(SIZE, 4), (6, 9), (8, 8)];
         let proof = |(number, transaction): (usize, &Transaction)| {
@@ -240,19 +243,19 @@ impl HandLog {
     }
 }
 
-/// The neutral point, with `y` written as 2^255 − 18.
+/// Returns a party whose key is the Ed25519 identity point, with `y` encoded non-canonically as 2^255 − 18.
 pub(super) fn small_order_party() -> Party {
     let mut bytes = [0xFF; 32];
     (bytes[0], bytes[31]) = (0xEE, 0x7F);
     Party::from_bytes(bytes)
 }
 
-/// `R` is a point of order 4 and `S` is zero, which holds only with the cofactor.
+/// Returns a signature whose `R` has order 4 and whose `S` is zero. It is valid only under cofactored verification.
 fn small_order_signature() -> Signature {
     Signature::from_bytes([0; 64])
 }
 
-// RFC 9162, 2.1
+// The Merkle tree functions below follow RFC 9162, section 2.1.
 fn split(leaves: &[Hash]) -> (&[Hash], &[Hash]) {
     leaves.split_at(leaves.len().next_power_of_two() / 2)
 }

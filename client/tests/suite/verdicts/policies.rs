@@ -13,9 +13,10 @@ use ledger::{Body, ClusterId, Sequence, Signature};
 use super::log::*;
 
 const OFFICERS: [u8; 2] = [31, 32];
-/// Stands for the P-256 key among the signers.
+/// The placeholder for the P-256 key in lists of key seeds.
 const HSM: u8 = 0;
-// ECDSA is randomised, so the key's signature of `payment` is fixed here, in both of its forms. OpenSSL made it with the scalar 7.
+// ECDSA is randomised, so the P-256 signature of `payment` is hard-coded, in its low-S and high-S forms. OpenSSL
+// generated it with the private scalar 7.
 const P256_KEY: &str = "p256:028e533b6fa0bf7b4625bb30667c01fb607ef9f8b8a80fef5b300628703187b2a3";
 const R: &str = "b95fbfa7d0102371f5cc03f493ba8ad2219b942d80d6f9b46fe02565a5f9765f";
 const LOW_S: &str = "3c56e88548374087d9b5ba3116e17a3cf2961b647f2288fa611b8a1eb6dc3b30";
@@ -38,7 +39,8 @@ fn first_id() -> PolicyId {
     PolicyId::of(&party(ALICE), None, &policy())
 }
 
-/// The payment as these keys sign it under policy `id`, with a statement that `nodes` sign after `change`.
+/// Builds a proof of the payment, signed by `signers` under policy `id`. The policy statement is edited by `change` and
+/// then signed by `nodes`.
 fn paid(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut PolicyStatement)) -> ProofFile {
     let message = authorization_message(&payment().id(), None, &party(ALICE), &id);
     let sign = |&name: &u8| match name {

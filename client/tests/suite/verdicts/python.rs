@@ -1,4 +1,5 @@
-//! docs/verify_proof.py, which was written from docs/reference/encoding.md alone, says of every file what [`verify_proof`] says.
+//! Differential tests of [`verify_proof`] against docs/verify_proof.py, which was written from
+//! docs/reference/encoding.md alone.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -21,7 +22,8 @@ use serde_json::{Value, json};
 use super::log::*;
 use crate::support::{ClientFixture, quantity, symbol};
 
-/// Checks of the Python program, by its words. Without any one of them, it accepts a file that Rust refuses.
+/// The Python verifier's checks, identified by their error messages. If any check is skipped, Python accepts a file
+/// that Rust refuses.
 const CHECKS: [&str; 28] = [
     "bytes follow the end",
     "a member is there twice",
@@ -89,7 +91,7 @@ fn compare_vectors(both: &mut Verifiers) {
         let name = entry["file"].as_str().unwrap();
         assert_eq!(both.compare(name, &vector(name)).as_deref(), entry["verdict"].as_str(), "{name}");
     }
-    // members that no change of one byte makes
+    // JSON values that a single-byte mutation cannot produce.
     let paid = String::from_utf8(vector("paid.proof")).unwrap();
     for (old, new) in [("\"version\": 2", "\"version\": 2.0"), ("\"seriatim verify proof\"", "null")] {
         assert_eq!(both.compare(new, paid.replace(old, new).as_bytes()), None);
@@ -99,7 +101,8 @@ fn compare_vectors(both: &mut Verifiers) {
     both.trusted.ledger = LEDGER;
 }
 
-/// Where libraries differ from ZIP-215: every encoding of such a point as key and as `R`, with `S` zero or the group's order.
+/// Compares the verifiers where Ed25519 libraries deviate from ZIP-215: every encoding of a small-order point as the
+/// key and as `R`, with `S` equal to zero or the group order.
 fn compare_points_of_small_order(both: &mut Verifiers) {
     let bytes = |digits: &str| -> [u8; 32] { hex::decode(digits).unwrap().try_into().unwrap() };
     let points = [
@@ -125,7 +128,8 @@ fn compare_points_of_small_order(both: &mut Verifiers) {
     }
 }
 
-/// The bytes with each in turn changed in three ways, and the place of that byte. Tags become their neighbours.
+/// Yields three single-bit mutations of each byte, with the byte's index. Flipping a low bit turns an enum tag into a
+/// neighbouring tag.
 fn spoiled_thrice(bytes: &[u8]) -> impl Iterator<Item = (usize, Vec<u8>)> {
     (0..bytes.len()).flat_map(move |place| [1, 2, 0x80].map(|bit| (place, flipped(bytes, place, bit))))
 }
@@ -136,14 +140,15 @@ fn flipped(bytes: &[u8], place: usize, bit: u8) -> Vec<u8> {
     bytes
 }
 
-/// The file as it is stored. Some changes of a text leave it true, such as that of a digit's case.
+/// Compares the verifiers on a mutation of each byte of the raw file. Some mutations leave the file valid, such as a
+/// change in the case of a hexadecimal digit.
 fn change_each_byte(both: &mut Verifiers, name: &str, file: &[u8]) {
     for place in 0..file.len() {
         both.compare(&format!("{name}, byte {place}"), &flipped(file, place, 1 << (place % 8)));
     }
 }
 
-/// The bytes that JSON holds in hexadecimal.
+/// Compares the verifiers on a mutation of each byte of the hex-encoded JSON fields.
 fn change_each_encoded_byte(both: &mut Verifiers, name: &str, file: &[u8]) {
     let (members, text): (Value, _) = (serde_json::from_slice(file).unwrap(), str::from_utf8(file).unwrap());
     for member in ["canonical", "subject", "descriptions", "policies"] {
@@ -157,7 +162,8 @@ fn change_each_encoded_byte(both: &mut Verifiers, name: &str, file: &[u8]) {
     }
 }
 
-/// A signature hides every rule behind it. So these changes are signed again, as by nodes and provers that lie.
+/// Mutates heads, descriptions and attestations and signs them again, as Byzantine nodes and provers could. An invalid
+/// signature would otherwise mask the checks that follow it.
 fn change_what_keys_sign(both: &mut Verifiers) {
     let text = String::from_utf8(vector("paid-refuted-by-a-stranger.proof")).unwrap();
     let file = ProofFile::read(text.as_bytes()).unwrap();
@@ -201,7 +207,8 @@ fn change_what_keys_sign(both: &mut Verifiers) {
     }
 }
 
-/// Changed bodies in a log that has them: other amounts, parties and verdicts, and what no validator should have certified.
+/// Mutates transaction bodies, signs them again and puts them in the log. This produces different amounts, parties and
+/// verdicts, and transactions that no validator should have certified.
 fn change_what_parties_sign(both: &mut Verifiers) {
     both.may_break_other_rules = true;
     both.trusted.provers_required = 0;
@@ -232,7 +239,7 @@ fn change_what_parties_sign(both: &mut Verifiers) {
     both.may_break_other_rules = false;
 }
 
-/// Files of version 1 from real nodes and a real prover of an earlier release.
+/// Compares the verifiers on version 1 files that real nodes and a real prover of an earlier release produced.
 fn compare_released_proofs(both: &mut Verifiers) {
     let released = |name: &str| std::fs::read_to_string(path("cli/tests/verdicts").join(name)).unwrap();
     let attestation: Value = serde_json::from_str(&released("attestation.json")).unwrap();
@@ -252,7 +259,8 @@ fn compare_released_proofs(both: &mut Verifiers) {
     change_each_encoded_byte(both, "a released swap", settled.as_bytes());
 }
 
-/// A payment, a proposal and its settlement, as the SDK collects them from a ledger, each with its verdict.
+/// Collects proofs of a payment, a proposal, its settlement and an issuance through the SDK, each with its expected
+/// verdict.
 async fn fresh_proofs() -> (Trusted, Vec<(&'static str, String)>) {
     let fixture = ClientFixture::new().await;
     let ClientFixture { ledger, client, bank, alice, bob } = &fixture;
@@ -348,9 +356,10 @@ struct Verifiers {
     python: Child,
     answers: BufReader<ChildStdout>,
     trusted: Trusted,
-    /// Whether files may break those rules that the page lets a verifier leave to the validators.
+    /// Whether Python may accept files that break rules which the specification lets a verifier leave to the
+    /// validators.
     may_break_other_rules: bool,
-    /// The [`CHECKS`] whose absence no file has shown so far.
+    /// The [`PYTHON_CHECKS`] that no file has yet shown to be necessary.
     never_needed: BTreeSet<&'static str>,
     compared: usize,
     accepted: usize,
@@ -368,7 +377,7 @@ impl Verifiers {
         Self { python, answers, trusted, may_break_other_rules: false, never_needed, compared: 0, accepted: 0 }
     }
 
-    /// Requires that both refuse the file, or find the same in it. Returns the verdict.
+    /// Asserts that both verifiers refuse the file or report the same result. Returns the verdict if they accept it.
     fn compare(&mut self, name: &str, file: &[u8]) -> Option<String> {
         self.ask(file, None);
         let rust = verify_proof(file, &mut self.trusted.for_rust());
@@ -407,12 +416,12 @@ impl Verifiers {
 
 impl Drop for Verifiers {
     fn drop(&mut self) {
-        // closes its input, which ends it
+        // `wait` closes the child's stdin, which makes the child exit.
         self.python.wait().unwrap();
     }
 }
 
-/// What the Python program prints for a file that establishes the same.
+/// Formats a verified file as the lines that the Python verifier prints.
 fn lines_of(file: &VerifiedFile) -> Vec<String> {
     let mut lines = vec![file.verdict().name().to_owned()];
     for settlement in file.about() {

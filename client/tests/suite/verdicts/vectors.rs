@@ -1,4 +1,4 @@
-//! The files of docs/proof-vectors. With `WRITE_VECTORS=1`, the first test writes them.
+//! Checks the test vectors in docs/proof-vectors. Set `WRITE_VECTORS=1` to regenerate them.
 
 use std::path::PathBuf;
 
@@ -55,7 +55,7 @@ fn replaced(old: &str, new: &str) -> Vec<u8> {
     text.replacen(old, new, 1).into_bytes()
 }
 
-/// The payment with a second attestation.
+/// Returns the payment's proof with a second attestation, edited by `change` and signed by `prover`.
 fn attested_by(prover: u8, change: impl FnOnce(&mut Findings)) -> ProofFile {
     let mut file = paid();
     let attestations = &mut file.transactions[0].attestations;
@@ -93,7 +93,8 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let wide = paid().to_json().replace('\n', "\r\n");
     let wide = [0xFEFF].into_iter().chain(wide.encode_utf16()).flat_map(u16::to_le_bytes).collect();
     let lines: Vec<String> = bytes_of(&paid()).chunks(30).map(hex::encode_upper).collect();
-    // Mallory calls Bob's change her payment; or each really pays the other
+    // Builds a transaction in which Mallory either claims Bob's change as her payment, or she and Bob really pay each
+    // other.
     let between = |spent_by_mallory: i128, notes| {
         let inputs = vec![spent(position(BOB, usd, 1_000), 0), spent(position(MALLORY, usd, spent_by_mallory), 1)];
         let outputs = vec![position(BOB, usd, 990), position(MALLORY, usd, 10 + spent_by_mallory)];
@@ -155,7 +156,8 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     ]
 }
 
-/// Each with its rule of the page, and words of its refusal.
+/// Returns the invalid vectors. Each has a name, the specification rule that it breaks, part of the expected error
+/// message, and the file content.
 fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
     let usd = asset("USD", BANK);
     let mut failed = HandLog::of(&[payment()]);

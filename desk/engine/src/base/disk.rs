@@ -1,4 +1,4 @@
-//! The seam to the engine's files, and to the threads that may block on them.
+//! An abstraction over the engine's file system and the threads that perform blocking I/O.
 
 pub(crate) mod local;
 pub(crate) mod key_folder;
@@ -16,34 +16,34 @@ use proto::{Problem, ProblemKind};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
-/// How long a write waits for another program that writes to the same database.
+/// How long a write waits for another process to release its lock on the database.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Work that may block on the disk, or computes for long.
+/// A job that may block on disk I/O or run a long computation.
 pub type BlockingJob = Box<dyn FnOnce() + Send>;
 
-/// An open database. A disk in memory keeps a clone, so that it outlives the engine.
+/// A shared database connection. The in-memory disk holds a clone, so that the database outlives the engine.
 pub type SharedDatabase = Arc<Mutex<Connection>>;
 
-/// Where an engine keeps its files. Every call but [`Self::execute`] may block.
+/// The storage for an engine's files. Every method except [`Self::execute`] may block.
 #[expect(clippy::missing_errors_doc, reason = "each call fails if the disk does")]
 pub trait DeskDisk: Send + Sync + Debug + 'static {
-    /// Runs a job: on a thread that may block, or at once in a simulation. Called on the runtime.
+    /// Runs a job on a blocking thread, or inline in a simulation. Must be called on the async runtime.
     fn execute(&self, job: BlockingJob);
 
-    /// Starts a worker for jobs that have to keep their order.
+    /// Starts a worker that runs jobs in submission order.
     fn start_worker(&self, name: &str) -> io::Result<Box<dyn Worker>>;
 
-    /// Creates a folder that only its owner can read, unless it exists.
+    /// Creates a directory that only its owner can read, unless it already exists.
     fn create_folder(&self, path: &Path) -> io::Result<()>;
 
-    /// Whether there is such a file.
+    /// Whether a file exists at `path`.
     fn exists(&self, path: &Path) -> bool;
 
     /// When a file was last changed.
     fn modified(&self, path: &Path) -> io::Result<SystemTime>;
 
-    /// Renames a file, also that of a database which is not open.
+    /// Renames a file. A database file can be renamed only while it is closed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// The content of a text file.
@@ -58,32 +58,33 @@ pub trait DeskDisk: Send + Sync + Debug + 'static {
     /// Saves an address book, as [`AddressBook::save`] does.
     fn write_address_book(&self, path: &Path, book: &AddressBook) -> io::Result<()>;
 
-    /// Opens the outbox. Fails with [`io::ErrorKind::ResourceBusy`] while another engine has it.
+    /// Opens the outbox. Fails with [`io::ErrorKind::ResourceBusy`] if another engine has it open.
     fn open_outbox(&self, folder: &Path) -> Result<Outbox, OutboxFault>;
 
     /// Opens or creates a database whose commits are durable.
     fn open_database(&self, path: &Path) -> rusqlite::Result<SharedDatabase>;
 
-    /// Creates a database that is gone once it is closed, also by a crash, and runs `setup` in it.
+    /// Creates a temporary database and runs the SQL in `setup`. The database is deleted when it is closed or the
+    /// process crashes.
     fn scratch_database(&self, path: &Path, setup: &str) -> io::Result<Connection>;
 
-    /// Creates a file that is gone with its last user, also after a crash.
+    /// Creates a temporary file that is deleted when its last handle is dropped or the process crashes.
     fn scratch_file(&self, path: &Path) -> io::Result<Arc<dyn ScratchFile>>;
 }
 
-/// Runs jobs one after another. Dropping it waits for those that it was given.
+/// Runs jobs sequentially. Dropping the worker waits for its queued jobs to finish.
 pub trait Worker: Send + Sync + Debug {
-    /// Runs a job after all earlier ones. A worker that has failed drops it.
+    /// Queues a job to run after all earlier jobs. If the worker has failed, the job is dropped.
     fn execute(&self, job: BlockingJob);
 }
 
-/// A file without a name. Its calls may block.
+/// An anonymous temporary file. Its methods may block.
 #[expect(clippy::missing_errors_doc, reason = "each call fails if the disk does")]
 pub trait ScratchFile: Send + Sync + Debug {
-    /// Adds bytes at its end.
+    /// Appends bytes to the file.
     fn append(&self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Reads from an offset, and returns the number of bytes: 0 at the end.
+    /// Reads from `offset` and returns the number of bytes read, which is 0 at the end of the file.
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
 }
 

@@ -1,4 +1,4 @@
-//! Why an instruction fails, and why a desk cannot start or go on.
+//! The errors of failed instructions, and the fatal errors that prevent a desk from starting or continuing.
 
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
@@ -14,40 +14,40 @@ use proto::{Problem, ProblemKind};
 /// The kind of a problem's `resource` if an amount was refused because it needs an approval.
 pub const APPROVAL_RESOURCE: &str = "approval";
 
-/// Why an instruction, a line or a file has failed. Nothing of it has happened, unless [`Self::is_unknown`] says so. A text says
-/// what happened in this case.
+/// The reason why an instruction, a line or a file failed. The operation had no effect unless [`Self::is_unknown`]
+/// returns `true`. A `String` payload is the detail message.
 #[derive(Debug, Clone)]
 pub enum EngineError {
     /// A field is invalid, the caller is not permitted, or a node or the disk has failed.
     Problem(Box<Problem>),
-    /// The ledger has rejected the transaction, or would.
+    /// The ledger rejected the transaction, or would reject it.
     Rejected(Box<Rejection>),
-    /// A transaction that was signed elsewhere is valid for longer than the ledger allows by now.
+    /// An externally signed transaction has a longer validity than the ledger currently allows.
     ValidTooLong(String),
-    /// The party holds too little.
+    /// The party has insufficient funds.
     Insufficient(String),
     /// The SDK has not sent the transaction: it cannot be funded, built or signed, or the strategy does not take it.
     NotSent(Box<Unsettled>),
     /// The desk does not hold the party's key.
     NoKey(String),
-    /// The party has used the reference for something else.
+    /// The party has already used the reference for a different payment or trade.
     ReferenceTaken(String),
     /// No open proposal has these terms.
     NotProposed(String),
-    /// The name stands for something else.
+    /// The name is already in use, for example by a different party or saved mapping.
     NameTaken(String),
     /// The proposal was rejected or withdrawn, or has expired.
     ProposalEnded(String),
-    /// The kept instruction has settled, was cancelled or has expired.
+    /// The queued instruction has already settled, been cancelled or expired.
     InstructionEnded(String),
-    /// The file is no file of trades.
+    /// The file cannot be parsed as a trade file.
     FileUnreadable(String),
-    /// The counterparty has proposed something else under the reference.
+    /// The counterparty has proposed different terms under the same reference.
     TradeMismatch(String),
 }
 
 impl EngineError {
-    /// Its number in the catalogue of errors.
+    /// Returns the error's code in the error catalogue.
     #[must_use]
     pub fn code(&self) -> u16 {
         match self {
@@ -67,13 +67,13 @@ impl EngineError {
         }
     }
 
-    /// The name of its number.
+    /// Returns the error's name in the error catalogue.
     #[must_use]
     pub fn name(&self) -> &'static str {
         explain(self.code()).map_or("", |entry| entry.name)
     }
 
-    /// What happened in this case. Characters that cannot be seen are spelled out.
+    /// Returns the detail message, with invisible characters escaped.
     #[must_use]
     pub fn detail(&self) -> String {
         let text = match self {
@@ -94,7 +94,7 @@ impl EngineError {
         abridged(text.lines().map(visible_text).collect::<Vec<_>>().join("\n"), MESSAGE_BYTES_MAX)
     }
 
-    /// Whether the instruction may have happened.
+    /// Whether the outcome is unknown, so that the instruction may have taken effect.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Problem(problem) if problem.effect() == Effect::Unknown)
@@ -105,7 +105,8 @@ impl EngineError {
         matches!(self, Self::Rejected(rejection) if matches!(**rejection, Rejection::SignatureInvalid { .. }))
     }
 
-    /// Whether the ledger's state has stood in the way. Then somebody else may have done the same first.
+    /// Whether the error depends on ledger state, in which case a concurrent request may already have performed the
+    /// same operation.
     pub(crate) fn is_conflict(&self) -> bool {
         match self {
             Self::Rejected(rejection) => depends_on_state(rejection),
@@ -126,7 +127,7 @@ impl EngineError {
 }
 
 fn depends_on_state(rejection: &Rejection) -> bool {
-    // the only rule that depends on the log time, but is checked before ordering
+    // `ValidityTooLong` is the only rule that depends on log time but is checked before sequencing.
     matches!(rejection, Rejection::ValidityTooLong { .. })
         || explain(rejection.code()).is_some_and(|entry| entry.family == Family::OrderBound)
 }
@@ -182,18 +183,18 @@ impl From<Unsettled> for EngineError {
     }
 }
 
-/// Why a desk cannot start or go on. The message says what to do.
+/// A fatal error that prevents a desk from starting or continuing. The message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum DeskFault {
-    /// A file or folder cannot be used.
+    /// A file or directory cannot be used.
     #[error("{path}: {reason}")]
     File {
-        /// The file or folder.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the path cannot be used.
         reason: String,
     },
-    /// Another process has the data directory.
+    /// Another process is using the data directory.
     #[error("{0}: another desk is using this directory: give each desk its own --data-dir")]
     InUse(PathBuf),
     /// A setting cannot be used.
@@ -210,7 +211,7 @@ pub enum DeskFault {
         /// The last batch in the journal.
         batch: u64,
     },
-    /// The ledger may not contain what the journal has recorded, and has pruned what would tell.
+    /// The ledger has pruned the journal's last batch, so the desk cannot confirm that their histories match.
     #[error(
         "the ledger has pruned batch {batch}, the last batch that this desk recorded, so the desk cannot confirm \
          that it is the same ledger. It may have been restored from a backup or recreated. Settlements that this \
@@ -222,7 +223,7 @@ pub enum DeskFault {
         /// The last batch in the journal.
         batch: u64,
     },
-    /// The ledger was restored or formed anew while the desk ran.
+    /// The ledger was restored or recreated while the desk was running.
     #[error(
         "{}. The desk makes this comparison at startup, and asks for --new-journal if the ledger is missing \
          settlements that the desk has reported",
@@ -238,19 +239,19 @@ pub enum DeskFault {
 }
 
 impl DeskFault {
-    /// The fault of a file or folder that cannot be used.
+    /// Creates the error for a file or directory that cannot be used.
     pub fn file(path: &Path, reason: impl Display) -> Self {
         Self::File { path: path.to_owned(), reason: reason.to_string() }
     }
 }
 
-/// The problem for a request that the desk's own disk has failed.
+/// Logs a failure of the desk's local storage, and returns the error response for it.
 pub fn disk_failed(what: &str, fault: impl Display) -> Problem {
     tracing::error!(%fault, "{what} cannot be used");
     Problem::new(ProblemKind::StorageFailed, format!("the desk's {what} cannot be used: {fault}"))
 }
 
-/// The problem of an instruction that may have happened.
+/// Returns the error response for an instruction that may or may not have taken effect.
 pub fn outcome_unknown(why: impl Display) -> Problem {
     Problem::new(
         ProblemKind::OutcomeUnknown,
@@ -258,7 +259,7 @@ pub fn outcome_unknown(why: impl Display) -> Problem {
     )
 }
 
-/// Parses the text of a field, or says what is wrong with it.
+/// Parses a request field, or returns a bad request error that names the field.
 pub(crate) fn parsed<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
     text.parse().map_err(|fault: T::Err| Problem::bad_request(field, fault.to_string()))
 }

@@ -1,14 +1,14 @@
-//! How long a proposal stays open, as people write it.
+//! Parses human-readable durations for the expiry of proposals.
 
 use std::time::Duration;
 
-/// A thousand years: the end has to be a time that can be written.
+/// The longest accepted duration, a thousand years, which keeps the expiry time representable as a date.
 const EXPIRES_IN_MAX: Duration = Duration::from_secs(1_000 * 31_557_600);
 
 /// Reads a duration such as `90s`, `15min` or `1h 30min`.
 ///
 /// # Errors
-/// If it is none, could be misread, or is shorter than a millisecond or longer than a thousand years.
+/// Fails if the text is not a duration, is ambiguous, or is shorter than a millisecond or longer than a thousand years.
 pub fn expiry_duration(text: &str) -> Result<Duration, &'static str> {
     // the parser takes `M` for months, and `1 30m` for 130 minutes
     if text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {

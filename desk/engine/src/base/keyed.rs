@@ -1,4 +1,4 @@
-//! One shared value for each identifier, for as long as somebody uses it.
+//! A map of shared, reference-counted values. An entry is removed when its last handle is dropped.
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -9,7 +9,7 @@ type KeyedValues<T> = HashMap<[u8; 32], (Arc<T>, usize)>;
 #[derive(Debug, Default)]
 pub(crate) struct Keyed<T>(Mutex<KeyedValues<T>>);
 
-/// One use of a value.
+/// A handle that keeps an entry of a [`RefCountedMap`] alive.
 #[derive(Debug)]
 pub(crate) struct KeyedRef<'a, T> {
     all: &'a Keyed<T>,

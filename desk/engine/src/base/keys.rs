@@ -1,4 +1,4 @@
-//! The seam to the keys of the desk's parties.
+//! An abstraction over the storage of the keys of the desk's parties.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -13,18 +13,13 @@ use crate::base::error::DeskFault;
 /// Party files by the names of their parties, or the reason why one cannot be read.
 pub type PartyFiles = BTreeMap<String, Result<PartyFile, DeskFault>>;
 
-/// Where keys are kept. Its calls may block. An HSM or a key service implements this, and [`Signer`] for each key.
+/// A key store, whose methods may block. An HSM or key service implements this trait, and [`Signer`] for each key.
 pub trait KeyService: Send + Sync + Debug + 'static {
     /// All founding keys, by the names of their parties. Called once, at the start.
-    ///
-    /// # Errors
-    /// If a key cannot be used.
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault>;
 
-    /// The party files, whose keys take the place of a party's founding key. Called repeatedly, so that keys can rotate.
-    ///
-    /// # Errors
-    /// If the files cannot be listed.
+    /// Returns the party files, whose keys replace the parties' founding keys. Called repeatedly, so that keys can
+    /// rotate.
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
         Ok(PartyFiles::new())
     }
@@ -37,9 +32,10 @@ pub trait KeyService: Send + Sync + Debug + 'static {
         source.open_as(public).map_err(|fault| DeskFault::Settings(fault.to_string()))
     }
 
-    /// Makes a key that nobody has seen before, and keeps it durably under this name.
+    /// Generates a new key and stores it durably under `name`.
     ///
     /// # Errors
-    /// [`DeskFault::InUse`] if somebody else has made a key of this name since the start; any other if the key cannot be kept.
+    /// Returns [`DeskFault::InUse`] if another process has created a key with this name since startup, or another error
+    /// if the key cannot be stored.
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault>;
 }

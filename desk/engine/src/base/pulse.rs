@@ -1,4 +1,5 @@
-//! The last two minutes, second by second: transactions of the whole ledger, settlements of this desk's parties, and how long this desk's instructions took.
+//! Per-second statistics for the last two minutes: ledger transactions, settlements of this desk's parties, and
+//! instruction latencies.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,12 +8,12 @@ use std::time::Duration;
 use client::BatchEvents;
 use ledger::{EventKind, Head, LogTime, Sequence, SettlementEvent};
 
-/// Seconds that are kept.
+/// The number of seconds for which activity samples are retained.
 pub const PULSE_SECONDS: u64 = 120;
-/// Latencies that are kept of each second: the last ones.
+/// The maximum number of latency samples per second. Newer samples overwrite older samples.
 const SAMPLES_MAX: usize = 256;
 
-/// Counts of the last [`PULSE_SECONDS`] seconds.
+/// Activity statistics for the last [`ACTIVITY_WINDOW_SECONDS`] seconds.
 #[derive(Debug, Default)]
 pub struct Pulse(Mutex<PulseSeconds>);
 
@@ -21,22 +22,23 @@ struct PulseSeconds {
     /// The last head that was seen.
     head: Option<Head>,
     seconds: BTreeMap<u64, PulseSecond>,
-    /// Since the start.
+    /// The total number of settlements since the desk started.
     settlements: u64,
-    /// The last batch whose settlements are counted. The follower may read one again.
+    /// The last batch whose settlements were counted. This prevents double counting when the follower reads a batch
+    /// again.
     counted_batch: u64,
 }
 
-/// The counts of one second.
+/// The activity statistics of one second.
 #[derive(Debug, Clone, Default)]
 pub struct PulseSecond {
-    /// Transactions of the whole ledger.
+    /// The number of transactions on the whole ledger.
     pub transactions: u64,
-    /// Settlements of the followed parties.
+    /// The number of settlements of the parties that the desk follows.
     pub settlements: u64,
-    /// Instructions that this desk has carried out.
+    /// The number of instructions that this desk executed.
     pub instructions: usize,
-    /// How long the last ones of them took.
+    /// The latencies of the most recent instructions in this second.
     pub latencies: Vec<Duration>,
 }
 
@@ -86,7 +88,7 @@ impl Pulse {
         self.lock().head
     }
 
-    /// The whole seconds before now, oldest first.
+    /// Returns the samples of the complete seconds before `now`, oldest first.
     pub fn until(&self, now: LogTime) -> Vec<PulseSecond> {
         let (all, now) = (self.lock(), now.unix_millis() / 1_000);
         (now.saturating_sub(PULSE_SECONDS)..now)

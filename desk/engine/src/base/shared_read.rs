@@ -1,10 +1,10 @@
-//! One question to the ledger for all who need a fresh answer at about the same time.
+//! Coalesces concurrent reads, so that callers that need fresh data at about the same time share one ledger request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::OnceCell;
 
-/// Lets one question at a time be under way. Those who come meanwhile share the next one.
+/// Allows one request in flight at a time. Callers that arrive during a request share the next request.
 #[derive(Debug)]
 pub(crate) struct SharedRead<T> {
     turn: tokio::sync::Mutex<()>,
@@ -18,7 +18,7 @@ impl<T> Default for SharedRead<T> {
 }
 
 impl<T: Clone> SharedRead<T> {
-    /// The answer to a question that is sent after this call began.
+    /// Returns the response to a request that was sent after this call began.
     pub(crate) async fn answer(&self, question: impl Future<Output = T>) -> T {
         let next = || self.next.lock().unwrap_or_else(PoisonError::into_inner);
         let answer = Arc::clone(&next());

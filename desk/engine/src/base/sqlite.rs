@@ -1,4 +1,4 @@
-//! What the desk's SQLite databases share: opening, format versions, and the worker that runs their jobs in order.
+//! Code shared by the desk's SQLite databases: opening, schema migration, and the worker that runs their jobs in order.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
@@ -14,8 +14,8 @@ use crate::base::error::DeskFault;
 /// An open database with its worker.
 #[derive(Debug)]
 pub(crate) struct Database {
-    /// Dropped first, so that queued jobs finish before the database closes. Each request waits for at most one job, which bounds
-    /// the queue.
+    /// The worker that runs the jobs. It is dropped first, so that queued jobs finish before the database closes. Each
+    /// request waits for at most one job, which bounds the queue.
     worker: Box<dyn Worker>,
     connection: SharedDatabase,
 }
@@ -89,14 +89,14 @@ impl Database {
     }
 }
 
-/// Commits what a job writes, unless it fails.
+/// Runs `job` in a transaction, which commits if the job succeeds and rolls back otherwise.
 pub(crate) fn in_transaction<T>(connection: &Connection, job: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
     let transaction = connection.unchecked_transaction()?;
     let value = job(&transaction)?;
     transaction.commit().map(|()| value)
 }
 
-/// Renames those files of a database that exist.
+/// Renames a database file and its `-wal` and `-shm` files, skipping any that do not exist.
 pub(crate) fn rename(disk: &dyn DeskDisk, from: &Path, to: &Path) -> Result<(), DeskFault> {
     for extension in ["sqlite", "sqlite-wal", "sqlite-shm"] {
         let (from, to) = (from.with_extension(extension), to.with_extension(extension));
@@ -122,7 +122,7 @@ pub(crate) fn decoded<T: BorshDeserialize>(row: &Row<'_>) -> Result<T> {
     T::try_from_slice(bytes).map_err(|fault| wrong(fault.into()))
 }
 
-/// SQLite's integers are signed. No ledger reaches the positions and times that are cut off here.
+/// Converts to SQLite's signed integer type, saturating at `i64::MAX`. No log position or time reaches that limit.
 pub(crate) fn integer(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,4 @@
-//! What the rows of one file with the same reference add up to. An amendment keeps what it leaves out.
+//! Merges the rows of a file that have the same reference. Fields that an amendment omits keep their earlier values.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::SettlementReference;
@@ -16,7 +16,7 @@ pub(super) const TABLES: &str = "
         name TEXT, party BLOB, is_amendment INTEGER, options BLOB NOT NULL, PRIMARY KEY (name, party, is_amendment)
     ) WITHOUT ROWID;";
 
-/// The terms that a row may leave out.
+/// The optional fields of a row.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct RowOptions {
     common_reference: Option<SettlementReference>,
@@ -25,10 +25,10 @@ pub(super) struct RowOptions {
     priority: Option<u8>,
 }
 
-/// What a file states about a reference, for the last row that amends it.
+/// The merged optional fields of all rows with one reference, as needed by the last row that amends it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct AmendedRows {
-    /// In the rows that do not amend, if there are any.
+    /// The fields of the rows that are not amendments, or `None` if there are no such rows.
     pub(super) original: Option<RowOptions>,
     pub(super) amendments: RowOptions,
 }
@@ -39,7 +39,7 @@ impl RowOptions {
         Self { common_reference, date, last_day, priority }
     }
 
-    /// The terms, with these options for those that they leave out.
+    /// Returns `terms` with its omitted fields filled in from `self`.
     pub(super) fn fill(&self, terms: StatedTerms) -> StatedTerms {
         let Self { common_reference, date, last_day, priority } = Self::of(terms.clone()).or(self.clone());
         StatedTerms { common_reference, date, last_day, priority, ..terms }
@@ -56,7 +56,7 @@ impl RowOptions {
 }
 
 impl FileIndex {
-    /// Call it in the order of the lines.
+    /// Merges a line's optional fields into the index. Lines must be recorded in file order.
     pub(super) fn note_options(&self, line: &PlannedLine, options: &RowOptions) -> rusqlite::Result<()> {
         let is_amendment = line.kept.is_amendment;
         let sum = options.clone().or(self.options(line, is_amendment)?.unwrap_or_default());

@@ -1,6 +1,7 @@
 //! Finds the party of a cancellation request (sese.020), and checks that the request describes that party's instruction.
 //!
-//! Invariant: the party is never inferred from who else has used the `TxId`. Each firm chooses its own, so they can be equal.
+//! Invariant: the party is never inferred from other uses of the `TxId`. Each firm chooses its own ids, so two firms
+//! can use the same id.
 
 use client::plain_text;
 use ledger::{Leg, Party};
@@ -18,7 +19,7 @@ pub(super) const TABLES: &str = "
         instruction TEXT, party TEXT, account TEXT, counterparty TEXT, given TEXT, received TEXT, PRIMARY KEY (instruction, party)
     ) WITHOUT ROWID;";
 
-/// An instruction of the same file, as it is written.
+/// An instruction in the file that is being processed, with its names and amounts still unresolved.
 struct FileMessage {
     party: String,
     account: Option<String>,
@@ -60,7 +61,8 @@ impl FileIndex {
 }
 
 impl FileSession {
-    /// The account owner; else the party that the address book or the file's own instruction gives for the account; else the sender.
+    /// Determines the party that requests a cancellation. In order of precedence, this is the stated account owner, the
+    /// account's party in the address book or in the file's own instruction, or the file's sender.
     pub(super) async fn cancelling_party(
         &self,
         keys: &MessageKeys,
@@ -86,7 +88,8 @@ impl FileSession {
         }
     }
 
-    /// Fails if the request contradicts itself or the instruction. Its sender may then mean another one, or only a part.
+    /// Fails if a cancellation request contradicts itself or the instruction that it cancels. The sender may then mean
+    /// a different instruction, or a partial cancellation.
     pub(super) async fn expect_same_instruction(&self, name: &LineName, keys: &MessageKeys) -> Result<(), EngineError> {
         let (party, legs) = (name.party, self.instructed_legs(name, keys).await?);
         keys.further_names.iter().try_for_each(|further| self.expect_agreement(&legs, party, further))?;
@@ -114,7 +117,8 @@ impl FileSession {
         }
     }
 
-    /// Those of the instruction in the queue, on the ledger, or in this file. Empty if it is in none of them.
+    /// Returns the instruction's legs from the queue, the ledger or this file. The result is empty if the instruction
+    /// is not found.
     async fn instructed_legs(&self, name: &LineName, keys: &MessageKeys) -> Result<Vec<Leg>, EngineError> {
         if let Some(legs) = self.runner.day.for_files().legs_of(name.party, name.own().clone()).await? {
             return Ok(legs);

@@ -1,4 +1,5 @@
-//! Commands: after ordering, inputs are chosen in ascending order of output identifier until they cover the payment.
+//! Input selection for commands. After sequencing, positions are selected in ascending order of output id until they
+//! cover the payment.
 
 use crate::asset::AssetType;
 use crate::check::{command_legs, command_owes};
@@ -36,7 +37,7 @@ fn cover(
     chosen: &mut Vec<LiveOutput>,
 ) -> Result<(), ResolveError> {
     let (party, asset) = owner;
-    // subtracting from what is missing cannot overflow, but adding up what is there could
+    // Count the shortfall down, which cannot overflow. Summing the positions could.
     let mut missing = needed;
     let mut last = None;
     while missing.is_positive() {

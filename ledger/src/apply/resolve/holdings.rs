@@ -1,8 +1,8 @@
-//! The positions from which commands can choose: all above zero, from the state and from the batch, in one order.
+//! The positive positions that commands can spend, merged from the stored state and the current batch in order of
+//! output id.
 //!
-//! A party's positions are read from the state when a command first needs them, and only as far as commands get. Each
-//! step reads twice as many as the one before. So the cost of reading is in proportion to what is consumed, however many
-//! commands a batch has.
+//! A party's positions are read lazily from the state, and each read fetches twice as many as the previous one. The
+//! cost of reading is therefore proportional to the number of positions consumed, however many commands a batch has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,7 +12,7 @@ use crate::contract::Contract;
 use crate::identifier::{OutputId, Party};
 use crate::view::{LedgerView, LiveOutput, ViewFault};
 
-/// Positions that the first step reads from the state. Most commands need one or two.
+/// The number of positions that the first read fetches from the state. Most commands need one or two.
 const FIRST_READ: usize = 16;
 
 /// The positions above zero of every party that was affected by a command or a created output.
@@ -21,7 +21,8 @@ pub(super) struct PayablePositions {
     by_owner: BTreeMap<(Party, AssetType), Holding>,
 }
 
-/// The positions of one owner and asset. Complete up to the horizon; some beyond it may be known, too.
+/// The cached positions of one owner and asset. The cache is complete up to `read_progress`, and may contain later
+/// positions too.
 #[derive(Default)]
 struct Holding {
     live: BTreeMap<OutputId, LiveOutput>,
@@ -58,7 +59,7 @@ impl PayablePositions {
         }
     }
 
-    /// The owner's first live position after `after`, in order of output identifier.
+    /// Returns the owner's first unspent position whose id is greater than `after`.
     pub(super) fn next_after(
         &mut self,
         view: &dyn LedgerView,

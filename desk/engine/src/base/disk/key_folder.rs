@@ -1,4 +1,4 @@
-//! Keys in files that have the names of their parties.
+//! A key store in which each key file is named after its party.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the one real implementation")]
 
 use std::collections::BTreeMap;
@@ -19,11 +19,12 @@ use crate::base::keys::{KeyService, PartyFiles};
 /// The characters that are valid in a name but not on every file system, each with its escape and its one-byte substitute. No name
 /// contains `%` or a substitute.
 const ESCAPES: [(&str, &str, &str); 4] = [("/", "%2F", "~"), (":", "%3A", "="), ("*", "%2A", "@"), ("\"", "%22", "^")];
-/// File systems limit a file name to 255 bytes.
+/// The maximum length of a key file's stem, given that file systems limit a file name to 255 bytes.
 const STEM_BYTES_MAX: usize = 255 - ".key".len();
 
-/// A folder of files as `seriatim wallet keygen` writes them. `alice.key` holds the key of the party `alice`, and `A%2FS.key` that
-/// of `A/S`. After a rotation, `alice.party` names the current keys. A policy key file is not a party.
+/// A directory of key files as written by `seriatim wallet keygen`. `alice.key` holds the key of the party `alice`, and
+/// `A%2FS.key` the key of `A/S`. After a rotation, `alice.party` lists the current keys. A policy key file does not
+/// define a party.
 #[derive(Debug)]
 pub struct KeyFolder(pub PathBuf);
 
@@ -31,7 +32,7 @@ impl KeyFolder {
     /// The name of the party whose key is in a file with this stem.
     ///
     /// # Errors
-    /// If it cannot be a name.
+    /// Fails if the stem does not decode to a valid party name.
     pub fn name_of(stem: &str) -> Result<String, client::NameFault> {
         let restored =
             ESCAPES.iter().fold(stem.to_owned(), |text, (sign, _, substitute)| text.replace(substitute, sign));
@@ -42,7 +43,8 @@ impl KeyFolder {
         AddressBook::valid_name(&ESCAPES.iter().fold(stem.to_owned(), unescape))
     }
 
-    /// Uses the substitutes only if the escapes would make the file name too long.
+    /// Returns the file stem for a party name. Special characters are percent-escaped, or replaced with one-byte
+    /// substitutes if escaping would make the file name too long.
     pub(crate) fn stem_of(name: &str) -> String {
         let escaped = ESCAPES.iter().fold(name.to_owned(), |text, (sign, escape, _)| text.replace(sign, escape));
         if escaped.len() <= STEM_BYTES_MAX {
@@ -51,12 +53,14 @@ impl KeyFolder {
         ESCAPES.iter().fold(name.to_owned(), |text, (sign, _, substitute)| text.replace(sign, substitute))
     }
 
-    /// Keeps other desks from reading a key that is half written, or making a second one. Not every file system can.
+    /// Locks the directory, so that other desks neither read a partly written key nor create a duplicate. Returns
+    /// `None` if locking fails, as it does on some file systems.
     fn lock(&self) -> Option<File> {
         File::open(&self.0).ok().filter(|folder| folder.lock().is_ok())
     }
 
-    /// The party files by name, including those beside the target of a link to a key file.
+    /// Returns the paths of the party files by party name, including party files next to the target of a symlinked key
+    /// file.
     pub(crate) fn party_paths(&self) -> Result<BTreeMap<String, PathBuf>, DeskFault> {
         let links = self.files(".key", |path| path.is_symlink() && !is_policy_key(path))?.into_iter();
         let linked = links.filter_map(|(name, path)| Some((name, PartyFile::locate(&path).ok()??)));
@@ -74,7 +78,7 @@ impl KeyFolder {
         self.files(".key", |path| !is_policy_key(path) && !is_replacement(path))
     }
 
-    /// The selected files with this suffix, each with its name.
+    /// Lists the files with `suffix` that satisfy `is_selected`, each with its party name.
     fn files(&self, suffix: &str, is_selected: impl Fn(&Path) -> bool) -> Result<Vec<(String, PathBuf)>, DeskFault> {
         let entries = match fs::read_dir(&self.0) {
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => None,

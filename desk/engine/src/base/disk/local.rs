@@ -1,4 +1,4 @@
-//! The machine's own disk and threads, behind the engine's seams.
+//! The production implementation of [`DeskDisk`], which uses the local file system and OS threads.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the one real implementation")]
 
 use std::fs::{self, File};
@@ -80,7 +80,7 @@ impl DeskDisk for LocalDisk {
         if may_have_other_log {
             check_against_log(&connection)?;
         }
-        // others may read meanwhile; 64 MiB of cache; one sync for each commit; the log is merged at 64 MiB
+        // Allow concurrent readers, sync on every commit, use a 64 MiB cache, and checkpoint the WAL at 64 MiB.
         connection.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
              PRAGMA cache_size = -65536; PRAGMA wal_autocheckpoint = 16384; PRAGMA temp_store = MEMORY;",
@@ -101,7 +101,8 @@ impl DeskDisk for LocalDisk {
     }
 }
 
-/// Whether a database was changed after a write-ahead log that a crash has left, as by putting a copy of it back.
+/// Whether the database file changed after the write-ahead log that a crash left behind, for example because the file
+/// was restored from a backup.
 fn is_newer_than_its_log(path: &Path) -> bool {
     let (Ok(database), Ok(log)) = (fs::metadata(path), fs::metadata(path.with_extension("sqlite-wal"))) else {
         return false;
@@ -109,7 +110,8 @@ fn is_newer_than_its_log(path: &Path) -> bool {
     log.len() > 0 && (database.ctime(), database.ctime_nsec()) > (log.mtime(), log.mtime_nsec())
 }
 
-/// SQLite applies a log to whichever database is beside it. Fails, and changes nothing, unless the two make a whole.
+/// Checks that the database is consistent with its write-ahead log, and modifies neither if it is not. SQLite applies a
+/// WAL file to whichever database is next to it.
 fn check_against_log(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     let found = match connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0)) {
@@ -134,7 +136,7 @@ impl ScratchFile for File {
     }
 }
 
-/// `None` only while it is dropped.
+/// A [`Worker`] that runs on a dedicated thread. The field is `None` only during `drop`.
 #[derive(Debug)]
 struct WorkerThread(Option<(mpsc::Sender<BlockingJob>, JoinHandle<()>)>);
 

@@ -1,4 +1,4 @@
-//! A disk in memory, for simulations and tests. It needs no thread, and its power can be cut.
+//! An in-memory disk for simulations and tests. It needs no threads and can simulate a power failure.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,13 +16,14 @@ use tokio::sync::mpsc;
 
 use super::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 
-/// Files in memory. Whatever was written is durable at once, but a removal only after a sync. Clones share the files.
+/// An in-memory file system. Writes are durable immediately, but removals only after a sync. Clones share the same
+/// files.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryDisk {
     files: Arc<Mutex<MemoryFiles>>,
     /// The files whose removal is not durable yet.
     removed: Arc<Mutex<MemoryFiles>>,
-    /// Draws how long jobs wait for the disk; without it they run at once.
+    /// The source of random job delays. If `None`, jobs run immediately.
     delays: Option<Arc<dyn Entropy>>,
 }
 
@@ -40,16 +41,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl MemoryDisk {
-    /// A disk on which some jobs wait for a few milliseconds of the runtime's clock, so that other things happen meanwhile.
+    /// Creates a disk that randomly delays some jobs by a few milliseconds on the runtime's clock, so that other tasks
+    /// interleave with them.
     #[must_use]
     pub fn with_delays(entropy: Arc<dyn Entropy>) -> Self {
         Self { delays: Some(entropy), ..Self::default() }
     }
 
-    /// Another disk with what is durable on this one: what a power cut or a snapshot of the volume leaves.
-    ///
-    /// # Errors
-    /// If a database cannot be copied.
+    /// Returns a new disk with only this disk's durable contents, as after a power failure or a volume snapshot.
     pub fn durable_copy(&self) -> rusqlite::Result<Self> {
         let mut files = lock(&self.removed).clone();
         files.extend(self.files().clone());
@@ -132,7 +131,7 @@ impl DeskDisk for MemoryDisk {
         self.files().contains_key(path)
     }
 
-    /// Only the engine writes here, so it has nothing to reload.
+    /// Unsupported, because only the engine writes to this disk and so never has to reload a file.
     fn modified(&self, _path: &Path) -> io::Result<SystemTime> {
         Err(io::ErrorKind::Unsupported.into())
     }

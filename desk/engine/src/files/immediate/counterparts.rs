@@ -1,6 +1,8 @@
-//! Finds the other side of a message: in its file, or among the newest proposals and payments when the file came.
+//! Finds the counterparty's side of a settlement message, either in the same file or among the most recent proposals
+//! and payments when the file arrived.
 //!
-//! A party's first instruction for a trade is paired with the counterparty's first equal one, its second with the second.
+//! Identical instructions for a trade are paired in order: a party's first with the counterparty's first, its second
+//! with the second, and so on.
 
 use borsh::BorshDeserialize;
 use client::plain_text;
@@ -33,23 +35,23 @@ pub(in crate::files) const TABLES: &str = "
     CREATE TABLE paid (moves BLOB, day TEXT, reference TEXT);
     CREATE INDEX paid_by_moves ON paid (moves, day);";
 
-/// Instructions that a query looks at, to find one that is not paired.
+/// The maximum number of instructions that a query examines when it searches for an unpaired instruction.
 const EXAMINED_MAX: u32 = 100;
 
-/// What is known of a message's other side.
+/// The result of searching for the counterparty's side of a message.
 #[derive(Debug, Clone)]
 pub(in crate::files) enum Counterpart {
-    /// This message of the file states the same.
+    /// Another message in the file has matching terms.
     Equal { line: u64, instruction: SettlementReference, others: OtherLines },
-    /// This one states something else, and is not paired either.
+    /// Another unpaired message in the file has the same trade reference but different terms.
     Different { line: u64, how: TradeDifference, legs: Vec<Leg>, date: String },
-    /// The counterparty states the same under this reference.
+    /// The counterparty has matching legs under this different reference.
     OtherReference(String),
-    /// This third party has proposed a trade to the message's party under its reference.
+    /// This third party has proposed a trade to the message's party under the same reference.
     OtherParty(Party),
 }
 
-/// A row of `sides`.
+/// One party's side of a trade, as stored in the `sides` table.
 struct IndexedSide {
     line: u64,
     party: Party,
@@ -66,7 +68,7 @@ struct IndexedSide {
 }
 
 impl FileIndex {
-    /// Notes a message, unless it repeats an instruction.
+    /// Adds a message to the index, unless its instruction is already indexed.
     pub(in crate::files) fn note_side(&self, line: &PlannedLine) -> Result<()> {
         let (Ok(plan), Some(keys), [name]) = (&line.plan, &line.message, line.names.as_slice()) else { return Ok(()) };
         let mut parties = plan.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
@@ -93,7 +95,7 @@ impl FileIndex {
         self.execute(insert, row).map(drop)
     }
 
-    /// Notes an open proposal, or a payment.
+    /// Adds an open proposal or a payment to the index.
     pub(in crate::files) fn note_settlement(&self, record: &SettlementRecord, zone: DeskTimeZone) -> Result<()> {
         for leg in &record.legs {
             let Some(reference) = references_of(record, &leg.payer).next() else { continue };
@@ -110,7 +112,7 @@ impl FileIndex {
         Ok(())
     }
 
-    /// Takes out the reference of the first such payment from a day on.
+    /// Removes the earliest indexed payment that matches `leg` on or after the day `from`, and returns its reference.
     pub(in crate::files) fn take_payment(&self, leg: &Leg, from: CalendarDay) -> Result<Option<String>> {
         let take =
             "DELETE FROM paid WHERE rowid = (SELECT rowid FROM paid WHERE moves = ? AND day >= ? ORDER BY day LIMIT 1)
@@ -126,8 +128,9 @@ impl FileIndex {
         Ok(self.sides("instruction = ?", [plain_text(instruction)])?.into_iter().map(|side| side.party).collect())
     }
 
-    /// The line that stops a party's proposal, and the instruction that it names. A proposal of a row, or of an earlier release,
-    /// has only its trade.
+    /// Finds the line that stops (for example, cancels or holds) a party's proposal, with the instruction that the line
+    /// refers to. A proposal from a table row or an earlier release has no instruction id, so it is found by its trade
+    /// reference.
     pub(in crate::files) fn stop_of(
         &self,
         party: &Party,
@@ -159,7 +162,7 @@ impl FileIndex {
         let (party, other) = (own.party.as_bytes(), own.other.as_bytes());
         let mut opposing = self.sides("trade = ? AND party = ?", params![own.trade, other])?;
         opposing.extend(self.sides("trade = ? AND other = ?", params![own.trade, party])?);
-        // firms may well number their instructions alike
+        // Unrelated firms may use the same instruction ids, so without a common id both parties must match.
         opposing.retain(|side| name.has_common_id || (side.party, side.other) == (own.other, own.party));
         if let Some(side) = self.first_unpaired(opposing)? {
             let how = match side.moves == own.moves {
@@ -178,7 +181,7 @@ impl FileIndex {
         if let Some(side) = self.first_unpaired(alike)?.filter(|side| side.trade != own.trade) {
             return Ok(Some(Counterpart::OtherReference(side.trade)));
         }
-        // not one that another message of the file is about
+        // Exclude proposals that another message in the file refers to.
         let query = "SELECT trade FROM (SELECT trade FROM proposed WHERE moves = ?1 AND party = ?2 LIMIT ?4) AS open
                      WHERE NOT EXISTS (SELECT 1 FROM sides WHERE sides.trade = open.trade AND sides.party = ?3)";
         let row = params![own.moves, other, party, EXAMINED_MAX];

@@ -1,4 +1,4 @@
-//! Carries out one line, and says what has become of it.
+//! Executes one line of a trade file and reports its outcome.
 
 use std::sync::Arc;
 
@@ -57,7 +57,8 @@ impl FileSession {
         }
     }
 
-    /// A cancellation counts even if the rest of its line cannot be read. Any other line says what it has left open.
+    /// Reports an invalid line. A cancellation takes effect even if the rest of its line is unreadable. For any other
+    /// line, the report mentions a proposal that remains open.
     async fn refuse(&self, line: &PlannedLine, error: &EngineError, mut report: LineReport) -> LineReport {
         if line.is_cancellation_request() {
             report.understood = line.own_reference().map(|it| format!("{} is not cancelled", client::quoted_text(it)));
@@ -145,7 +146,7 @@ impl FileSession {
         Ok(())
     }
 
-    /// Fails if the same amounts have a reference that differs only in its leading zeros.
+    /// Fails if a settlement with the same legs exists under a reference that differs only in leading zeros.
     async fn expect_no_lost_zeros(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
         for name in &line.names {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
@@ -160,7 +161,7 @@ impl FileSession {
         Ok(())
     }
 
-    /// Fails if a message has delivered a row's trade under its own reference.
+    /// Fails if an ISO 20022 message has already delivered this row's trade under a different reference.
     async fn expect_no_delivery(&self, line: &PlannedLine) -> Result<(), EngineError> {
         for name in &line.names {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
@@ -186,7 +187,8 @@ impl FileSession {
         Ok(false)
     }
 
-    /// Fails if the file contradicts the line, unless that has settled before, which is then all that is reported.
+    /// Fails if another line of the file contradicts this line. A line that has already settled is exempt, and is
+    /// reported as settled.
     async fn expect_no_contradiction(
         &self,
         line: &PlannedLine,
@@ -249,7 +251,7 @@ impl FileSession {
         report.remark(&hint);
     }
 
-    /// Finds what would fail whatever the funds are.
+    /// Dry-runs a line, detecting the failures that do not depend on available funds.
     async fn check(&self, line: &PlannedLine, plan: &LinePlan, report: &mut LineReport) -> Result<(), EngineError> {
         if matches!(plan.work, LineWork::Await(..)) {
             return Ok(());
@@ -272,7 +274,8 @@ impl FileSession {
         Ok(())
     }
 
-    /// Checks the rights for every party of a line, and that its references are free or stand for it. Returns the parties that have begun it.
+    /// Checks that the caller may act for every party of a line, and that each reference is unused or belongs to the
+    /// same trade. Returns the parties that have already submitted the trade, with its status.
     async fn check_references(
         &self,
         line: &PlannedLine,
@@ -342,7 +345,7 @@ impl FileSession {
         if let Some(side) = trade.filter(|_| self.traits.has_stops && line.message.is_some()) {
             self.stop_counterparty(side).await?;
         }
-        // two lines of one trade would otherwise propose it to each other
+        // Without the lock, two lines of the same trade could each propose it to the other.
         let references =
             line.names.iter().map(|name| &name.trade).chain(trade.map(|side| &side.counterparty_reference));
         let lock = self.trade_lock(references);
@@ -351,7 +354,7 @@ impl FileSession {
             if self.swap(line, [own, theirs], report).await? {
                 return Ok(());
             }
-            // so that the first side locks nothing if the second cannot accept
+            // Check both sides first, so that the first side locks no funds if the second cannot accept.
             self.check_references(line, plan).await?;
         }
         if let (Some(side), [own], Some((_, name, None))) = (trade, sides.as_slice(), counterpart_of(line, trade))
@@ -375,7 +378,8 @@ impl FileSession {
         Ok(())
     }
 
-    /// Withdraws the counterparty's proposals that another message of the file stops, before this one can accept them.
+    /// Withdraws the counterparty's proposals that another message in the file stops (for example, by a cancellation or
+    /// hold), before this side can accept them.
     async fn stop_counterparty(&self, side: &SideOfTrade) -> Result<(), EngineError> {
         let (party, other) = (side.given.payer, side.got.payer);
         if self.runner.planner.check_acts_for(&*self.caller, &other).is_err() {
@@ -396,7 +400,8 @@ impl FileSession {
         Ok(())
     }
 
-    /// Carries out the file's message of the other side now, so that both are confirmed. Returns whether that was possible.
+    /// Executes the counterparty's message from the same file immediately, so that both sides are confirmed. Returns
+    /// whether it succeeded.
     async fn settle_counterpart(
         &self,
         line: &PlannedLine,
@@ -409,7 +414,7 @@ impl FileSession {
             return Ok(false);
         }
         let work = SideWork::Trade { side: &side.reversed(), has_counterpart: true };
-        // that line tries again, and reports for itself
+        // Discard this report, because the counterparty's line also runs separately and produces its own.
         let mut unread = LineReport::new(number, None);
         let done = self.runner.matcher.settle_side(
             &self.caller,
@@ -432,7 +437,7 @@ impl FileSession {
         if self.dry_run { report.has_settled_before = true } else { report.reached(settlement) }
     }
 
-    /// One line at a time for each trade.
+    /// Returns the mutex that serialises the lines of one trade.
     pub(in crate::files) fn trade_lock<'a>(
         &self,
         references: impl IntoIterator<Item = &'a SettlementReference>,
@@ -442,7 +447,8 @@ impl FileSession {
     }
 }
 
-/// The file's message of a trade's other side: its line, its name, and the line that stops it.
+/// Finds the counterparty's matching message in the file. Returns its line number, its name, and the number of any line
+/// that stops it, such as a cancellation.
 fn counterpart_of(line: &PlannedLine, side: Option<&SideOfTrade>) -> Option<(u64, LineName, Option<u64>)> {
     let (Some(Counterpart::Equal { line: number, instruction, others }), [own]) = (&line.counterpart, &*line.names)
     else {
@@ -452,7 +458,7 @@ fn counterpart_of(line: &PlannedLine, side: Option<&SideOfTrade>) -> Option<(u64
     Some((*number, name, others.stop.map(|(line, _)| line)))
 }
 
-/// The sides that the matcher carries out.
+/// Returns the trade sides or the delivery that the matcher must execute for a line.
 fn sides_of<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> {
     let has_counterpart = matches!(line.counterpart, Some(Counterpart::Equal { .. }));
     let works = match &plan.work {
@@ -463,7 +469,7 @@ fn sides_of<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> 
     line.names.iter().zip(works).map(|(name, work)| LineSide { name, work }).collect()
 }
 
-/// The caller records the number of a line as the index of its instructions.
+/// Converts a line number to the instruction index that the caller records.
 pub(in crate::files) fn index_of(line: u64) -> usize {
     usize::try_from(line).unwrap_or(usize::MAX)
 }
