@@ -1,4 +1,5 @@
-//! Brings the check of the system forward: see crate `prerequisites`.
+//! Waits for the check of the build prerequisites, so that a missing tool is reported early. See the `prerequisites`
+//! crate.
 
 fn main() {
     prerequisites::wait();

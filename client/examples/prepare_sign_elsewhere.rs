@@ -1,4 +1,5 @@
-//! A payment whose key is kept elsewhere: it is prepared here, signed there from its canonical bytes, and submitted here.
+//! Signs a payment with an external key: the application prepares the transaction, a vault signs its canonical bytes,
+//! and the application submits it.
 //!
 //! ```text
 //! cargo run --release -p client --example prepare_sign_elsewhere -- 127.0.0.1:7401
@@ -34,7 +35,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Stands for a device that shows what it is about to sign.
+/// Simulates a signing device that displays each transaction before signing it.
 struct Vault {
     key: Key,
 }
@@ -48,7 +49,7 @@ impl Vault {
                 println!("vault: {} {} to {}", position.quantity, position.asset.symbol, position.owner);
             }
         }
-        // sign what was decoded and shown, not a hash that somebody else has computed
+        // sign the body that was decoded and displayed, not a hash supplied by the caller
         Ok(self.key.sign(&body))
     }
 }

@@ -1,5 +1,5 @@
-//! One holding, many settlements: the same code of a trader runs with each strategy that is named, on an in-process ledger
-//! that takes as long as the slow-ledger cost model says.
+//! Compares strategies for making many settlements from one holding. The same trading code runs with each strategy
+//! named on the command line, against an in-process ledger with the latencies of the slow-ledger cost model.
 //!
 //! ```text
 //! cargo run --release -p client --example strategies -- serial batching:50 shards:20:1 shards:20:50
@@ -34,7 +34,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The trader's code. It does not depend on the strategy.
+/// Settles the proposals and returns the number that succeeded. This code is the same for every strategy.
 async fn settle_all(strategy: &dyn Strategy, proposals: Vec<Proposal>) -> usize {
     let pending: Vec<Settlement> =
         proposals.into_iter().map(|proposal| strategy.settle(Request::Settle(proposal))).collect();
@@ -66,7 +66,7 @@ impl Traders {
         Ok(Self { client: client.clone(), trader, buyer, stock, cash })
     }
 
-    /// Makes the buyer's proposals, through a strategy of its own.
+    /// Creates the buyer's proposals, using a separate strategy.
     async fn proposals(&self) -> anyhow::Result<Vec<Proposal>> {
         let config = "per-position:50".parse()?;
         let buyer = open(&self.client, self.buyer.clone(), &config, &StrategyOptions::default()).await?;

@@ -1,12 +1,12 @@
-//! A service that owns both sides of its trades and may be killed at any moment: every trade settles exactly once.
+//! A service that owns both sides of its trades and settles every trade exactly once, even if it is killed at any time.
 //!
 //! ```text
 //! cargo run --release -p client --example trading_service -- FOLDER TRADES 127.0.0.1:7401 127.0.0.1:7402
 //! ```
 //!
-//! Each trade has a number, which is the nonce of its terms. So the trade's identifier on the ledger follows from the trade.
-//! After a restart, three places are asked in this order: the outbox, for open transactions; the ledger, for open proposals;
-//! the journal, for settled trades.
+//! Each trade's number is the nonce of its terms, so the trade's id on the ledger is deterministic. After a restart,
+//! the service checks the outbox for unresolved transactions, then the ledger for open proposals, then the journal for
+//! settled trades.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -66,7 +66,7 @@ impl TradingService {
                 journal.write(&terms, &transaction.id())?;
             }
         }
-        // a proposal that has committed is open on the ledger, so there is nothing to write down
+        // a committed proposal can be read from the ledger, so it needs no journal entry
         for (transaction, outcome) in bought.recover(&client).await? {
             ensure!(outcome.is_definite(), "what became of {} is not known yet: start again", transaction.id());
         }
@@ -128,7 +128,7 @@ impl TradingService {
         }
     }
 
-    /// The terms of a trade. They follow from its number, and so does their identifier.
+    /// Returns the terms of a trade. The terms and their id are derived from the trade's number.
     fn terms(&self, number: u64) -> Terms {
         let leg = |payer, receiver, asset, units| Leg { payer, receiver, asset, quantity: Quantity::new(units) };
         let legs = vec![leg(self.buyer, self.seller, self.cash, 30), leg(self.seller, self.buyer, self.stock, 2)];
@@ -136,7 +136,7 @@ impl TradingService {
     }
 }
 
-/// The settled trades, one per line: terms, transaction.
+/// A file of settled trades. Each line has a terms id and a transaction id.
 struct TradeJournal {
     known: Mutex<BTreeMap<TermsId, TransactionId>>,
     file: File,
@@ -161,7 +161,7 @@ impl TradeJournal {
         self.known.lock().is_ok_and(|known| known.contains_key(terms))
     }
 
-    /// Returns only once the line is synced to disk.
+    /// Records a settled trade, and returns only after the line is synced to disk.
     fn write(&self, terms: &TermsId, transaction: &TransactionId) -> anyhow::Result<()> {
         (&self.file).write_all(format!("{terms} {transaction}\n").as_bytes())?;
         self.file.sync_data()?;

@@ -54,7 +54,7 @@ impl Example {
 /// Gives a party a recovery key, which starts a recovery with a delay of one minute.
 ///
 /// # Errors
-/// If the account lacks the party's founding key.
+/// If the account does not hold the party's founding key.
 pub async fn start_recovery(ledger: &Ledger, account: &Account) -> Result<(), Error> {
     let (party, key) = (account.party(), Key::from_seed([8; 32]));
     let policy =

@@ -18,7 +18,8 @@ use crate::protocol::{
 };
 use crate::signer::ExternalSigner;
 
-/// The Rust driver, without its input and output. Clones share the connection and the accounts.
+/// Executes conformance requests with the Rust SDK, independently of standard input and output. Clones share the
+/// connection and the accounts.
 #[derive(Debug, Clone, Default)]
 pub struct Driver {
     connection: Arc<Mutex<Option<Arc<Connection>>>>,
@@ -28,7 +29,8 @@ pub struct Driver {
 struct Connection {
     ledger: Ledger,
     accounts: Mutex<BTreeMap<String, Account>>,
-    /// Described assets. An application also loads them once, so that making an amount needs no node.
+    /// A cache of assets that have a description. Applications also load each asset once, so that creating an amount
+    /// needs no request to a node.
     assets: Mutex<BTreeMap<String, Asset>>,
 }
 
@@ -178,7 +180,7 @@ impl Connection {
         Ok(account)
     }
 
-    /// The request's account, with the request's time limits.
+    /// Returns the account that the request names, configured with the request's time limits.
     fn account(&self, request: Fields<'_>) -> Result<Account, Failure> {
         let name = request.text("account")?;
         let account = lock(&self.accounts).get(name).cloned();

@@ -1,4 +1,4 @@
-//! Policies, changes and keys in the driver protocol.
+//! Encodes and decodes signing policies, policy changes and keys for the driver protocol.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(crate) fn prepare(status: &PolicyStatus, request: Fields<'_>) -> Response {
     Ok(change_json(&change.map_err(settle::Error::from)?))
 }
 
-/// The request's change, signed with the request's keys.
+/// Decodes the policy change in the request and signs it with the request's keys.
 pub(crate) async fn sign(request: Fields<'_>) -> Result<SignedPolicyChange, Failure> {
     let bytes: Vec<u8> = request.bytes("message")?;
     let mut change = borsh::from_slice(&bytes).map_err(|fault| invalid_field("message", &fault))?;

@@ -1,4 +1,4 @@
-//! A driver in a child process.
+//! Runs a conformance driver in a child process.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,10 +39,11 @@ pub struct DriverProcess {
 }
 
 impl DriverProcess {
-    /// Starts a driver. Its standard error goes where `command` says. A shell must `exec` the driver, so that signals reach it.
+    /// Starts a driver, with standard error as configured in `command`. If the command is a shell, it must `exec` the
+    /// driver, so that signals reach the driver.
     ///
     /// # Errors
-    /// If the program cannot be started.
+    /// If the process cannot be started.
     pub fn spawn(command: Command) -> io::Result<Self> {
         let mut command = tokio::process::Command::from(command);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
@@ -96,7 +97,7 @@ impl DriverProcess {
     }
 }
 
-/// Runs in its own task, so that a dropped call cannot leave half a line.
+/// Writes request lines to the driver. Runs in a separate task, so that a dropped call cannot leave a partial line.
 async fn write_requests(mut lines: mpsc::Receiver<String>, mut input: ChildStdin) -> io::Result<()> {
     while let Some(line) = lines.recv().await {
         input.write_all(line.as_bytes()).await?;

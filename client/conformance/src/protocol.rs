@@ -20,7 +20,7 @@ pub struct Failure {
     /// The SDK's error code, or 0 if the error does not come from the SDK.
     #[serde(default)]
     pub code: u16,
-    /// The description for people.
+    /// The human-readable error message.
     pub message: String,
     /// The reference of the failed call.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! The binding of [`settle::Account`].
+//! The Python binding of [`settle::Account`].
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -27,7 +27,7 @@ pub(crate) struct Account(ProcessBound<Arc<Handle>>);
 struct Handle {
     connection: Arc<Connection>,
     account: settle::Account,
-    /// Set if it differs from the connection's timeout.
+    /// The account's timeout, if it overrides the connection's timeout.
     timeout: Option<Duration>,
 }
 
@@ -47,7 +47,8 @@ impl Handle {
         Ok(asset.minor_units(minor_units)?)
     }
 
-    /// An unavailable ledger leaves the outcome unknown, because an earlier call may have used the write's reference.
+    /// Fetches an asset that a write needs. An unavailable ledger is reported as an unknown outcome, because an earlier
+    /// call may have used the write's reference.
     async fn fetch_asset_for_write(&self, id: &str) -> Fallible<settle::Asset> {
         match tokio::time::timeout(self.timeout.unwrap_or(Duration::MAX), self.connection.fetch_asset(id)).await {
             Ok(Err(failure)) if failure.kind == ErrorKind::Unavailable => {
@@ -279,7 +280,7 @@ impl Account {
         }))
     }
 
-    /// `source` is the new key's location, if the account was opened from a file.
+    /// Replaces the key `old` with `new`. `source` is the new key's location, if the account was opened from a file.
     fn rotate_key(&self, old: &str, new: &KeySigner, source: Option<String>) -> Fallible<Call> {
         let (handle, old, new) = (self.handle()?, public_key(old)?, Arc::clone(&new.0));
         Ok(Call::write(async move {

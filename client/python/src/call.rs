@@ -1,4 +1,4 @@
-//! Asynchronous operations, and the blocking way to run them.
+//! Asynchronous operations that Python starts, and a blocking wait for their results.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -16,7 +16,7 @@ use crate::runtime::{self, ProcessBound};
 /// Converts a result on the Python thread that receives it.
 pub(crate) type Completion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
-/// An operation that runs once it is started or submitted to a port.
+/// An asynchronous operation that does not run until Python starts it or submits it to an asyncio `Port`.
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Call {
     future: Mutex<Option<BoxFuture<'static, Completion>>>,
@@ -24,7 +24,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// An operation that continues when its caller stops waiting.
+    /// Creates an operation that continues when its caller stops waiting.
     pub(crate) fn write<T>(future: impl Future<Output = Fallible<T>> + Send + 'static) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
@@ -36,7 +36,7 @@ impl Call {
         Self { future: Mutex::new(Some(future.boxed())), abort: None }
     }
 
-    /// An operation that ends when its caller stops waiting.
+    /// Creates an operation that is aborted when its caller stops waiting.
     pub(crate) fn read<T>(future: impl Future<Output = Fallible<T>> + Send + 'static) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,

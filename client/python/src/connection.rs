@@ -1,4 +1,4 @@
-//! The binding of [`settle::Ledger`].
+//! The Python binding of [`settle::Ledger`].
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -151,7 +151,8 @@ impl Ledger {
         Ok(Call::write(async move { Ok(PolicyStatus(connection.ledger.change_policy(&change).await?)) }))
     }
 
-    /// The wait may last for days, so it ends with its caller.
+    /// Waits for the recovery delay and completes the recovery. The wait can last for days, so the call is aborted when
+    /// its caller stops waiting.
     fn complete_recovery(&self, party: &Party) -> Fallible<Call> {
         let (connection, party) = (self.connection()?, party.0);
         Ok(Call::read(async move { Ok(PolicyStatus(connection.ledger.complete_recovery(party).await?)) }))
@@ -211,7 +212,7 @@ impl Ledger {
         Ok(Call::read(async move { Ok(connection.ledger.wait_for_attestation(&settlement).await?) }))
     }
 
-    /// Returns `None` in a forked child, which has nothing to close.
+    /// Closes the connection. Returns `None` in a forked child process, which has nothing to close.
     fn close(&self) -> Option<Call> {
         let connection = self.connection().ok()?;
         Some(Call::write(async move {

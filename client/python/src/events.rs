@@ -1,4 +1,4 @@
-//! The binding of [`settle::Events`].
+//! The Python binding of [`settle::Events`].
 //!
 //! A task reads ahead into a bounded buffer, from which Python takes events synchronously. Calls only wait for that buffer,
 //! so cancelling one loses no event, even if the call had already completed.
@@ -19,7 +19,8 @@ use crate::failure::{Failure, Fallible};
 use crate::runtime::{self, ProcessBound};
 use crate::values::{AmountFields, Settlement, amount_fields, parse_cursor};
 
-/// The reader refills the buffer when it is half empty, which makes the cost of waking threads negligible.
+/// The maximum number of buffered events. The reader refills the buffer when it is half empty, which makes the cost of
+/// waking threads negligible.
 const BUFFERED_MAX: usize = 256;
 /// How often the cursor of an idle stream is updated.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -44,12 +45,13 @@ impl Drop for Stream {
 #[derive(Default)]
 struct Buffer {
     items: VecDeque<Fallible<Event>>,
-    /// Never ahead of an event that Python has not taken.
+    /// The cursor from which to resume. It never passes an event that Python has not consumed.
     cursor: Option<Cursor>,
-    /// False at the start and after an error, until Python waits for an event.
+    /// Whether the reader task should fetch events. False initially and after an error, until Python waits for an
+    /// event.
     is_wanted: bool,
     has_ended: bool,
-    /// Where the reader has ended by itself.
+    /// The final cursor, if the stream reached its end without being closed.
     end: Option<Cursor>,
 }
 
@@ -93,13 +95,13 @@ impl Events {
 
 #[pymethods]
 impl Events {
-    /// The call returns false if the timeout passed or the stream has ended.
+    /// Waits for the buffer to receive an event. The call returns false if the timeout elapsed or the stream has ended.
     fn fill(&self, timeout_ms: Option<u64>) -> Fallible<Call> {
         let buffer = &self.0.get()?.buffer;
         buffer.send_modify(|buffer| buffer.is_wanted |= buffer.items.is_empty());
         let (mut changes, limit) = (buffer.subscribe(), timeout_ms.map_or(Duration::MAX, Duration::from_millis));
         Ok(Call::read(async move {
-            // if another consumer takes an error, this one has to restart the reader
+            // if another consumer receives an error, this consumer must wake up to restart the reader
             let ready = changes.wait_for(|buffer| buffer.has_ended || !buffer.items.is_empty() || !buffer.is_wanted);
             let ready = timeout(limit, ready).await;
             Ok(matches!(ready, Ok(Ok(buffer)) if !buffer.has_ended || !buffer.items.is_empty()))

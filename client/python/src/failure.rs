@@ -11,7 +11,7 @@ use crate::values::settlement_fields;
 
 pub(crate) type Fallible<T> = Result<T, Failure>;
 
-/// Becomes a subclass of `seriatim.Error`.
+/// An error that is raised in Python as a subclass of `seriatim.Error`.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) kind: ErrorKind,

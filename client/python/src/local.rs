@@ -1,4 +1,4 @@
-//! The binding of the in-memory ledger.
+//! The Python binding of the in-memory test ledger.
 
 use std::iter::repeat_n;
 use std::sync::Arc;

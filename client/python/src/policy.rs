@@ -1,4 +1,5 @@
-//! Signing policies. A change crosses the bridge in its canonical encoding.
+//! The Python binding of signing policies. Policy changes are passed between Rust and Python in their canonical
+//! encoding.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::signer::Content;
 type QuorumFields = (u8, Vec<String>);
 /// The spend and admin quorums, the readers, and the recovery quorum with its delay in milliseconds.
 type PolicyFields = (QuorumFields, QuorumFields, Vec<String>, Option<(QuorumFields, u64)>);
-/// The attempt, the policy, the start in Unix milliseconds, and the remaining milliseconds.
+/// A pending recovery: its attempt number, new policy, start time in Unix milliseconds, and remaining delay in
+/// milliseconds.
 type RecoveryFields = (u64, PolicyFields, u64, u128);
 /// Each public key with its signature.
 type Signatures = Vec<(String, [u8; 64])>;

@@ -24,7 +24,8 @@ type Finished = (u64, bool, Py<PyAny>);
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Port(ProcessBound<Arc<Queue>>);
 
-/// Owns both ends of the socket, so that a write cannot raise SIGPIPE after the loop has closed.
+/// The queue of completed calls. It owns both ends of the wake-up socket, so that a write cannot raise SIGPIPE after
+/// the event loop has closed.
 struct Queue {
     completed: Mutex<Vec<(u64, Completion)>>,
     reader: UnixStream,

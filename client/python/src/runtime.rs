@@ -13,23 +13,24 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use crate::failure::{Failure, Fallible};
 use crate::lock;
 
-/// One interpreter cannot keep more threads busy, and a host often runs one interpreter per core.
+/// The maximum number of worker threads. One interpreter cannot keep more threads busy, and a host often runs one
+/// interpreter per core.
 const WORKERS_MAX: usize = 4;
 /// How long a fork waits for each worker to finish its current poll.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Workers resume after this time, in case another library's fork handler is waiting for a call to finish.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Locked only with the GIL held.
+/// The process's runtime. This mutex is locked only while the GIL is held.
 static CURRENT: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
 
 struct ProcessRuntime {
     process: u32,
     /// Never dropped, because a shutdown would delay the interpreter's exit.
     runtime: &'static Runtime,
-    /// Several Python threads may be about to fork.
+    /// The number of forks in progress. Several Python threads can fork concurrently.
     forks: usize,
-    /// Dropping a sender resumes its worker.
+    /// One sender for each paused worker. Dropping a sender resumes its worker.
     paused: Vec<mpsc::Sender<()>>,
 }
 
@@ -76,7 +77,7 @@ pub(crate) fn after_fork_in_parent() {
 /// threads that do not exist, or deregister the parent's sockets.
 pub(crate) struct ProcessBound<T> {
     process: u32,
-    /// Destructors may spawn tasks.
+    /// The runtime to enter while dropping the value, because destructors may spawn tasks.
     runtime: Option<Handle>,
     value: Option<T>,
 }

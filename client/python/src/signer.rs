@@ -22,14 +22,16 @@ use crate::runtime::ProcessBound;
 
 pub(crate) use content::{Content, decode_request};
 
-/// Unanswered requests per signer. This bounds the queue, and the Python threads that a hung signer can occupy.
+/// The maximum number of outstanding requests per signer. This bounds the queue, and the Python threads that a hung
+/// signer can occupy.
 const REQUESTS_MAX: usize = 16;
 
 /// A signer's id with a request, or with `None` once the signer is no longer used.
 pub(crate) type Message = (u64, Option<SigningRequest>);
 type Response = Result<[u8; 64], Problem>;
 
-/// A [`Signer`] if its identity is a party, and a [`KeySigner`] if it is a public key.
+/// Forwards signing requests to Python. Implements [`Signer`] if its identity is a party, and [`KeySigner`] if its
+/// identity is a public key.
 #[derive(Debug)]
 pub(crate) struct ExternalSigner<I> {
     id: u64,
@@ -130,7 +132,7 @@ impl SigningRequest {
 
 #[pymethods]
 impl SigningRequest {
-    /// False once the request has timed out.
+    /// Whether the SDK is still waiting for the signature. False once the request has timed out.
     fn is_awaited(&self) -> Fallible<bool> {
         Ok(lock(self.responder.get()?).as_ref().is_some_and(|(sender, _)| !sender.is_canceled()))
     }

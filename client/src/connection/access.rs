@@ -10,28 +10,28 @@ use tonic::transport::{Channel, Endpoint};
 use crate::connection::client::{Client, ClientBuilder};
 use crate::connection::route::{Route, unconnected, unreachable};
 
-/// Nodes at addresses (`host:port` or URIs), and how to secure the connections.
+/// The addresses of a ledger's nodes (`host:port` or URIs), and the TLS settings for connecting to them.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     /// The nodes' addresses.
     pub addresses: Vec<String>,
-    /// The CA to trust and this side's certificate; `None` for connections that are not secured.
+    /// The CA to trust and the client's certificate, or `None` for plaintext connections.
     pub tls: Option<Identity>,
 }
 
 impl Access {
-    /// Nodes that are reached without TLS.
+    /// Creates settings for connecting to these addresses without TLS.
     pub fn plain<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
         Self { addresses: addresses.into_iter().map(Into::into).collect(), tls: None }
     }
 
-    /// The same access to a single node of the same ledger.
+    /// Returns a copy of these settings that connects only to `address`.
     #[must_use]
     pub fn only(&self, address: &str) -> Self {
         Self { addresses: vec![address.to_owned()], tls: self.tls.clone() }
     }
 
-    /// Each node by itself.
+    /// Returns one `Access` per node, each with a single address.
     pub fn each(&self) -> impl Iterator<Item = Self> {
         self.addresses.iter().map(|address| self.only(address))
     }
@@ -50,7 +50,7 @@ impl Access {
     /// HTTP/2 settings of the endpoint.
     ///
     /// # Errors
-    /// If nothing answers there, or a certificate is not accepted.
+    /// If the address does not respond, or a certificate is not accepted.
     #[compiled_once]
     pub async fn channel(
         &self,

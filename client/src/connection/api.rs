@@ -1,4 +1,4 @@
-//! The seam between the client and a node: the calls that a node offers to applications, as a trait.
+//! The interface between the client and a node: a trait with the calls that a node offers to applications.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -10,32 +10,33 @@ use proto::addressee::Addressee;
 use proto::{Problem, ProblemKind, wire};
 use tokio::sync::mpsc;
 
-/// Batches as they are applied.
+/// A stream of updates, sent as the node applies batches.
 pub type UpdateStream = BoxStream<'static, Result<wire::Update, Problem>>;
 
-/// The events of batches, in order.
+/// A stream of each batch's events, in log order.
 pub type EventStream = BoxStream<'static, Result<wire::BatchEvents, Problem>>;
 
-/// The events of batches with their effects, in order.
+/// A stream of each batch's events with their effects on holdings, in log order.
 #[doc(hidden)]
 pub type ChangeStream = BoxStream<'static, Result<wire::BatchChanges, Problem>>;
 
-/// The records of batches, in order.
+/// A stream of batch records, in log order.
 pub type EvidenceStream = BoxStream<'static, Result<wire::BatchEvidence, Problem>>;
 
-/// Attestations as they are ordered.
+/// A stream of attestations, sent as they are added to the log.
 pub type AttestationStream = BoxStream<'static, Result<wire::NumberedAttestation, Problem>>;
 
-/// The default answer: test nodes and older versions do not support every call.
+/// Returns an `Unsupported` error. This is the default response, because test nodes and older versions do not support
+/// every call.
 fn unsupported<T: Send + 'static>() -> BoxFuture<'static, Result<T, Problem>> {
     ready(Err(Problem::new(ProblemKind::Unsupported, "this node does not support the request"))).boxed()
 }
 
-/// A pipeline of submissions. Dropping it closes it.
+/// A bidirectional stream of submissions and their results. The stream closes when dropped.
 pub struct BatchStream {
     /// Submissions to the node. Sending waits while the node is busy.
     pub outgoing: mpsc::Sender<wire::SubmitRequest>,
-    /// Results, in any order. Nothing follows an error.
+    /// The results of submissions, in any order. An error ends the stream.
     pub incoming: BoxStream<'static, Result<wire::SubmitResponse, Problem>>,
 }
 
@@ -45,16 +46,17 @@ impl Debug for BatchStream {
     }
 }
 
-/// One node. It is connected on first use, and again whenever the connection is lost. Implementations neither retry nor
-/// set deadlines: the caller does both, and cancels a call by dropping its future.
+/// The API of one node. Implementations connect on first use and reconnect after losing the connection. They neither
+/// retry nor set deadlines: the caller does both, and cancels a call by dropping its future.
 pub trait LedgerApi: Send + Sync + Debug + 'static {
     /// The node's address as `host:port`, if it has one.
     fn address(&self) -> Option<&str> {
         None
     }
 
-    /// The same connection, whose calls all name this ledger, so that a node of another one refuses them. `None` if calls cannot
-    /// name a ledger: the client then asks more often which ledger the node serves.
+    /// Returns a handle on the same connection that adds the ledger's identity to every call, so that nodes of other
+    /// ledgers refuse the call. Returns `None` if this is unsupported, in which case the client checks the node's
+    /// ledger more often.
     fn addressed(&self, _ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
         None
     }
@@ -65,28 +67,28 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
     /// Opens a pipeline of submissions.
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>>;
 
-    /// The status of a transaction.
+    /// Returns the status of a transaction.
     fn get_transaction(
         &self,
         request: wire::GetTransactionRequest,
     ) -> BoxFuture<'static, Result<wire::TransactionStatus, Problem>>;
 
-    /// Proof of an outcome.
+    /// Returns the receipt that proves a transaction's outcome.
     fn get_receipt(
         &self,
         request: wire::GetReceiptRequest,
     ) -> BoxFuture<'static, Result<wire::GetReceiptResponse, Problem>>;
 
-    /// The newest head.
+    /// Returns the latest head of the ledger.
     fn get_head(&self, request: wire::GetHeadRequest) -> BoxFuture<'static, Result<wire::GetHeadResponse, Problem>>;
 
-    /// Proof that one head continues another.
+    /// Returns a Merkle proof that one head extends another.
     fn get_consistency(
         &self,
         request: wire::GetConsistencyRequest,
     ) -> BoxFuture<'static, Result<wire::GetConsistencyResponse, Problem>>;
 
-    /// A page of an owner's live outputs.
+    /// Lists one page of an owner's unspent outputs.
     fn list_holdings(
         &self,
         request: wire::ListHoldingsRequest,
@@ -100,15 +102,15 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Batches as they are applied.
+    /// Streams updates as the node applies batches.
     fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> BoxFuture<'static, Result<UpdateStream, Problem>>;
 
-    /// What committed transactions did, batch by batch.
+    /// Streams the events of committed transactions, batch by batch.
     fn watch_events(&self, _request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
         unsupported()
     }
 
-    /// Events for all changes of holdings.
+    /// Streams an event for every change of holdings.
     #[doc(hidden)]
     fn watch_changes(&self, _request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<ChangeStream, Problem>> {
         unsupported()
@@ -123,13 +125,13 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The sums of an owner's outputs.
+    /// Returns an owner's balances, summed from its unspent outputs.
     #[doc(hidden)]
     fn get_balances(&self, _request: wire::GetBalancesRequest) -> BoxFuture<'static, Result<wire::Balances, Problem>> {
         unsupported()
     }
 
-    /// A position in the retained history.
+    /// Finds a log position in the retained history.
     #[doc(hidden)]
     fn find_position(
         &self,
@@ -147,7 +149,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The event to which a party has given a reference.
+    /// Finds the event that carries a party's reference.
     fn find_reference(
         &self,
         _request: wire::FindReferenceRequest,
@@ -155,7 +157,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// What the ledger knows about a reference, and which ones it has forgotten.
+    /// Returns the status of a reference, and how far the ledger has pruned references.
     fn get_reference(
         &self,
         _request: wire::FindReferenceRequest,
@@ -171,7 +173,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// The description of an asset, and whether the asset was used before.
+    /// Returns an asset's description, and whether the asset was used before it was described.
     fn get_asset_status(
         &self,
         _request: wire::GetAssetRequest,
@@ -211,7 +213,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Batches with everything that nodes keep about them.
+    /// Streams the full record of each batch, as the nodes store it.
     fn watch_evidence(
         &self,
         _request: wire::WatchEvidenceRequest,
@@ -219,7 +221,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Submits an attestation to be ordered.
+    /// Submits an attestation for inclusion in the log.
     fn submit_attestation(
         &self,
         _request: wire::SubmitAttestationRequest,
@@ -227,7 +229,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Attestations about a batch.
+    /// Returns the attestations that cover a batch.
     fn get_attestation(
         &self,
         _request: wire::GetAttestationRequest,
@@ -235,7 +237,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Attestations in the order of the log.
+    /// Lists attestations in log order.
     fn list_attestations(
         &self,
         _request: wire::ListAttestationsRequest,
@@ -243,7 +245,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported()
     }
 
-    /// Attestations as they are ordered.
+    /// Streams attestations as they are added to the log.
     fn watch_attestations(
         &self,
         _request: wire::WatchAttestationsRequest,

@@ -21,13 +21,14 @@ pub type ArchiveRead<'a, T> = BoxFuture<'a, Result<T, Problem>>;
 
 /// The stored batches and attestations of a ledger.
 pub trait LogArchive: Debug + Send + Sync {
-    /// What the archive holds now. The other methods see at least that much.
+    /// Summarises the archive's current contents. Later calls of the other methods see at least these contents.
     fn contents(&self) -> ArchiveRead<'_, ArchiveContents>;
-    /// Some megabytes of consecutive batches from this one on, or none if the archive does not have it.
+    /// Reads a few megabytes of consecutive batches, starting at `first`. The result is empty if that batch is not
+    /// archived.
     fn batches(&self, first: u64) -> ArchiveRead<'_, Vec<BatchRecord>>;
-    /// The attestations that cover any of these batches.
+    /// Returns the attestations that cover any batch from `first` to `last`.
     fn attestations(&self, first: u64, last: u64) -> ArchiveRead<'_, Vec<Numbered>>;
-    /// The roots of those subtrees that the archive can compute.
+    /// Returns the root hash of each requested Merkle subtree that the archive can compute.
     fn subtrees(&self, wanted: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes>;
 }
 
@@ -47,7 +48,7 @@ pub struct ArchiveContents {
 /// A restore from a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ArchivedRestore {
-    /// The last batch that the restored ledger kept.
+    /// The last batch that survived the restore.
     pub restored_batch: u64,
     /// The last batch that the old cluster archived. It may have committed later ones.
     pub previous_last_batch: u64,
@@ -62,7 +63,8 @@ impl ArchivedRestore {
 }
 
 impl ArchiveContents {
-    /// The part that belongs to a cluster's history. The archive of an earlier incarnation counts only up to the restore.
+    /// Restricts the summary to the batches in `cluster`'s history. An archive written by an earlier incarnation
+    /// applies only up to the restore point.
     #[must_use]
     pub fn in_history_of(mut self, cluster: &Coverage) -> Self {
         if self.incarnation.is_empty() || cluster.incarnation.is_empty() || self.incarnation == cluster.incarnation {
@@ -75,7 +77,7 @@ impl ArchiveContents {
     }
 }
 
-/// Assembles a Merkle proof from what the nodes retain and what the archive has. The caller verifies it.
+/// Assembles a Merkle proof from the subtree hashes in the nodes and the archive. The caller must verify the proof.
 ///
 /// # Errors
 /// If a source fails, or with `PositionUnavailable` if neither has a needed subtree.
@@ -102,7 +104,7 @@ pub async fn assemble(
 /// Like [`Client::consistency`], for sizes that the nodes may have pruned.
 ///
 /// # Errors
-/// As [`assemble`].
+/// Returns the same errors as [`assemble_proof`].
 pub async fn consistency(
     (old_size, new_size): (Sequence, Sequence),
     archive: &dyn LogArchive,

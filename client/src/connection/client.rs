@@ -1,4 +1,5 @@
-//! The client: one set of calls over several endpoints. Each call has a deadline, and is retried where that is safe.
+//! The client, which sends calls to any of several endpoints. Each call has a deadline, and is retried where that is
+//! safe.
 
 mod attempts;
 mod books;
@@ -59,8 +60,8 @@ pub use witnesses::{SecondOpinion, ServedBatch, Witnesses};
 
 /// The default deadline of a call.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// The default validity of a transaction: longer than a call takes, and short enough that an unknown outcome becomes
-/// known while somebody still waits for it.
+/// The default validity period of a transaction. It is longer than a call takes, and short enough that an unknown
+/// outcome is resolved while the caller is still waiting.
 const VALIDITY: Duration = Duration::from_secs(120);
 /// Every attempt gets at least this much time, unless the deadline comes first.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
@@ -68,28 +69,29 @@ const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 const SILENCE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
-/// A connection to a ledger through one or more of its nodes. Clones share everything.
+/// A connection to a ledger through one or more of its nodes. Clones share their connections and state.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<ClientInner>,
-    /// The parties whose passes it shows, if not all.
+    /// The parties whose read credentials this client sends, or `None` to send all credentials.
     readers: Option<Arc<[Party]>>,
     /// The source of consistency proofs that the nodes have pruned.
     archive: Option<Arc<dyn crate::connection::archive::LogArchive>>,
 }
 
-/// How far the ledger's clock may be ahead of this one, in milliseconds, before the client stops believing it. The bound
-/// keeps a node that lies about the time from making a client build transactions that no node accepts.
+/// The largest correction, in milliseconds, that the client applies when the ledger's clock is ahead of the local
+/// clock. The limit stops a node that reports a false time from making the client build transactions that no node
+/// accepts.
 const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug)]
 struct ClientInner {
     endpoint_table: Arc<EndpointTable>,
-    /// The endpoints of the endpoint table that this client calls: all, or one.
+    /// The indices in the endpoint table that this client uses: either all endpoints or a single one.
     endpoints: Range<usize>,
-    /// How many of them were given. The others are fallbacks.
+    /// The number of primary endpoints. The remaining endpoints are fallbacks.
     given: usize,
-    /// The endpoint in use, modulo their number.
+    /// The position of the endpoint in use, modulo the number of endpoints.
     current: AtomicUsize,
     prefers_leader: bool,
     search: Mutex<BackgroundSearch>,
@@ -103,19 +105,19 @@ struct ClientInner {
     policies: Arc<PolicyCache>,
     /// Present if the client signs the heads that it observes.
     heads: Option<Arc<ObservedHeads>>,
-    /// How long calls keep trying while no node has ever answered.
+    /// How long calls are retried if no node has ever responded.
     contact: Duration,
     was_answered: AtomicBool,
     clock: Arc<dyn Clock>,
     /// The latest log time seen in an outcome, in milliseconds.
     log_time: AtomicU64,
-    /// How far the ledger's clock is known to be ahead of this one, in milliseconds.
+    /// How far the ledger's clock is known to be ahead of the local clock, in milliseconds.
     clock_skew_ms: AtomicU64,
     confirms_time: bool,
     entropy: Arc<dyn Entropy>,
 }
 
-/// Configures and makes a [`Client`].
+/// A builder for [`Client`].
 #[derive(Debug)]
 pub struct ClientBuilder {
     addresses: Vec<String>,
@@ -137,8 +139,8 @@ pub struct ClientBuilder {
     entropy: Arc<dyn Entropy>,
 }
 
-/// A node at `host:port` or a URI. The connection is secured if there is an identity or the URI starts with `https://`.
-/// Connects on first use; must be called on a tokio runtime.
+/// Returns a handle to the node at `host:port` or a URI. The connection uses TLS if there is an identity or the URI
+/// starts with `https://`. Connects on first use; must be called on a tokio runtime.
 ///
 /// # Errors
 /// If the text is not a valid address, or starts with `https://` without an identity.
@@ -191,9 +193,9 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a call keeps trying while no endpoint can be reached and none has ever answered. A person waits for seconds;
-    /// a service that starts together with its cluster waits as long as the cluster takes. The first lookup of a host name does not
-    /// count. Default: until the call's deadline.
+    /// Sets how long a call is retried while no endpoint is reachable and none has ever responded. Use a few seconds
+    /// for interactive tools, and the cluster's startup time for a service that starts together with its cluster. The
+    /// first lookup of a host name does not count. Default: until the call's deadline.
     #[must_use]
     pub const fn contact(mut self, timeout: Duration) -> Self {
         self.contact = timeout;
@@ -218,25 +220,27 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a connection with open calls may be silent before it is pinged, to notice a node that is gone. Default: five
-    /// seconds. A proxy that answers `too_many_pings` needs more, usually five minutes.
+    /// Sets how long a connection with open calls may be idle before a keep-alive ping checks for a dead node. Default:
+    /// five seconds. A proxy that responds with `too_many_pings` needs a longer interval, usually five minutes.
     #[must_use]
     pub const fn ping_interval(mut self, interval: Duration) -> Self {
         self.ping_interval = interval;
         self
     }
 
-    /// How soon a frozen node is left. A node that owes an answer and is silent for this long is asked for a sign of life, by an
-    /// ordinary call. It is left if it gives none for as long again, while another endpoint does. A node with an open stream is
-    /// asked after two and a half times this. Default: 400 ms.
+    /// Sets the timeout for failing over from an unresponsive node. If a node sends nothing for this long while a
+    /// response is outstanding, the client probes it with an ordinary call. The client fails over if the probe also
+    /// gets no response within this time while another endpoint does respond. A node with an open stream is probed
+    /// after 2.5 times this timeout. Default: 400 ms.
     #[must_use]
     pub fn patience(mut self, timeout: Duration) -> Self {
         self.silence_timeout = timeout.clamp(SILENCE_TIMEOUT_MIN, SILENCE_TIMEOUT_MAX);
         self
     }
 
-    /// Whether the client moves to the endpoint that commits fastest. It leaves a follower in another region for a nearby node, or else
-    /// for the leader. Within a region, it moves to the leader while a [`crate::Submitter`] of it has few submissions open. Default: true.
+    /// Sets whether the client switches to the endpoint that commits fastest. From a follower in another region, it
+    /// switches to a nearby node, or else to the leader. Within a region, it switches to the leader while one of its
+    /// [`crate::Submitter`]s has few submissions in flight. Default: true.
     #[must_use]
     pub const fn prefer_leader(mut self, prefer: bool) -> Self {
         self.prefers_leader = prefer;
@@ -263,15 +267,15 @@ impl ClientBuilder {
         self
     }
 
-    /// The ledger to use: endpoints of any other are skipped. Without it, the client uses the ledger that its endpoints serve, and
-    /// refuses if they serve several.
+    /// Sets the expected ledger, so that endpoints of other ledgers are skipped. By default, the client uses the ledger
+    /// that its endpoints serve, and fails if they serve different ledgers.
     #[must_use]
     pub const fn ledger(mut self, expected: ClusterId) -> Self {
         self.expected = Some(expected);
         self
     }
 
-    /// The clock for the time of day.
+    /// Sets the source of wall-clock time.
     #[must_use]
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
@@ -291,7 +295,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Makes the client, which connects on first use. Must be called on a tokio runtime if endpoints were given by address.
+    /// Creates the client, which connects on first use. Must be called on a tokio runtime if endpoints were given by
+    /// address.
     ///
     /// # Errors
     /// If there is no endpoint, an address is invalid, or one starts with `https://` without [`Self::tls`].
@@ -374,8 +379,8 @@ impl Client {
         }
     }
 
-    /// A client for each endpoint alone, in their order, whose calls have this deadline. All of them use the same ledger as this
-    /// one. Their calls and streams fail as soon as their node is found frozen.
+    /// Returns one single-endpoint client per endpoint, in order, with `deadline` as the call deadline. Each uses the
+    /// same ledger as this client, and its calls and streams fail as soon as its node is found unresponsive.
     #[must_use]
     pub fn each(&self, deadline: Duration) -> Vec<Self> {
         let alone = |endpoint: usize| self.derived(endpoint..endpoint + 1, deadline);
@@ -423,7 +428,7 @@ impl Client {
         }
     }
 
-    /// The envelope of a new transaction: this ledger, a fresh nonce, and the end of its validity.
+    /// Returns the context for a new transaction: the ledger's identity and limits, a fresh nonce, and the expiry time.
     ///
     /// # Errors
     /// If the ledger is not known yet and no node responds before the client's deadline.
@@ -434,7 +439,7 @@ impl Client {
     fn context_in(&self, cluster: &Cluster) -> Context {
         let now = self.now();
         let validity = u64::try_from(self.shared.validity.as_millis()).unwrap_or(u64::MAX);
-        // half of the ledger's maximum, which leaves the other half for clocks that differ
+        // use at most half of the ledger's maximum, to leave a margin for clock skew
         let validity = validity.min(cluster.limits.validity_ms_max / 2);
         Context {
             identity: cluster.identity,
@@ -457,7 +462,7 @@ impl Client {
     /// [`ClientBuilder::sign_observed_head`].
     ///
     /// # Errors
-    /// As [`Self::begin`], or if the command breaks a rule.
+    /// If [`Self::begin`] would fail, or the command breaks a ledger rule.
     pub async fn prepare_command(
         &self,
         command: Command,
@@ -484,21 +489,22 @@ impl Client {
         next_u64(&*self.shared.entropy)
     }
 
-    /// The time from which to compute expiries: this clock, corrected if the ledger's is known to be ahead. The ledger itself
-    /// decides by its log time.
+    /// Returns the time from which to compute expiries: the local clock, corrected if the ledger's clock is known to be
+    /// ahead. The ledger itself uses log time to decide expiry.
     #[must_use]
     pub fn now(&self) -> ledger::LogTime {
         let clock_skew_ms = self.shared.clock_skew_ms.load(Ordering::Relaxed);
         ledger::LogTime::from_unix_millis(self.shared.clock.unix_millis().saturating_add(clock_skew_ms))
     }
 
-    /// How far this clock is behind the ledger's, in milliseconds, if the ledger's shows `log_time_ms`.
+    /// Returns how far the local clock is behind `log_time_ms`, in milliseconds, up to `CLOCK_SKEW_MS_MAX`.
     fn clock_skew(&self, log_time_ms: u64) -> u64 {
         log_time_ms.saturating_sub(self.shared.clock.unix_millis()).min(CLOCK_SKEW_MS_MAX)
     }
 
-    /// A time that has certainly passed: the earlier of this clock and the latest log time seen in an outcome. So neither a
-    /// wrong clock nor a lying node alone makes a client refuse what the ledger would accept.
+    /// Returns a time that has certainly passed: the earlier of the local clock and the latest log time seen in an
+    /// outcome. Neither a wrong clock nor a Byzantine node alone can then make the client refuse a transaction that the
+    /// ledger would accept.
     pub(crate) fn time_lower_bound(&self) -> ledger::LogTime {
         ledger::LogTime::from_unix_millis(
             self.shared.log_time.load(Ordering::Relaxed).min(self.shared.clock.unix_millis()),
@@ -510,7 +516,7 @@ impl Client {
         let log_time = match outcome {
             Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => record.log_time,
             Outcome::Rejected { rejection: Rejection::Expired { log_time }, .. } => *log_time,
-            // this clock was corrected since, so the difference to the ledger's no longer applies
+            // the local clock has since been corrected, so the recorded skew no longer applies
             Outcome::Rejected { rejection: Rejection::ValidityTooLong { .. }, .. } => {
                 return self.shared.clock_skew_ms.store(0, Ordering::Relaxed);
             }
@@ -525,12 +531,13 @@ impl Client {
         Instant::now() + self.shared.deadline
     }
 
-    /// The position of the endpoint in use, which [`Self::leave_endpoint`] takes if it fails.
+    /// Returns the position of the endpoint in use. Pass the position to [`Self::fail_over_from`] if the endpoint
+    /// fails.
     pub(crate) fn endpoint(&self) -> usize {
         self.shared.current.load(Ordering::Relaxed)
     }
 
-    /// The endpoint table's number for the endpoint at a position.
+    /// Converts an endpoint position to an index in the endpoint table.
     fn table_index(&self, position: usize) -> usize {
         self.shared.endpoints.start + position % self.shared.endpoints.len()
     }
@@ -563,12 +570,13 @@ impl Client {
         let _moved = self.shared.current.fetch_update(Ordering::Relaxed, Ordering::Relaxed, from_there);
     }
 
-    /// How long to wait after the failure of attempt `attempt` (from 1) with `problem`. Takes from the retry budget.
+    /// Returns the delay before retrying after attempt number `attempt` (from 1) failed with `problem`. Consumes one
+    /// retry from the budget.
     pub(crate) fn pause(&self, attempt: u32, problem: &Problem) -> Duration {
         self.backoff(attempt, problem).max(self.shared.budget.take())
     }
 
-    /// As [`Self::pause`], for callers that bound their retries themselves: leaves the retry budget alone.
+    /// Returns the delay before a retry without consuming the retry budget, for callers that limit their own retries.
     pub(crate) fn backoff(&self, attempt: u32, problem: &Problem) -> Duration {
         let rounds = attempt.saturating_sub(1).checked_div(self.endpoints()).unwrap_or_default();
         let pause = self.shared.policy.pause(rounds, &*self.shared.entropy);
@@ -591,13 +599,14 @@ impl Client {
         (remaining / 2).max(ATTEMPT_MIN).min(remaining).min(self.shared.policy.attempt_max)
     }
 
-    /// How long a node may stay silent while an answer is due: short enough to try other nodes before the deadline.
+    /// How long a node may stay silent while a response is outstanding. The limit leaves time to try other nodes before
+    /// the deadline.
     pub(crate) fn silence_max(&self) -> Duration {
         (self.shared.deadline / 4).max(ATTEMPT_MIN).min(self.shared.policy.attempt_max)
     }
 }
 
-/// The problem for an answer that cannot be converted.
+/// Returns the error for a response that cannot be decoded.
 pub(crate) fn invalid_answer(fault: &ConversionFault) -> Problem {
     Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string())
 }
@@ -621,7 +630,7 @@ mod tests {
         let bank = Account::open(&client, Key::from_seed([1; 32])).await.unwrap();
         let issued = bank.issue("USD".parse().unwrap(), bank.party(), Quantity::new(5)).await.unwrap();
         assert!(issued.is_committed(), "{issued:?}");
-        // nor does the client refuse transactions that are still valid
+        // the false time must not make the client refuse transactions that are still valid
         assert_eq!(client.time_lower_bound().unix_millis(), local.clock().unix_millis());
     }
 }

@@ -1,11 +1,12 @@
-//! What a client knows about its endpoints: which ledger each serves, and when each was last heard.
+//! Tracks which ledger each of a client's endpoints serves, and when each last responded.
 //!
-//! Both are learned by an *inquiry*: the ordinary call `GetCluster`, which a node answers from memory however much work waits
-//! for it. An endpoint has one inquiry at a time, shared by all calls and streams.
+//! The client learns an endpoint's ledger and liveness with a *probe*: the ordinary `GetCluster` call, which a node
+//! serves from memory regardless of load. Each endpoint has at most one probe in flight, shared by all calls and
+//! streams.
 //!
 //! Invariants:
 //! 1. The ledger in use never changes, except that it may gain its first incarnation.
-//! 2. Nothing but an inquiry is sent to an endpoint before it has shown that it serves that ledger, if it takes inquiries.
+//! 2. An endpoint that supports probes receives no other call until it has shown that it serves that ledger.
 
 mod silence;
 mod survey;
@@ -27,11 +28,13 @@ use crate::connection::api::LedgerApi;
 pub(crate) use silence::{AttemptFailure, SILENCE_TIMEOUT};
 pub(crate) use survey::mismatch_among;
 
-/// An inquiry that takes longer is dropped, so that the next one starts afresh.
+/// The time after which a probe is abandoned, so that a new probe can start.
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node that does not check whom calls are for is asked again after this much silence: another may have taken its address.
+/// The idle time after which a node that does not check each call's incarnation is probed again, because another node
+/// may have taken over its address.
 const UNCHECKED_IDLE_MAX: Duration = Duration::from_secs(1);
-/// Such a node is also asked this often while it is in use. So a client learns of a ledger's first incarnation.
+/// How often a node that does not check each call's incarnation is probed while in use. This lets the client detect the
+/// ledger's first incarnation.
 const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
 
 type Inquiry = BoxFuture<'static, Result<Arc<wire::ClusterInfo>, Problem>>;
@@ -40,19 +43,19 @@ type Inquiry = BoxFuture<'static, Result<Arc<wire::ClusterInfo>, Problem>>;
 #[derive(Debug)]
 pub(crate) struct EndpointTable {
     nodes: Vec<Arc<dyn LedgerApi>>,
-    /// The ledger that the client was told to use.
+    /// The ledger that the client is configured to use.
     expected: Option<ClusterId>,
-    /// How long a node may be silent before it gets an inquiry, and how long its answer may take.
+    /// How long a node may be silent before it is probed, and how long it then has to respond.
     silence_timeout: Duration,
     state: Mutex<EndpointTableState>,
 }
 
 #[derive(Debug)]
 struct EndpointTableState {
-    /// The ledger in use, once a survey has found it.
+    /// The ledger in use, once the initial survey of the endpoints has identified it.
     ledger: Option<Addressee>,
     endpoints: Vec<EndpointState>,
-    /// How many nodes were left as silent since a node last answered a call.
+    /// The number of failovers from unresponsive nodes since any node last responded to a call.
     failovers: u32,
 }
 
@@ -62,13 +65,14 @@ struct EndpointState {
     admitted: Option<AdmittedNode>,
     heard_at: Option<Instant>,
     round_trip: ShortestRoundTrip,
-    /// When it was found silent and which endpoint answered instead, unless it was heard since.
+    /// When the node was found unresponsive, and which endpoint responded instead. Cleared when the node responds.
     silent: Option<(Instant, usize)>,
-    /// Whether the log has said that it serves another ledger.
+    /// Whether a warning has been logged that this endpoint serves another ledger.
     is_reported: bool,
 }
 
-/// The shortest inquiry since an endpoint last failed, so that load does not count as distance. Clones share it.
+/// The shortest probe round trip since the endpoint last failed. The minimum is used so that load is not mistaken for
+/// distance. Clones share the value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ShortestRoundTrip(Arc<Mutex<Option<Duration>>>);
 
@@ -88,7 +92,7 @@ impl ShortestRoundTrip {
 struct AdmittedNode {
     node: Arc<dyn LedgerApi>,
     at: Instant,
-    /// Whether calls name an incarnation, so that a node of another one refuses them.
+    /// Whether calls carry the expected incarnation, so that a node of another incarnation refuses them.
     is_checked: bool,
 }
 
@@ -103,12 +107,12 @@ impl EndpointTable {
         }
     }
 
-    /// The nodes, whichever ledger they serve.
+    /// Returns all nodes, including any that serve another ledger.
     pub(crate) fn nodes(&self) -> &[Arc<dyn LedgerApi>] {
         &self.nodes
     }
 
-    /// The node for calls, if it needs no inquiry first.
+    /// Returns the endpoint's node if it can be called without being probed first.
     pub(crate) fn admitted(&self, endpoint: usize) -> Option<Arc<dyn LedgerApi>> {
         let state = self.state();
         let EndpointState { admitted, heard_at, .. } = &state.endpoints[endpoint];
@@ -118,8 +122,8 @@ impl EndpointTable {
         admitted.as_ref().filter(|it| it.is_checked || is_recent(it)).map(|it| Arc::clone(&it.node))
     }
 
-    /// The node for calls, once it has shown that it serves the ledger in use. The first call finds that ledger. No problem has
-    /// an effect, because only inquiries are sent.
+    /// Verifies that the endpoint serves the ledger in use, and returns its node. The first call selects that ledger. A
+    /// failure leaves the ledger unchanged, because only probes are sent.
     pub(crate) async fn admit(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
         let has_ledger = self.state().ledger.is_some();
         let found = match has_ledger {
@@ -127,7 +131,8 @@ impl EndpointTable {
             false => self.survey().await?.swap_remove(endpoint).map(|(_, node)| node),
         };
         match found {
-            // a stand-in, or a proxy for one service, need not describe a ledger; a node behind it still checks each call
+            // a mock or a single-service proxy may not support `GetCluster`; a node behind a proxy still checks each
+            // call
             Err(problem) if problem.kind == ProblemKind::Unsupported => {
                 let node = &self.nodes[endpoint];
                 Ok(self.wanted().and_then(|wanted| node.addressed(wanted)).unwrap_or_else(|| Arc::clone(node)))
@@ -136,7 +141,7 @@ impl EndpointTable {
         }
     }
 
-    /// Whether a node that describes itself like this serves the ledger in use, as far as that is known.
+    /// Checks that a node's cluster information matches the required ledger, if that ledger is known.
     pub(crate) fn check(&self, about: &wire::ClusterInfo) -> Result<(), Problem> {
         self.wanted().map_or(Ok(()), |wanted| Addressee::served_by(about)?.admit(&about.cluster_name, &wanted))
     }
@@ -146,12 +151,12 @@ impl EndpointTable {
         self.state().ledger
     }
 
-    /// The ledger in use, or else the one that the client was told to use.
+    /// Returns the ledger in use, or the configured ledger if none is in use yet.
     fn wanted(&self) -> Option<Addressee> {
         self.state().ledger.or(self.expected.map(|ledger| Addressee::new(ledger, None)))
     }
 
-    /// Records that a node has answered a call, or sent a message of a stream.
+    /// Records that a node has responded to a call or sent a stream message.
     pub(crate) fn record_answer(&self, endpoint: usize) {
         let mut state = self.state();
         state.failovers = 0;
@@ -170,7 +175,7 @@ impl EndpointTable {
         self.state().endpoints[endpoint].round_trip.clone()
     }
 
-    /// Asks a node what it is, and admits it if it serves the ledger in use.
+    /// Probes a node, and admits it if it serves the ledger in use.
     async fn examine(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, Problem> {
         let about = self.inquire(endpoint).await?;
         self.verify_ledger(endpoint, &about).map(|(_, node)| node)
@@ -188,7 +193,7 @@ impl EndpointTable {
         inquiry
     }
 
-    /// Admits a node that describes itself like this, or says why not.
+    /// Admits a node if its cluster information matches the ledger in use, and otherwise returns the mismatch.
     fn verify_ledger(
         &self,
         endpoint: usize,
@@ -209,7 +214,7 @@ impl EndpointTable {
             return Err(problem);
         }
         if state.ledger != Some(served) {
-            // the ledger has gained its first incarnation, which the others have yet to show
+            // the ledger has gained its first incarnation, so the other endpoints must be verified again
             state.ledger = Some(served);
             state.endpoints.iter_mut().for_each(|known| known.admitted = None);
         }
@@ -227,7 +232,7 @@ impl EndpointTable {
         self.nodes[endpoint].address().map_or_else(|| format!("endpoint {endpoint}"), str::to_owned)
     }
 
-    /// The problem of an endpoint that has not answered an inquiry, so that no call was sent to it.
+    /// Returns the error for an endpoint that did not respond to a probe and was therefore sent no call.
     pub(crate) fn unanswered(&self, endpoint: usize) -> Problem {
         unanswered(&self.name(endpoint))
     }
@@ -259,7 +264,8 @@ fn unanswered(name: &str) -> Problem {
     Problem::new(ProblemKind::Unreachable, with_lookup_problem(name, &format!("{name}: the node does not respond")))
 }
 
-/// Whatever became of an inquiry, the call that waited for it was not sent.
+/// Converts a probe's error to an error with no effect on the ledger, because the call that waited for the probe was
+/// never sent.
 fn without_effect(problem: Problem) -> Problem {
     match problem.effect() {
         Effect::None => problem,

@@ -1,4 +1,4 @@
-//! A node over gRPC. It is connected on first use.
+//! The gRPC implementation of the node API. It connects on first use.
 
 mod connection;
 
@@ -26,12 +26,12 @@ use crate::connection::api::{
 };
 use crate::connection::route::{ConfigurationFault, Route, unconnected};
 
-/// The largest message. A bundle of submissions (4 MiB) fits, with room for larger limits later.
+/// The maximum size of a gRPC message. A bundle of submissions (4 MiB) fits, with room for larger limits later.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Nodes in the same region accept a connection within milliseconds. After this long, the next endpoint is worth trying.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A silent connection with open calls is pinged at this interval by default, and closed if the ping is not answered within the
-/// timeout. Connections without calls are not pinged: strict proxies answer that with `too_many_pings`.
+/// The default interval at which a silent connection with open calls is pinged. The connection is closed if a ping
+/// times out. Connections without calls are not pinged, because strict proxies respond with `too_many_pings`.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 flow-control windows: room for several messages of submissions in flight over any distance.
@@ -40,14 +40,14 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// Messages queued in a pipeline before sending waits. Each may hold many submissions, so a few are enough.
 const PIPELINE_MESSAGES: usize = 4;
 
-/// A node at an address.
+/// A gRPC client for one node.
 #[derive(Debug, Clone)]
 pub(crate) struct GrpcNode {
-    /// In the form `host:port`.
+    /// The node's address, as `host:port`.
     address: Arc<str>,
     is_secured: bool,
     connection: Arc<MonitoredConnection>,
-    /// The ledger that calls name.
+    /// The expected ledger, which is sent in the metadata of each call.
     addressee: Option<Addressee>,
 }
 
@@ -93,7 +93,7 @@ fn stub(call: &OpenCall) -> LedgerClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Converts a gRPC status. If it is a failed connection, the request was never sent.
+/// Converts a gRPC status to a `Problem`. A failure to connect means that the request was never sent.
 fn problem(address: &str, status: &Status) -> Problem {
     let mut source = status.source();
     while let Some(error) = source {
@@ -102,7 +102,7 @@ fn problem(address: &str, status: &Status) -> Problem {
         }
         source = error.source();
     }
-    // the error when the server speaks another protocol, which no node does
+    // this error means that the server speaks another protocol, so it is not a node
     if status.message().contains("frame with invalid size") {
         return Problem::new(ProblemKind::Unreachable, format!("{address}: the server there is not a node"));
     }
@@ -113,10 +113,11 @@ fn answer<T>(address: &str, result: Result<Response<T>, Status>) -> Result<T, Pr
     result.map(Response::into_inner).map_err(|status| problem(address, &status))
 }
 
-/// A read changes nothing, so a connection that breaks leaves nothing unknown.
+/// Converts the status of a failed read. A read changes nothing, so a broken connection is reported as unreachable
+/// rather than as an unknown outcome.
 fn failed_read(address: &str, is_secured: bool, status: &Status) -> Problem {
     match problem(address, status) {
-        // a status with a source is the connection's failure, not the node's answer
+        // a status with a source error comes from the transport, not from the node
         broken if broken.kind == ProblemKind::OutcomeUnknown && status.source().is_some() => {
             let hint = if is_secured { "" } else { " (if it uses TLS, set --tls-ca or `ClientBuilder::tls`)" };
             Problem::new(ProblemKind::Unreachable, format!("{address}: the connection broke{hint}"))
@@ -151,7 +152,7 @@ macro_rules! unary {
     };
 }
 
-/// A call that is answered with a stream.
+/// Implements a server-streaming call.
 macro_rules! streaming {
     ($service:ident: $name:ident, $request:ident, $stream:ident) => {
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$stream, Problem>> {

@@ -1,4 +1,4 @@
-//! Reads of everything that a party holds. Anybody can send a party outputs and assets, so their number has no bound.
+//! Reads all of a party's holdings. Anyone can send outputs and assets to a party, so their number is unbounded.
 //!
 //! A node serves each page from its newest state. A transaction between two pages could therefore be counted twice, or not at
 //! all. The updates from the first page's head to the last page's head are applied to correct that.
@@ -25,7 +25,8 @@ pub use inputs::{Merge, cover, quantity_of};
 pub const PAGE_OUTPUTS: u32 = 1_000;
 /// Concurrent lookups for one listing: about a quarter of the calls that a node allows on one connection.
 pub const LOOKUPS_MAX: usize = 250;
-/// Up to this many lookups are each linearizable. More share one linearizable read, which costs a round trip but spares the leader.
+/// The maximum number of lookups that are each made linearizable. A larger set shares one linearizable read, which adds
+/// a round trip but reduces load on the leader.
 const LINEARIZABLE_LOOKUPS_MAX: usize = 16;
 
 /// Accumulates an owner's unspent outputs, for callers that do not need to keep all of them in memory.
@@ -165,7 +166,7 @@ pub(crate) async fn catch_up(
 #[derive(Default)]
 struct OutputList {
     listed: Vec<LiveOutput>,
-    /// `None` for a spent output.
+    /// The outputs that were created (`Some`) or spent (`None`) during the read.
     changed: BTreeMap<OutputId, Option<LiveOutput>>,
 }
 

@@ -10,7 +10,8 @@ use crate::connection::client::Client;
 use crate::transaction::netted::as_netted_payment;
 use crate::transaction::text::ReferenceForms;
 
-/// The status of the first form of a reference that the party has used, or else of its normalised form. The read is linearizable.
+/// Looks up each spelling of a reference, and returns the status of the first that the party has used, or else the
+/// status of the normalised spelling. The read is linearizable.
 ///
 /// # Errors
 /// If no node responds in time.
@@ -18,7 +19,7 @@ pub async fn find(client: &Client, party: &Party, forms: &ReferenceForms) -> Res
     find_with(forms, |form| client.reference_status(party, form, Consistency::Linearizable)).await
 }
 
-/// As [`find`], with the caller's lookup.
+/// Like [`find`], but reads each reference's status through `status_of`.
 pub(crate) async fn find_with<'a, E, F: Future<Output = Result<ReferenceStatus, E>>>(
     forms: &'a ReferenceForms,
     status_of: impl Fn(&'a SettlementReference) -> F,

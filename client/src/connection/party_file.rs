@@ -1,4 +1,4 @@
-//! Party files, which say where the keys of a party are.
+//! Party files, which record the locations of a party's keys.
 //!
 //! A founding key's file identifies its party. A policy key does not, so `NAME.party` records the party beside its keys. It
 //! also keeps the party's committed policy changes, which reveal and repair a rollback of the ledger.
@@ -41,25 +41,29 @@ const EXTENSION: &str = "party";
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartyFile {
-    /// The party.
+    /// The party that the keys sign for.
     pub party: Party,
     /// The ledger on which the keys sign for the party. `None` accepts any ledger.
     pub ledger: Option<ClusterId>,
-    /// The keys. A relative path starts at the working directory here, and at the party file's directory on disk.
+    /// The locations of the party's keys. Paths in this field are relative to the working directory; in the saved file,
+    /// they are relative to the party file's directory.
     pub keys: Vec<KeySource>,
-    /// The secret that names the party's holds and cancellations at a desk. Only the founding key can derive it.
+    /// The secret from which a desk derives the ledger markers for the party's holds and cancellations. Only the
+    /// founding key can derive the secret.
     pub marker_secret: Option<[u8; 32]>,
     /// The party's committed policy changes, oldest first.
     pub changes: Vec<SignedPolicyChange>,
     /// The public halves of the listed keys that are opened only when needed: HSM keys and admin keys.
     public_keys: Vec<(KeySource, PublicKey)>,
-    /// The keys that discarded changes had added or retired. The ledger no longer knows that they are unsafe.
+    /// The keys that were added or retired by discarded policy changes. The ledger no longer records that these keys
+    /// are unsafe.
     #[doc(hidden)]
     pub discarded: BTreeSet<PublicKey>,
-    /// The last change that was started with this file, until the party's policy changes.
+    /// The last policy change that was started with this file. Cleared when the party's policy changes.
     #[doc(hidden)]
     pub unfinished: Option<UnfinishedChange>,
-    /// The last policy version that the owner recorded, if `changes` continues with changes that were made elsewhere.
+    /// The last policy version that the file's owner approved. Set only if `changes` also has later changes that were
+    /// made elsewhere.
     approved_version: Option<u64>,
 }
 
@@ -125,7 +129,7 @@ impl PartyFile {
     /// Loads the file that [`Self::locate`] finds. A founding key without a party file yields its party with that one key.
     ///
     /// # Errors
-    /// As [`Self::load`], or if the path is a policy key without a party file.
+    /// If [`Self::load`] fails, or the path is a policy key without a party file.
     pub fn open(path: &Path) -> Result<Self, PartyFileFault> {
         match Self::locate(path)? {
             Some(found) => Self::load(&found),
@@ -181,7 +185,8 @@ impl PartyFile {
         }
     }
 
-    /// Lists a key, and returns whether it is new. Pass the public key if the key should be opened only when it is needed.
+    /// Adds a key to the file's list, and returns whether it is new. Pass the public key if the key should be opened
+    /// only when it is needed.
     #[doc(hidden)]
     pub fn list_key(&mut self, source: &KeySource, public: Option<PublicKey>) -> bool {
         if self.public_key_of(source) != public {
@@ -234,7 +239,7 @@ impl PartyFile {
     /// Checks that the client uses the file's ledger, and that the ledger has every change that the file records.
     ///
     /// # Errors
-    /// If the ledger is another one, has lost a change, or cannot be reached.
+    /// If the client uses a different ledger, or the ledger has lost a change or is unreachable.
     pub async fn check(&self, client: &Client) -> Result<(), PartyFileFault> {
         let found = client.cluster().await.map_err(PartyFileFault::Ledger)?.identity.cluster;
         let mut expected = self.ledger.into_iter().chain(self.changes.last().map(|last| last.change.cluster));
@@ -256,7 +261,7 @@ impl PartyFile {
     /// Checks the ledger, and returns a signer that uses the available keys.
     ///
     /// # Errors
-    /// As [`Self::check`] and [`Self::available_keys`].
+    /// If [`Self::check`] or [`Self::available_keys`] fails.
     pub async fn signer(&self, client: &Client) -> Result<PolicySigner, PartyFileFault> {
         self.check(client).await?;
         let keys = if self.keys.iter().any(KeySource::is_in_hsm) {

@@ -22,12 +22,12 @@ const RETIRED_RESOURCE: &str = "retired-keys";
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PolicyStatus {
-    /// The party.
+    /// The party that the policy belongs to.
     pub party: Party,
-    /// The state of the ledger that was read.
+    /// The head at which the policy was read.
     pub head: Head,
     pub(crate) state: Option<Arc<PolicyState>>,
-    /// The clock at `head`.
+    /// The recovery clock as of `head`.
     pub(crate) clock: RecoveryClock,
     /// The client's time of the read. Log time lags behind it on an idle ledger.
     pub(crate) read_at: LogTime,
@@ -45,7 +45,8 @@ pub struct RecoveryStatus {
     pub policy: Policy,
     /// The log time at which the recovery started.
     pub started_at: LogTime,
-    /// The rest of the delay at the time of the read. A gap between two batches counts for at most one hour.
+    /// The remaining recovery delay at the time of the read. A gap between two batches counts for at most one hour of
+    /// the delay.
     pub remaining: Duration,
 }
 
@@ -142,7 +143,7 @@ impl PolicyStatus {
     /// Checks a change and its signatures against this state, without submitting it.
     ///
     /// # Errors
-    /// The first thing that is wrong or still missing.
+    /// Returns the first check that fails, such as a missing or invalid signature.
     pub fn check(&self, signed: &SignedPolicyChange) -> Result<(), ChangeRefusal> {
         self.check_at(signed, self.clock.advanced_to(self.read_at))
     }
@@ -169,7 +170,8 @@ impl PolicyStatus {
     }
 }
 
-/// The problem of a signer whose keys do not satisfy the party's policy: 320 for a transaction, and 319 for a read.
+/// Returns the error for a signer whose keys do not satisfy the party's policy: code 320 for a transaction, and 319 for
+/// a read.
 pub(crate) fn retired_keys(kind: ProblemKind, party: &Party, cause: impl std::fmt::Display) -> Problem {
     let message = format!(
         "the keys in use cannot act for {}, because {cause}. If the party has rotated its keys, use its party file or its \
@@ -179,7 +181,7 @@ pub(crate) fn retired_keys(kind: ProblemKind, party: &Party, cause: impl std::fm
     Problem { resource: Some((RETIRED_RESOURCE.to_owned(), party.to_string())), ..Problem::new(kind, message) }
 }
 
-/// Whether [`retired_keys`] made the problem.
+/// Whether the error was created by [`retired_keys_error`].
 pub(crate) fn has_retired_keys(problem: &Problem) -> bool {
     problem.resource.as_ref().is_some_and(|(kind, _)| kind == RETIRED_RESOURCE)
 }

@@ -7,7 +7,8 @@ use crate::connection::client::Client;
 use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::Outcome;
 
-/// One rebuild is enough, unless a lagging node reports an old limit or head.
+/// The maximum number of times that a transaction is rebuilt. One rebuild is enough unless a lagging node reports an
+/// old limit or head.
 pub(crate) const REBUILDS_MAX: u32 = 3;
 
 /// Counts the rebuilds of one operation.
@@ -21,7 +22,7 @@ impl Rebuilds {
     /// transaction can commit.
     pub fn should_rebuild(&mut self, client: &Client, outcome: &Outcome) -> bool {
         client.learn_time(outcome);
-        // a second expiry is not caused by the clock
+        // the first expiry corrects the client's clock, so a second expiry has another cause
         let was_late = self.count == 0 && matches!(outcome.rejection(), Some(Rejection::Expired { .. }));
         let is_outdated = was_late || outcome.is_valid_for_too_long() || outcome.has_unknown_head();
         self.count += u32::from(is_outdated);
@@ -31,7 +32,7 @@ impl Rebuilds {
     /// Gives a transaction a new expiry and head.
     ///
     /// # Errors
-    /// As [`Client::begin`].
+    /// Returns the same errors as [`Client::begin`].
     pub async fn renew(client: &Client, transaction: &mut TransactionBuilder) -> Result<(), Problem> {
         let (context, head) = client.context_and_head().await?;
         transaction.renew(context).observed_head = head;

@@ -20,13 +20,13 @@ pub struct RetryPolicy {
     /// The longest pause in the first round. It doubles after each round over all endpoints. Each pause is drawn at random
     /// between half of the current maximum and all of it.
     pub pause_first: Duration,
-    /// The maximum that the doubling stops at.
+    /// The upper limit on the pause between retries.
     pub pause_max: Duration,
     /// How long one attempt may take before the next endpoint is tried.
     pub attempt_max: Duration,
     /// Retries per second that a client may make over all its calls. Further ones are delayed.
     pub retries_per_second: u32,
-    /// Retries that it may make at once after it has not retried for a while.
+    /// The number of retries that a client may make in a burst after a period without retries.
     pub retries_burst: u32,
 }
 

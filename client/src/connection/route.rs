@@ -1,4 +1,4 @@
-//! From an address to an endpoint, and why a connection to it failed.
+//! Parses addresses into gRPC endpoints, and explains connection failures.
 
 use std::io;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use proto::{Problem, ProblemKind};
 use tls::{ConnectFault, Connector, Dialler, Identity, secured_fault, with_lookup_problem};
 use tonic::transport::Endpoint;
 
-/// Why a client cannot be made.
+/// An error in a client's configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationFault {
     /// There is no endpoint.
@@ -31,7 +31,7 @@ pub enum ConfigurationFault {
     },
 }
 
-/// How to reach one address.
+/// The gRPC endpoint and TLS connector for one address.
 #[derive(Debug)]
 pub(crate) struct Route {
     address: String,
@@ -40,7 +40,7 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// An address without a scheme is secured if there is an identity.
+    /// Parses an address. An address without a scheme uses TLS if an identity is given.
     pub(crate) fn to(address: &str, tls: Option<&Identity>) -> Result<Self, ConfigurationFault> {
         let uri = match (address.contains("://"), tls) {
             (true, _) => address.to_owned(),
@@ -88,7 +88,7 @@ pub(crate) fn unconnected(address: &str, fault: &(dyn std::error::Error + 'stati
     }
 }
 
-/// The problem of a failed connection, if a certificate was not accepted.
+/// Returns the error for a connection that failed because a certificate was not accepted, or `None` for other failures.
 fn refusal(fault: &(dyn std::error::Error + 'static)) -> Option<Problem> {
     let found = secured_fault(fault).filter(|fault| fault.is_refusal())?;
     Some(Problem::new(ProblemKind::CertificateRefused, found.to_string()))

@@ -1,4 +1,4 @@
-//! The seam between those who build transactions and the place where a party's key is kept.
+//! The interface between code that builds transactions and the store that holds a party's key.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -18,15 +18,16 @@ use crate::transaction::prepared::Prepared;
 /// The SDK drops a call that exceeds [`crate::ClientBuilder::signer_timeout`], and sends nothing if the signer returns a
 /// different transaction.
 pub trait Signer: Send + Sync + Debug + 'static {
-    /// The party that it signs for.
+    /// Returns the party that this signer signs for.
     fn party(&self) -> Party;
 
     /// Adds the party's signature. A key service signs [`ledger::Body::signed_message`] of [`Prepared::body`], and returns the
     /// result of [`Prepared::add_signature`]. After a problem, the transaction is not sent.
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>>;
 
-    /// Signs a pass, with which the client reads for the party on a private ledger. A key service signs [`UnsignedPass::message`],
-    /// and returns the result of [`UnsignedPass::with_signature`]. Without this, give the client passes by [`crate::Client::add_pass`].
+    /// Signs a read credential, which lets the client read the party's data on a private ledger. A key service signs
+    /// [`UnsignedPass::message`], and returns the result of [`UnsignedPass::with_signature`]. If you do not implement
+    /// this method, supply credentials with [`crate::Client::add_pass`].
     fn sign_pass(&self, _pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         ready(Err(Problem::new(ProblemKind::Unsupported, "this signer cannot sign read credentials"))).boxed()
     }

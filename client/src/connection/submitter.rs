@@ -1,11 +1,12 @@
-//! Many transactions over one stream: the fast path.
+//! Submits many transactions over one stream, for the highest throughput.
 //!
 //! ```text
 //! enqueue ─► window (bounds open submissions) ─► pipeline task ─► stream to one node
 //!                  outcomes ◄─ open flights by tag ◄─ results, in any order
 //! ```
-//! Queued submissions share messages. If the stream breaks, everything unanswered is sent to the next node as the same
-//! bytes. A busy node makes the pipeline wait, and then the full window makes callers wait.
+//! Queued submissions are batched into messages. If the stream breaks, every submission without a response is resent
+//! unchanged to the next node. A busy node stalls the pipeline, and callers then wait once the limit on open
+//! submissions is reached.
 
 mod flights;
 mod pipeline;
@@ -25,12 +26,12 @@ use crate::transaction::prepared::SignedTransaction;
 
 use flights::Flight;
 
-/// Bounds of a [`Submitter`].
+/// The limits of a [`Submitter`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubmitterOptions {
-    /// How many submissions may be open (queued or unanswered) at once. Further ones wait.
+    /// The maximum number of open submissions, which are queued or awaiting a response. Further submissions wait.
     pub open_max: usize,
-    /// The most submissions in one message.
+    /// The maximum number of submissions in one message.
     pub message_submissions_max: usize,
     /// A message is full once its transactions reach this many bytes. The last one may exceed it.
     pub message_bytes_max: usize,
@@ -66,7 +67,7 @@ impl Future for PendingOutcomes {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Outcome>> {
         Pin::new(&mut self.outcomes).poll(context).map(|received| match received {
             Ok(outcomes) => outcomes,
-            // the pipeline's task was aborted; whatever it had sent may still happen
+            // the pipeline's task was aborted; transactions that it had sent may still commit
             Err(_aborted) => {
                 let problem = Problem::new(ProblemKind::Cancelled, "the pipeline was stopped");
                 self.submission.unanswered(&problem, true)
@@ -93,7 +94,7 @@ impl Submitter {
         only(self.enqueue(&[transaction]).await.await)
     }
 
-    /// Submits transactions, each by itself, and waits for all outcomes. They are in the order of the transactions.
+    /// Submits independent transactions, and returns their outcomes in input order.
     pub async fn submit_many(&self, transactions: impl IntoIterator<Item = SignedTransaction>) -> Vec<Outcome> {
         let mut pending = Vec::new();
         for transaction in transactions {
@@ -106,17 +107,18 @@ impl Submitter {
         outcomes
     }
 
-    /// Enqueues one transaction or one atomic group, as soon as the window has room. The client's deadline starts then.
+    /// Enqueues one transaction or atomic group, first waiting until fewer than `open_max` submissions are open. The
+    /// client's deadline starts after that wait.
     ///
     /// # Panics
-    /// Never: the window is never closed.
+    /// Does not panic in practice, because the semaphore that limits open submissions is never closed.
     pub async fn enqueue(&self, members: &[SignedTransaction]) -> PendingOutcomes {
         let submission = SignedSubmission::of(members);
         let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the window is never closed");
         let (reply, outcomes) = oneshot::channel();
         let deadline: Instant = self.client.deadline();
         let flight = Flight::new(submission.clone(), deadline, reply, permit);
-        // if the pipeline is gone, dropping the flight wakes the receiver with an error
+        // if the pipeline has stopped, dropping the submission wakes the receiver with an error
         let _queued = self.queue.send(flight);
         PendingOutcomes { submission, outcomes }
     }

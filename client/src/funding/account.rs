@@ -76,11 +76,11 @@ impl Account {
         Self::open_for(client, Arc::new(key)).await
     }
 
-    /// Opens the account of a party whose key may be kept elsewhere. The signer is also asked to sign any merges that a payment
-    /// needs, and read credentials on a private ledger.
+    /// Opens the account of a party whose key may be held by an external signer. The signer also signs any merges that
+    /// a payment needs, and read credentials on a private ledger.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// Returns the same errors as [`Self::open`].
     #[compiled_once]
     pub async fn open_for(client: &Client, signer: Arc<dyn Signer>) -> Result<Self, Problem> {
         client.read_for(Arc::clone(&signer));
@@ -88,7 +88,7 @@ impl Account {
         Ok(Self::new(client.clone(), wallet, signer))
     }
 
-    /// The account of a key, with a wallet that already follows the key's party.
+    /// Creates an account for a key, using an existing wallet that tracks the key's party.
     #[must_use]
     pub fn over(client: Client, wallet: Wallet, key: Key) -> Self {
         Self::with_signer(client, wallet, Arc::new(key))
@@ -187,7 +187,7 @@ impl Account {
     /// that payment, in one atomic group. The outcome identifies the redemption, and a lookup of the reference finds the payment.
     ///
     /// # Errors
-    /// As [`Self::transfer`].
+    /// Returns the same errors as [`Self::transfer`].
     #[compiled_once]
     pub async fn redeem(&self, symbol: Symbol, quantity: Quantity) -> Result<Outcome, AccountFault> {
         let (asset, party) = (self.asset(symbol), self.party());
@@ -234,7 +234,8 @@ impl Account {
     /// Claims positions for this party's side of a swap, leaving half of a transaction's inputs to the other party.
     ///
     /// # Errors
-    /// As [`Self::transfer`], or with rejection 214 if funds are short and the account's reference is used.
+    /// Returns the errors of [`Self::transfer`], or rejection 214 if funds are insufficient and the account's reference
+    /// is already used.
     #[doc(hidden)]
     #[compiled_once]
     pub async fn claim_for_swap(&self, asset: AssetType, quantity: Quantity) -> Result<Vec<Claim>, AccountFault> {
@@ -252,7 +253,7 @@ impl Account {
     /// The other parties' wallets show it, too.
     ///
     /// # Errors
-    /// As [`Self::transfer`], or if the terms are invalid or this party pays no leg.
+    /// Returns the errors of [`Self::transfer`], and also fails if the terms are invalid or this party pays no leg.
     #[compiled_once]
     pub async fn propose(
         &self,
@@ -287,7 +288,7 @@ impl Account {
     /// fund its remaining legs. If a leg has several allocations, the one that expires last is used, and the others stay locked.
     ///
     /// # Errors
-    /// As [`Self::transfer`], or if another party has not funded its leg yet.
+    /// Returns the errors of [`Self::transfer`], and also fails if another party has not funded its leg yet.
     #[compiled_once]
     pub async fn settle(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
         let Proposal { terms, allocations } = proposal;
@@ -335,7 +336,7 @@ impl Account {
         self.refund(allocations, Refund::Withdraw).await
     }
 
-    /// Returns expired allocations of this party, in several transactions if necessary, as [`Self::reject`] does.
+    /// Refunds this party's expired allocations, in several transactions if necessary, as [`Self::reject`] does.
     ///
     /// # Errors
     /// If an allocation is spent or in use, or the ledger cannot be read.

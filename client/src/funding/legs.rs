@@ -10,7 +10,8 @@ use crate::connection::client::Client;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::outcome::lost_input;
 
-/// The most allocations that one transaction returns. Each takes up to 315 of the transaction's 262,144 bytes.
+/// The maximum number of allocations that one transaction refunds. Each takes up to 315 of the transaction's 262,144
+/// bytes.
 const REFUNDS_MAX: usize = 768;
 
 /// The allocations with which `party` settles terms at the time `now`, in their given order.
@@ -24,7 +25,8 @@ pub fn allocations_to_settle(allocations: &[LiveOutput], party: &Party, now: Log
     chosen
 }
 
-/// Outputs that are not allocations are kept, so that building the transaction reports them.
+/// Selects the allocation that expires last for each leg. Outputs that are not allocations are retained, so that
+/// building the transaction reports them.
 fn one_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
     if allocations.len() < 2 {
         return allocations.to_vec();
@@ -41,8 +43,8 @@ fn one_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
     allocations.iter().filter(|output| allocation(output).is_none_or(&mut take)).copied().collect()
 }
 
-/// If `rejection` shows that one of the `chosen` allocations is gone, replaces them by the ledger's current allocations for the
-/// same legs. Returns whether it did.
+/// If `rejection` shows that a `chosen` allocation is spent or unknown, replaces `chosen` with the ledger's current
+/// allocations for the same legs. Returns whether they were replaced.
 pub(crate) async fn replace_allocations(
     client: &Client,
     terms: &Terms,
@@ -64,7 +66,8 @@ pub(crate) async fn replace_allocations(
     is_complete
 }
 
-/// The first of these allocations, as many as one transaction can return without exceeding its size or overflowing a sum.
+/// Returns the longest prefix of `allocations` that one transaction can refund without exceeding the size limit or
+/// overflowing a sum.
 #[must_use]
 pub fn refundable_prefix(allocations: &[LiveOutput]) -> &[LiveOutput] {
     let mut sums = BTreeMap::<AssetType, Quantity>::new();

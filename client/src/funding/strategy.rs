@@ -1,4 +1,5 @@
-//! Contention strategies: how a party settles many requests at once out of one position, behind one interface.
+//! Contention strategies, which let a party settle many concurrent requests from one position. All strategies share one
+//! interface.
 //!
 //! ```text
 //! Request ─► Strategy ─► positions selected and claimed ─► transactions ─► Settled
@@ -16,8 +17,8 @@
 //!    number of times, after pauses with jitter.
 //! 4. On a private ledger, the requests in one transaction all have the same parties. Only [`settle_netted`] leaves that to its caller.
 //!
-//! A strategy acts for one key. If it loses a race to another process with that key, it keeps to positions of its own.
-//! Deliberately absent: finding proposals (a [`crate::Wallet`] shows them), and prices.
+//! A strategy acts for one key. After losing a race to another process with the same key, it restricts itself to its
+//! own positions. Strategies neither discover proposals (a [`crate::Wallet`] does) nor handle prices.
 
 mod model;
 mod plan;
@@ -77,14 +78,15 @@ pub use request::{Kept, ReferencePair, Request, Settled, Settlement, Unsettled};
 pub use scope::{AssetScope, StrategyOwner};
 pub use swapper::{OpenOffer, SwapOptions, Swapper};
 
-/// The most open transactions of one queue, where nothing else bounds them: more would only wait in the node.
+/// The default limit on in-flight transactions per queue. More transactions would only wait in the node.
 const OPEN_MAX: usize = 4_096;
 
-/// Once there are this many more positions than a strategy keeps, they are merged in separate transactions. Not every
-/// strategy merges received positions along with its payments, and other parties' transactions create positions, too.
+/// The number of positions above a strategy's target at which separate merge transactions start. Not every strategy
+/// merges received positions as part of its payments, and other parties' transactions also create positions.
 const SURPLUS_POSITIONS_MAX: usize = 100;
 
-/// The default for open requests: as many as the fastest ledger settles in ten seconds. Each takes about a kilobyte.
+/// The default limit on open requests: as many as the fastest ledger settles in ten seconds. Each request takes about a
+/// kilobyte.
 const REQUESTS_MAX: usize = 262_144;
 
 /// A contention strategy. After its last handle is dropped, it still finishes the requests that it has accepted.
@@ -110,8 +112,8 @@ pub trait Strategy: Send + Sync + Debug + 'static {
         settlement
     }
 
-    /// As [`Self::settle_as`], with two references, of which neither may have been used. Only terms can have two: a payment
-    /// with them is rejected.
+    /// Like [`Self::settle_as`], with two references that must both be unused. Only terms can have two references; a
+    /// payment with two is rejected.
     fn settle_as_pair(&self, _request: Request, _references: ReferencePair) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         reply.respond(Err(Unsettled::Unsupported("support two references")), None);
@@ -158,8 +160,8 @@ pub struct StrategyOptions {
 }
 
 impl Default for StrategyOptions {
-    /// The retries outlast the time that a process needs to get positions of its own from others with the same key.
-    /// Half a minute is also the client's default deadline.
+    /// The default retry count gives a process time to obtain its own positions when other processes share its key. The
+    /// 30-second wait for funds matches the client's default deadline.
     fn default() -> Self {
         Self {
             requests_max: REQUESTS_MAX,
@@ -175,7 +177,7 @@ impl Default for StrategyOptions {
 }
 
 impl StrategyOptions {
-    /// Has one permit for each request that may be open.
+    /// Creates a semaphore with one permit for each request that may be open.
     fn permits(&self) -> Arc<Semaphore> {
         Arc::new(Semaphore::new(self.requests_max.min(Semaphore::MAX_PERMITS)))
     }
@@ -184,13 +186,13 @@ impl StrategyOptions {
 /// Why a strategy cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenFault {
-    /// No node answered.
+    /// No node responded.
     #[error(transparent)]
     Problem(#[from] Problem),
     /// The outbox cannot be read.
     #[error(transparent)]
     Outbox(#[from] OutboxFault),
-    /// The command lane needs a co-signer, which obtains the other payers' signatures.
+    /// The `command` strategy was opened without a co-signer, which it needs to obtain the other payers' signatures.
     #[error("the strategy `command` needs a co-signer, because every payer signs a command")]
     NoCoSigner,
 }
@@ -209,10 +211,10 @@ pub async fn open(
     open_for(client, StrategyOwner { signer: Arc::new(key), assets: AssetScope::ALL }, config, options).await
 }
 
-/// As [`open`], for a key that may be kept elsewhere, and for some of its party's assets.
+/// Like [`open`], but takes any signer, and can be limited to some of the party's assets.
 ///
 /// # Errors
-/// As [`open`].
+/// Returns the same errors as [`open`].
 pub async fn open_for(
     client: &Client,
     owner: StrategyOwner,
@@ -231,7 +233,7 @@ pub(crate) async fn open_refreshing(
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
     client.read_for(Arc::clone(&owner.signer));
     if let Some(outbox) = &options.outbox {
-        // if no node answers, fail here and not only after each transaction's deadline
+        // if no node responds, fail now rather than after each transaction's deadline
         client.cluster().await?;
         for (transaction, outcome) in outbox.recover_earlier(client).await? {
             let (transaction, committed) = (transaction.id(), outcome.is_committed());

@@ -1,4 +1,4 @@
-//! A wallet: the live outputs of some parties, kept up to date, and claims on them.
+//! A wallet, which tracks the unspent outputs of a set of parties and lets transactions claim them.
 //!
 //! ```text
 //! ListHoldings, page by page ─► index ◄─ WatchUpdates from the first page's head on
@@ -42,13 +42,14 @@ pub struct WalletOptions {
     pub proposals_since: Option<u64>,
 }
 
-/// The live outputs of some parties. Clones share their state. The wallet stops following when the last one is dropped.
+/// An up-to-date view of the unspent outputs of a set of parties. Clones share their state, and updates stop when the
+/// last clone is dropped.
 ///
 /// If the ledger is restored from a backup, the wallet becomes empty, and [`Self::status`] returns the reason.
 #[derive(Debug, Clone)]
 pub struct Wallet {
     shared: Arc<WalletInner>,
-    // aborts the task that follows the ledger, together with the last clone
+    // aborts the update task when the last clone is dropped
     _follower: Arc<Follower>,
 }
 
@@ -81,7 +82,7 @@ impl Wallet {
     /// [`Client::add_pass`] for each of them first.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     ///
     /// # Panics
     /// If `parties` is empty.
@@ -156,7 +157,7 @@ impl Wallet {
                 if reached(&head) {
                     return Ok(head);
                 }
-                // cancelling either loses nothing, and neither fails while the wallet holds the senders
+                // both branches are cancel safe, and neither fails while the wallet holds the senders
                 tokio::select! {
                     biased;
                     _changed = status.changed() => {}
@@ -202,7 +203,7 @@ impl Wallet {
         self.shared.index().grants()
     }
 
-    /// A live output of one of the wallet's parties.
+    /// Returns the unspent output with this id, if one of the wallet's parties holds it.
     #[must_use]
     pub fn output(&self, id: &OutputId) -> Option<LiveOutput> {
         self.shared.index().output(id)
@@ -293,7 +294,8 @@ impl Wallet {
     }
 }
 
-/// Outputs that nothing else in this process uses. Dropping the claim frees them.
+/// Outputs reserved for one transaction, so that nothing else in this process spends them. Dropping the claim frees
+/// them.
 #[derive(Debug)]
 #[must_use = "dropping a claim frees its outputs"]
 pub struct Claim {
@@ -324,7 +326,7 @@ impl Claim {
         }
     }
 
-    /// Holds the outputs until log time reaches `valid_until`, for a transaction that somebody else submits.
+    /// Holds the outputs until log time reaches `valid_until`, for a transaction that another party submits.
     pub fn hold_until(self, valid_until: LogTime) {
         self.finish(|_| Some(Hold::Until(valid_until)));
     }

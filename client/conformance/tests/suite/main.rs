@@ -14,7 +14,7 @@ use futures::{StreamExt, stream};
 
 use drivers::Language::{self, Asyncio, Python, Rust};
 
-/// Scenarios that run at once. Many of them wait for a timeout.
+/// The number of scenarios that run concurrently. Many scenarios spend their time waiting for a timeout.
 const CONCURRENT_SCENARIOS: usize = 4;
 
 /// Runs the scenarios with each pair of languages as the drivers A and B.

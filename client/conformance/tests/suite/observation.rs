@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::venue::{PARTIES, key};
 
-/// Rewrites responses with the names of parties and assets.
+/// Replaces the party and asset ids in responses with the names that scenario files use.
 pub(crate) struct Notation {
     names: BTreeMap<String, &'static str>,
 }

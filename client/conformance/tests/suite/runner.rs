@@ -15,7 +15,7 @@ use crate::observation::{Notation, select};
 use crate::scenario::{Scenario, Step};
 use crate::venue::{LEDGER_NAME, Venue, asset, key};
 
-/// Longer than the SDK's default timeout, so that only a call that hangs reaches it.
+/// The time limit of a scenario step. It exceeds the SDK's default timeout, so that only a call that hangs reaches it.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `events` waits by default. It returns as soon as it has reached its limit.
 const EVENTS_WAIT_MS: u64 = 40_000;
@@ -185,7 +185,7 @@ impl Run {
     }
 }
 
-/// The party and the index of its driver.
+/// Parses a caller such as `alice@B` into the party's name and the index of its driver.
 fn parse_caller(caller: &str) -> (&str, usize) {
     caller.strip_suffix("@B").map_or((caller, 0), |party| (party, 1))
 }

@@ -5,13 +5,13 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 pub(crate) struct Scenario {
-    /// The file and the title.
+    /// The scenario's file name and title.
     pub(crate) name: String,
     pub(crate) steps: Vec<Step>,
 }
 
 pub(crate) struct Step {
-    /// The line and its number, for messages.
+    /// The step's source line and line number, for error messages.
     pub(crate) source: String,
     pub(crate) command: Vec<String>,
     pub(crate) expectations: Vec<String>,

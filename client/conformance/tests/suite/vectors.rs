@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::drivers::Language;
 use crate::observation::select;
 
-/// Corresponding paths in a driver's settlement and in a settlement of the index.
+/// Pairs of JSON paths to compare: the path in a driver's settlement, and the path in the proof vectors' `index.json`.
 const FIELDS: [(&str, &str); 5] = [
     ("state", "state"),
     ("references", "references"),

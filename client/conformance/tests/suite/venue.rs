@@ -49,7 +49,7 @@ pub(crate) struct Venue {
     pub(crate) ledger: LocalLedger,
     pub(crate) node: Arc<LocalNode>,
     pub(crate) address: SocketAddr,
-    /// Uses a node of its own, which is never disturbed.
+    /// A client connected to a separate node, into which no faults are injected.
     client: Client,
     backup: Option<LocalBackup>,
     _clock: JoinSet<()>,
@@ -193,7 +193,8 @@ impl Venue {
     }
 }
 
-/// Drivers use the system clock, so the ledger's clock has to run too. It stops when the result is dropped.
+/// Advances the ledger's clock in step with the system clock, which drivers use, until the returned task set is
+/// dropped.
 fn follow_system_clock(ledger: &LocalLedger) -> JoinSet<()> {
     let clock = ledger.clock();
     clock.advance(Duration::from_millis(SystemClock.unix_millis().saturating_sub(clock.unix_millis())));

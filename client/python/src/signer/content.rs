@@ -1,4 +1,5 @@
-//! The portable form of a signing request. It omits the message, so a signer derives that from the content that it reviews.
+//! The serialised form of a signing request. It omits the message to sign, so the signer must derive the message from
+//! the content that it reviews.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::SigningContent;
@@ -10,7 +11,7 @@ use pyo3::prelude::*;
 use super::decoded;
 use crate::failure::{Failure, Fallible};
 
-/// Requests travel between machines, so a new format needs a new variant.
+/// The content to sign. Requests are sent between machines, so a new format needs a new variant.
 #[derive(BorshSerialize, BorshDeserialize)]
 pub(crate) enum Content {
     Transaction(Party, Option<PolicyId>, Box<Body>),
@@ -50,7 +51,7 @@ pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> Fallible<([u8; 48]
                 (change.message(), canonical_bytes(&change), decoded::change(&change), change.party, change.previous)
             }
         };
-        // A founding key's signature of a transaction covers neither field.
+        // A founding key's signature of a transaction covers neither the party nor the policy id.
         if let Some(policy) = policy {
             (json["party"], json["policy_id"]) = (party.to_string().into(), policy.to_string().into());
         }

@@ -96,7 +96,7 @@ pub mod governance {
     };
 }
 
-/// Heads and their signatures.
+/// Ledger heads, which summarise the state after a batch, and their signatures.
 pub mod head {
     pub use ledger::head::{Head, HeadSignature, SignedHead};
 }

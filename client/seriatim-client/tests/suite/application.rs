@@ -71,7 +71,7 @@ fn an_application_can_match_on_the_effect_and_retry_advice_of_a_problem() {
     assert!(!matches!(problem.retry(), Retry::Never));
 }
 
-/// The API check sees neither hidden paths nor the behaviour of copied items.
+/// Covers what the API compatibility check cannot: hidden paths, and the behaviour of frozen copies of released items.
 #[test]
 #[expect(deprecated, reason = "released paths")]
 fn hidden_and_deprecated_paths_still_work() {

@@ -11,7 +11,7 @@ fn key() -> Key {
     Key::from_seed([1; 32])
 }
 
-/// Alice with 1,000 CASH in one position, the asset, and Bob.
+/// Funds Alice with 1,000 CASH in one position. Returns her account, the asset and Bob's party.
 async fn funded(ledger: &LocalLedger) -> (Account, AssetType, Party) {
     let alice = Account::open(&ledger.client(), key()).await.unwrap();
     let cash = alice.asset("CASH".parse().unwrap());

@@ -1,4 +1,5 @@
-//! The attempts of a call, and streams: each goes only to a node of the client's ledger, and ends when that node freezes.
+//! Retries and failover for calls and streams. Each attempt goes only to a node of the client's ledger, and ends if
+//! that node becomes unresponsive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -21,10 +22,11 @@ use super::Client;
 use crate::connection::api::{BatchStream, LedgerApi};
 use crate::connection::endpoint_table::{AttemptFailure, mismatch_among};
 
-/// While it is certain that nothing was executed, no attempt starts with less time than this left: the deadline would cut
-/// it off and make the outcome unknown.
+/// The minimum remaining time for retrying a call that has certainly not been executed. With less time, the deadline
+/// would interrupt the attempt and make the outcome unknown.
 const REATTEMPT_MIN: Duration = Duration::from_millis(100);
-/// How long a call waits for nodes that cannot be reached, if all the others serve another ledger: enough for one to restart.
+/// How long a call waits for unreachable nodes if all reachable nodes serve another ledger. This is long enough for a
+/// node to restart.
 const MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
@@ -35,9 +37,9 @@ struct Attempts {
     deadline: Instant,
     count: u32,
     may_have_happened: bool,
-    /// How many were refused for their passes.
+    /// The number of attempts that were refused because of their read credentials.
     refused_passes: u32,
-    /// The parties that a restore hold has refused.
+    /// The parties whose credentials were refused because they are blocked after a restore.
     blocked: BTreeSet<Party>,
     /// The endpoints at which no node of the ledger was reached.
     unreached: BTreeMap<usize, Problem>,
@@ -79,7 +81,7 @@ impl Client {
         Ok((position, self.watched(position, stream)))
     }
 
-    /// One attempt to open a pipeline at an endpoint.
+    /// Makes one attempt to open a submission stream to an endpoint.
     pub(crate) async fn open_pipeline(&self, position: usize) -> Result<BatchStream, Problem> {
         let end = Instant::now() + self.silence_max();
         let opening = async {
@@ -119,7 +121,7 @@ impl Client {
             blocked: BTreeSet::new(),
             unreached,
         };
-        // attempts at nodes that were left as silent, whose answers still count
+        // attempts still running on nodes that were abandoned as unresponsive; a late response is still accepted
         let mut overdue = FuturesUnordered::new();
         loop {
             let position = self.next_endpoint(&failed);
@@ -128,7 +130,7 @@ impl Client {
                 Ok(node) => {
                     let mut running = Box::pin(attempt(node).map(move |answer| answer.map(|it| (position, it))));
                     let answered = loop {
-                        // the attempts live outside, so cancelling loses nothing
+                        // cancel safe: the attempts are owned outside the `select!`
                         tokio::select! {
                             biased;
                             answer = &mut running => break answer.map_err(AttemptFailure::from),
@@ -156,7 +158,8 @@ impl Client {
         }
     }
 
-    /// The endpoint in use, unless another call has moved on to one that this call could not reach, and there are others.
+    /// Chooses the endpoint for the next attempt: the endpoint in use, unless this call has already found it
+    /// unreachable and an alternative remains.
     fn next_endpoint(&self, failed: &Attempts) -> usize {
         let current = self.endpoint();
         let mut positions = (0..self.shared.endpoints.len()).map(|step| current.wrapping_add(step));
@@ -167,7 +170,7 @@ impl Client {
         next
     }
 
-    /// The node at a position, once it has shown that it serves the client's ledger.
+    /// Returns the node at an endpoint position, after verifying that it serves the client's ledger.
     pub(super) async fn reach(&self, position: usize, end: Instant) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
         let (endpoint_table, endpoint) = (&self.shared.endpoint_table, self.table_index(position));
         if let Some(node) = endpoint_table.admitted(endpoint) {
@@ -177,19 +180,19 @@ impl Client {
         admitted.unwrap_or_else(|_elapsed| Err(endpoint_table.unanswered(endpoint).into()))
     }
 
-    /// Waits until an attempt is not worth waiting for any more.
+    /// Completes when the attempt reaches its deadline or its node is found unresponsive.
     fn attempt_timeout(&self, position: usize, end: Instant) -> BoxFuture<'_, AttemptFailure> {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                // cancelling either loses nothing
+                // both branches are cancel safe
                 () = sleep_until(end) => Problem::new(ProblemKind::Timeout, "the node did not respond in time").into(),
                 failure = self.shared.endpoint_table.watch_call(self.table_index(position)) => failure,
             }
         })
     }
 
-    /// The pause before the next attempt, or the problem with which the call ends.
+    /// Records a failed attempt. Returns the delay before the next attempt, or the error with which the call fails.
     fn retry_after(
         &self,
         failed: &mut Attempts,
@@ -219,17 +222,17 @@ impl Client {
         match problem.retry() {
             // the client has just learned that the ledger is private
             _ if refusal == Some(PassRefusal::Needed) && failed.refused_passes == 1 => return Ok(Duration::ZERO),
-            // that node's clock may be wrong, or this one
+            // either the node's clock or the local clock may be wrong
             _ if refusal == Some(PassRefusal::Invalid) && failed.refused_passes <= refusals_max => {
                 self.doubt_limits();
                 self.leave_endpoint(position);
             }
             Retry::Never => return Err(problem),
-            // every endpoint had its turn, and none supports this call: waiting does not change that
+            // every endpoint was tried and none supports this call, so waiting would not help
             _ if problem.kind == ProblemKind::Unsupported && failed.count >= self.endpoints() => return Err(problem),
-            // this client is one of `Client::each`, whose caller has other nodes
+            // this client comes from `Client::each`, so its caller has other nodes to try
             _ if is_silent && self.endpoints() == 1 => return Err(problem),
-            // a node that has yet to join may wait for hours, while the others serve
+            // a node may wait hours to join the cluster, while the other nodes can serve the call
             Retry::Later if problem.kind == ProblemKind::NotInitialized => self.leave_endpoint(position),
             Retry::Later => {}
             Retry::Elsewhere => self.leave_endpoint(position),
@@ -260,7 +263,7 @@ impl Client {
             || (!self.shared.was_answered.load(Ordering::Relaxed) && waited >= contact)
     }
 
-    /// Records a failure, and moves from a silent node to one that answers.
+    /// Records a failure, and switches from an unresponsive node to a responsive one.
     fn record_failure(&self, position: usize, failure: AttemptFailure) -> Problem {
         self.shared.endpoint_table.record_failure(self.table_index(position), &failure.problem);
         self.observe_failure(&failure.problem);
@@ -270,7 +273,7 @@ impl Client {
         failure.problem
     }
 
-    /// The same messages, which end with a problem if their node freezes.
+    /// Wraps a stream so that it ends with an error if its node becomes unresponsive.
     fn watched<T: Send + 'static>(&self, position: usize, messages: Messages<T>) -> Messages<T> {
         let (client, endpoint_table, endpoint) =
             (self.clone(), Arc::clone(&self.shared.endpoint_table), self.table_index(position));
@@ -299,7 +302,7 @@ impl Client {
     }
 }
 
-/// No endpoint leads to the ledger. Lists the reason for each.
+/// Builds the error for a call that reached no node of the ledger, with the reason for each endpoint.
 fn all_unreachable(unreached: &BTreeMap<usize, Problem>) -> Problem {
     mismatch_among(unreached.values()).unwrap_or_else(|| {
         let each: Vec<&str> = unreached.values().map(|problem| problem.message.as_str()).collect();

@@ -1,4 +1,4 @@
-//! The linearizable reads with which applications reconcile: balances, log positions, and many references at once.
+//! Linearizable reads for reconciliation: balances, log positions and bulk reference lookups.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::connection::api::LedgerApi;
 use crate::connection::holdings::snapshot;
 use crate::transaction::outputs::sum_outputs;
 
-/// The pages of references that one lookup has in flight.
+/// The maximum number of pages of references that one lookup requests concurrently.
 const PAGES_MAX: usize = 16;
 
 impl Client {
@@ -46,7 +46,7 @@ impl Client {
         }
     }
 
-    /// Without `after`, the position before the oldest retained batch.
+    /// Finds the log position that `after` specifies, or by default the position before the oldest retained batch.
     #[compiled_once]
     pub(crate) async fn find_position(&self, after: Option<After>) -> Result<LogPosition, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
@@ -56,7 +56,7 @@ impl Client {
         self.call_observing(attempt, |position| &position.newest).await.map_err(needs_upgrade)
     }
 
-    /// The statuses of any number of references, in their order.
+    /// Returns the status of each reference, in input order. There is no limit on the number of references.
     #[compiled_once]
     pub(crate) async fn reference_statuses(
         &self,

@@ -1,4 +1,5 @@
-//! What a client knows about its cluster, and when it asks again. An operator can change the limits at any time.
+//! The client's cache of the cluster description. It needs refreshing because an operator can change the limits at any
+//! time.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,27 +15,28 @@ use tokio::time::{Instant, timeout};
 use super::{Client, invalid_answer};
 use crate::connection::api::LedgerApi;
 
-/// How long an answer is used if nothing suggests a change.
+/// How long a cached cluster description is used unless it is invalidated.
 const FRESH_FOR: Duration = Duration::from_secs(10);
-/// How long a caller waits for a new answer, if it can go on with the old one. Also the pause after a node that was silent or behind.
+/// How long a caller waits for a refresh before it falls back on the cached description. Also the delay before the next
+/// refresh if the node was unresponsive or lagging.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How far one node's report may advance the time of a client that confirms it, in milliseconds.
+/// How far a single node's report may advance the client's time without confirmation by a second node, in milliseconds.
 const UNCONFIRMED_SKEW_MS_MAX: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub(super) struct ClusterCache {
     state: Mutex<CacheState>,
-    /// Held while a node is asked for the cache, so that one question serves all callers.
+    /// Held during a refresh, so that concurrent callers share one request.
     asking: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct CacheState {
-    /// The last answer, and until when it is used.
+    /// The cached cluster description and its expiry time.
     answer: Option<(Arc<Cluster>, Instant)>,
-    /// The newest epoch of the configuration that the client has heard of.
+    /// The highest configuration epoch that the client has seen.
     epoch: u64,
-    /// How many signs of a change there were, and how many of them before the last question.
+    /// The number of times that the cache was invalidated. `invalidations_handled` is the count as of the last refresh.
     signs: u64,
     signs_answered: u64,
 }
@@ -44,7 +46,7 @@ impl ClusterCache {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Every change of the configuration begins a new epoch.
+    /// Invalidates the cache if the head has a new epoch, which means that the configuration has changed.
     pub(super) fn note_head(&self, head: &Head) {
         let mut state = self.lock();
         if head.epoch > state.epoch {
@@ -53,7 +55,8 @@ impl ClusterCache {
         }
     }
 
-    /// The last answer, unless the caller has to ask. Of the callers that find it merely old, only the first has to.
+    /// Returns the cached description, or `None` if the caller must refresh it. If the entry has expired but was not
+    /// invalidated, only the first caller gets `None`.
     fn usable(&self) -> Option<Arc<Cluster>> {
         let mut state = self.lock();
         let is_doubted = state.signs > state.signs_answered;
@@ -68,11 +71,11 @@ impl ClusterCache {
 }
 
 impl Client {
-    /// The ledger's identity, limits and nodes. The answer is cached: a node is asked again after ten seconds, and as soon as a head or
-    /// a refusal suggests a change. If none answers then, the old answer stands.
+    /// Returns the ledger's identity, limits and nodes. The result is cached, and is refreshed after ten seconds or as
+    /// soon as a head or a refusal suggests a change. If the refresh fails, the cached result is returned.
     ///
     /// # Errors
-    /// If no node has ever answered in time, or they serve another ledger than expected.
+    /// If no node has ever responded in time, or the nodes serve an unexpected ledger.
     pub async fn cluster(&self) -> Result<Arc<Cluster>, Problem> {
         match self.shared.cluster.usable() {
             Some(cluster) => Ok(cluster),
@@ -104,10 +107,10 @@ impl Client {
         Ok(old)
     }
 
-    /// As [`Self::cluster`], but always asks a node, because members and keys change.
+    /// Like [`Self::cluster`], but bypasses the cache to get the current members and keys.
     ///
     /// # Errors
-    /// If no node responds before the client's deadline, or they serve another ledger than expected.
+    /// If no node responds before the client's deadline, or the nodes serve an unexpected ledger.
     #[compiled_once]
     pub async fn fetch_cluster(&self) -> Result<Cluster, Problem> {
         let signs = self.shared.cluster.lock().signs;
@@ -130,7 +133,8 @@ impl Client {
         Ok(cluster)
     }
 
-    /// A follower reports its own clock as log time. If that clock is ahead, offers would lock funds for up to an hour.
+    /// Confirms a large reported clock skew with a second node. A follower reports its own clock as log time, and if
+    /// that clock is ahead, offers would lock funds for up to an hour.
     async fn confirmed_skew(&self, reported: u64) -> u64 {
         let skew_of = |client: &Self| client.shared.clock_skew_ms.load(Ordering::Relaxed);
         if !self.shared.confirms_time || self.endpoints() == 1 || reported <= skew_of(self) + UNCONFIRMED_SKEW_MS_MAX {
@@ -143,8 +147,8 @@ impl Client {
         skews.into_iter().nth_back(1).unwrap_or_else(|| skew_of(self))
     }
 
-    /// Asks for the limits again before the next transaction is built. For a submission that got no place in the order: it may be
-    /// valid for longer than the ledger allows by now.
+    /// Forces a refresh of the limits before the next transaction is built. Used when a submission was not sequenced,
+    /// because its validity period may exceed the ledger's current limit.
     pub(crate) fn doubt_limits(&self) {
         self.shared.cluster.lock().signs += 1;
     }

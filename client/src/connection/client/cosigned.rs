@@ -17,12 +17,14 @@ use crate::transaction::context::Context;
 use crate::transaction::outcome::{Outcome, SignedSubmission, Unresolved};
 use crate::transaction::prepared::SignedTransaction;
 
-/// The first pause between two look-ups: about what the other party needs on an idle ledger. Each next one is half as long again.
+/// The initial polling interval, roughly the time that the other party needs on an idle ledger. The interval grows by
+/// 50% after each lookup.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl Client {
-    /// Makes a batch, which brings log time up to date on an idle ledger. The batch holds one rejected transaction without signers.
+    /// Brings log time up to date on an idle ledger by forcing a new batch. The batch holds one rejected transaction
+    /// without signers.
     ///
     /// # Errors
     /// If no node confirms the batch before the client's deadline.
@@ -38,8 +40,8 @@ impl Client {
         }
     }
 
-    /// Looks the transaction up until it has an outcome, or until the deadline. It lacks a current signature, so it is not sent:
-    /// its rejection would say nothing about a copy that has all of them.
+    /// Polls until the transaction has an outcome or the deadline passes. The local copy is missing a current
+    /// signature, so it is not submitted: its rejection would say nothing about a fully signed copy.
     pub(super) async fn await_other_signer(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         let mut pause = PAUSE_MIN;
         loop {
@@ -66,8 +68,8 @@ impl Client {
         }
     }
 
-    /// Log time stands still on an idle ledger. This has a transaction ordered that can only be rejected, and returns whether log
-    /// time has reached `time` by that.
+    /// Submits a transaction that can only be rejected, because log time does not advance on an idle ledger. Returns
+    /// whether log time has then reached `time`.
     pub(crate) async fn reach_log_time(&self, time: LogTime, deadline: Instant) -> bool {
         let Ok(context) = self.context().await else { return false };
         let Some(probe) = probe(Context { valid_until: time, ..context }) else { return false };
@@ -76,7 +78,7 @@ impl Client {
     }
 }
 
-/// Returns an allocation that never existed, which needs no signature.
+/// Builds a transaction that refunds a nonexistent allocation. It needs no signature and is always rejected.
 fn probe(context: Context) -> Option<SignedTransaction> {
     let nobody = Party::from_bytes([0; 32]);
     let contract = Contract::Allocation(Allocation {

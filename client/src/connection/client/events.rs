@@ -19,7 +19,7 @@ use crate::connection::api::LedgerApi;
 
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
 type Opening<T> = BoxFuture<'static, Result<Messages<T>, Problem>>;
-/// A call that streams events, and the head in each of its messages.
+/// A function that opens an event stream, paired with a function that extracts the head from each message.
 type EventCall<W> = (fn(&dyn LedgerApi, wire::WatchEventsRequest) -> Opening<W>, fn(&W) -> &Bytes);
 
 const EVENTS: EventCall<wire::BatchEvents> = (|node, request| node.watch_events(request), |batch| &batch.head);
@@ -30,7 +30,7 @@ impl Client {
     /// batch. The stream ends with the first problem: watch again from the batch after the last one received.
     ///
     /// # Errors
-    /// If no node answers in time, or the first batch was pruned.
+    /// If no node responds in time, or the first batch was pruned.
     #[compiled_once]
     pub async fn events(
         &self,
@@ -40,11 +40,12 @@ impl Client {
         self.watch_events(EVENTS, from_batch, parties, false).await
     }
 
-    /// As [`Self::events`], with every withdrawal and expiry whose proposal is pruned. A node no longer knows the counterparties
-    /// of such a proposal, so [`Self::events`] reports its end only to its payer. Ignore those whose terms you do not know.
+    /// Like [`Self::events`], but also includes every withdrawal and expiry whose proposal was pruned. Nodes no longer
+    /// know the counterparties of such a proposal, so [`Self::events`] reports these events only to the payer. Ignore
+    /// events whose terms you do not know.
     ///
     /// # Errors
-    /// If no node answers in time, or the first batch was pruned.
+    /// If no node responds in time, or the first batch was pruned.
     #[compiled_once]
     pub async fn events_with_unattributed(
         &self,
@@ -119,12 +120,12 @@ impl Client {
         Ok(self.observing(position, events, head_of))
     }
 
-    /// The event to which a party has given this reference, and the head after its batch. `None` if the party has not used the
-    /// reference, or the ledger has forgotten it: [`Self::reference_status`] says whether that can be. On a private ledger, also
-    /// if the event concerns none of the client's parties.
+    /// Returns the event that carries a party's reference, and the head after its batch. Returns `None` if the
+    /// reference is unused or was pruned; [`Self::reference_status`] reports whether it could have been pruned. On a
+    /// private ledger, also returns `None` if the event concerns none of the client's parties.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn find_reference(
         &self,
@@ -156,10 +157,10 @@ impl Client {
         Ok(found.inspect(|(_, head)| self.observe_head(position, head)))
     }
 
-    /// What the issuer says about its asset, and whether the asset was used before that.
+    /// Returns the issuer's description of an asset, and whether the asset was used before it was described.
     ///
     /// # Errors
-    /// If no node answers in time, or all are too old to know ([`ProblemKind::Unsupported`]).
+    /// If no node responds in time, or all nodes run a release without this call ([`ProblemKind::Unsupported`]).
     #[compiled_once]
     pub async fn asset_status(&self, asset: &AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
         let request =
@@ -174,7 +175,7 @@ impl Client {
     /// An asset's first description with the nodes' signatures, which are not verified here; `None` if it has none.
     ///
     /// # Errors
-    /// If no node answers in time, or all are too old to sign ([`ProblemKind::Unsupported`]).
+    /// If no node responds in time, or all nodes run a release without this call ([`ProblemKind::Unsupported`]).
     #[compiled_once]
     pub async fn signed_description(&self, asset: &AssetType) -> Result<Option<SignedDescription>, Problem> {
         // a description never changes, so only its absence needs the leader's confirmation
@@ -202,10 +203,10 @@ impl Client {
         self.call(attempt).await
     }
 
-    /// What the issuer says about its asset; `None` if it has not described it. A description never changes.
+    /// Returns the issuer's description of an asset, or `None` if there is none. A description never changes.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn description(
         &self,

@@ -14,26 +14,26 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Client;
 
-/// Time between two searches.
+/// The minimum time between searches for a faster endpoint.
 pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
-/// An endpoint that takes longer to answer is not worth moving to.
+/// The time limit for probing an endpoint. A slower endpoint is not worth switching to.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// An endpoint with at most this round-trip time is in the client's region.
 const NEARBY: Duration = Duration::from_millis(15);
 
-/// The result of a search.
+/// An endpoint that was found to commit faster than the endpoint in use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FasterEndpoint {
     pub(crate) position: usize,
-    /// Whether the move only saves the hop from a follower to the leader within one region.
+    /// Whether switching only saves the hop from a follower to the leader within one region.
     pub(crate) is_local_hop: bool,
 }
 
-/// The searches for submissions that use no pipeline.
+/// The state of the search for a faster endpoint, for submissions that are not sent over a stream.
 #[derive(Debug, Default)]
 pub(super) struct BackgroundSearch {
     began: Option<Instant>,
-    /// The positions to move from and to.
+    /// The positions of the current endpoint and of the faster endpoint to switch to.
     found: Option<(usize, usize)>,
 }
 
@@ -43,7 +43,8 @@ impl Client {
         self.shared.prefers_leader && self.endpoints() > 1 && (is_light || self.round_trip(from) > NEARBY)
     }
 
-    /// Only the node at `from` is asked who leads, because it has just answered. A leader that is cut off still names itself.
+    /// Searches for an endpoint that commits faster than `from`. Only that node's view of the leader is trusted,
+    /// because it has just responded; a partitioned former leader still reports itself as leader.
     pub(crate) async fn find_faster(&self, from: usize, is_light: bool) -> Option<FasterEndpoint> {
         let (_, here) = self.describe(from).await?;
         if here.node == here.leader || !self.may_find_faster(from, is_light) {
@@ -68,7 +69,8 @@ impl Client {
         (nearest != from).then_some(FasterEndpoint { position: nearest, is_local_hop: false })
     }
 
-    /// Called before a single submission. A move at any other time could hide the last submission from local reads.
+    /// Switches to the faster endpoint, if one was found. Called just before a single submission, because switching at
+    /// any other time could hide the last submission from local reads.
     pub(super) fn move_to_faster(&self) {
         let found = self.background_search().found.take();
         if let Some((from, to)) = found {
@@ -76,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Called after a single submission has been answered.
+    /// Starts a search for a faster endpoint if one is due. Called after the response to a single submission.
     pub(super) fn search_in_background(&self) {
         let (from, mut search) = (self.endpoint(), self.background_search());
         if self.may_find_faster(from, false) && search.began.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) {

@@ -12,17 +12,18 @@ impl Client {
     /// The ledger's settings according to one node. Nothing is verified.
     ///
     /// # Errors
-    /// If no node responds before the client's deadline. Programs that do not know protocol 8 answer [`ProblemKind::Unsupported`].
+    /// If no node responds before the client's deadline. Nodes that do not support protocol 8 respond with
+    /// [`ProblemKind::Unsupported`].
     #[compiled_once]
     pub async fn governance(&self, consistency: Consistency) -> Result<GovernanceStatus, Problem> {
         Ok(self.governance_page(None, consistency).await?.0)
     }
 
-    /// The same, and all signed changes that have led there from number `first` on. The first of a ledger has number 1. Nothing
-    /// is verified.
+    /// Returns the ledger's settings and the signed changes that led to them, starting with change number `first`.
+    /// Changes are numbered from 1. Nothing is verified.
     ///
     /// # Errors
-    /// As [`Self::governance`].
+    /// Returns the same errors as [`Self::governance`].
     #[compiled_once]
     pub async fn signed_changes(
         &self,
@@ -60,8 +61,8 @@ impl Client {
         self.call(attempt).await
     }
 
-    /// Has a change ordered that enough governors have signed, and returns what happened, in words. Safe to repeat. The first
-    /// governors are appointed through the administration instead.
+    /// Submits a change that enough governors have signed, and returns a human-readable result. Safe to retry. The
+    /// first governors are appointed through the admin API instead.
     ///
     /// # Errors
     /// If the change would have no effect, or no node confirms it in time.
@@ -72,5 +73,6 @@ impl Client {
     }
 }
 
-/// Most signed changes that one call collects: ten a day for decades. A lying node could send them for ever.
+/// The maximum number of signed changes that one call collects, enough for ten a day for decades. A Byzantine node
+/// could otherwise send an endless list.
 const CHANGES_MAX: usize = 100_000;

@@ -30,7 +30,8 @@ use super::Client;
 use crate::connection::api::LedgerApi;
 use crate::transaction::outcome::Outcome;
 
-/// How many of the most recently chosen heads are remembered. An older one needs no check, because newer ones have been submitted since.
+/// The number of recently chosen heads to retain. An older head needs no check, because newer heads have been submitted
+/// since.
 const CHOSEN_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -53,13 +54,15 @@ struct HeadState {
     latest: Option<Observation>,
     /// The log size that covers every outcome received.
     acknowledged: Sequence,
-    /// Distinguishes the client's own choices from heads that an application or a counterparty put into a transaction.
+    /// The heads that this client recently chose to sign, as opposed to heads that an application or a counterparty put
+    /// into a transaction.
     chosen: VecDeque<Observation>,
-    /// The largest head in a committed transaction. The ledger has verified it, so it is not one node's invention.
+    /// The largest head in a committed transaction. The ledger has verified this head, so a single node cannot have
+    /// forged it.
     confirmed: Option<SeenHead>,
-    /// A chosen head that the ledger rejected, until it is checked.
+    /// A head that the client signed and the ledger rejected. Cleared once it has been checked against the nodes.
     rejected: Option<Observation>,
-    /// The latest head before a gap in the observations, until it is checked.
+    /// The last head seen before a gap in the observations. Cleared once it has been checked against the nodes.
     unchecked: Option<Observation>,
     /// The source of a false head, and until when its heads are ignored.
     distrusted: Option<(usize, Instant)>,
@@ -191,7 +194,8 @@ impl Client {
         }
     }
 
-    /// The ledger may be restored while the client is disconnected. A larger head of the new history must not conceal that.
+    /// Schedules a check of the latest head after a connection failure. The ledger may be restored while the client is
+    /// disconnected, and a larger head from the new history must not hide the restore.
     pub(super) fn observe_failure(&self, problem: &Problem) {
         use ProblemKind::{OutcomeUnknown, ShuttingDown, Unreachable};
         if let Some(heads) = &self.shared.heads
@@ -201,7 +205,7 @@ impl Client {
         }
     }
 
-    /// As [`Self::call`], for a response that contains a head.
+    /// Like [`Self::call`], but also records the head that the response contains.
     pub(super) async fn call_observing<T, F>(
         &self,
         attempt: impl Fn(Arc<dyn LedgerApi>) -> F,

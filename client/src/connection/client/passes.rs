@@ -1,6 +1,7 @@
-//! The passes with which a client reads on a private ledger. It makes and renews them by itself for the signers that it knows.
+//! The read credentials that a client sends on a private ledger. The client creates and renews them automatically for
+//! its registered signers.
 //!
-//! On an open ledger nothing is signed and nothing is sent.
+//! On a ledger that is not private, no credentials are signed or sent.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,16 +25,16 @@ use super::Client;
 use crate::connection::policy::has_retired_keys;
 use crate::connection::signer::Signer;
 
-/// How long the client's own passes are valid, in milliseconds. They are renewed when half of that has passed.
+/// The validity period of the credentials that the client creates, in milliseconds. They are renewed halfway through.
 const OWN_VALIDITY_MS: u64 = 10 * 60 * 1_000;
-/// How long reads for several parties omit the credential of a party that a restore hold blocks.
+/// How long multi-party reads omit the credential of a party that is blocked after a restore.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(10);
 
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Passes {
-    /// Whether a node has said so. A ledger never becomes open again.
+    /// Whether a node has reported that the ledger is private. A private ledger never becomes open again.
     is_private: AtomicBool,
     separates_counterparties: AtomicBool,
     conceals_balances: AtomicBool,
@@ -46,9 +47,10 @@ pub(super) struct Passes {
 struct PassSource {
     signer: Option<Arc<dyn Signer>>,
     pass: Option<ReadCredential>,
-    /// Set if a node may have refused the pass. It is kept until the renewal, so that no concurrent call omits the party.
+    /// Whether a node may have refused the credential. The credential is retained until it is renewed, so that no
+    /// concurrent call omits the party.
     is_refused: bool,
-    /// The policy under which the signer was found to have no key that may read.
+    /// The policy under which none of the signer's keys was found to have read access.
     retired_by: Option<PolicyId>,
     /// When a node last reported that a restore hold blocks the party.
     blocked_at: Option<Instant>,
@@ -62,14 +64,14 @@ impl PassSource {
     }
 }
 
-/// Whose passes a call shows.
+/// Selects the parties whose read credentials a call sends.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Readers<'a> {
-    /// Those of all parties for which the client reads.
+    /// All parties that the client reads for.
     All,
-    /// Those of these parties, or of all if it names none.
+    /// The listed parties, or all parties if the list is empty.
     Named(&'a [Party]),
-    /// That of this party; without one, those of all, which may be its counterparties.
+    /// This party if the client can read for it; otherwise all parties, because they may be its counterparties.
     OrCounterparties(&'a Party),
 }
 
@@ -92,7 +94,8 @@ impl Passes {
             && self.lock().get_mut(party).map(|source| source.blocked_at = Some(Instant::now())).is_some()
     }
 
-    /// Learns from a node's refusal. Returns whether another attempt may succeed.
+    /// Records that a node refused a read for missing or invalid credentials. Returns whether another attempt may
+    /// succeed.
     pub(super) fn note_refusal(&self, refusal: PassRefusal) -> bool {
         self.note_private();
         let mut parties = self.lock();
@@ -105,7 +108,8 @@ impl Passes {
 }
 
 impl Client {
-    /// Lets the client read what concerns a signer's party, if the ledger is private. Accounts and strategies do this themselves.
+    /// Registers a signer so that the client can read its party's data on a private ledger. Accounts and strategies do
+    /// this automatically.
     pub fn read_for(&self, signer: Arc<dyn Signer>) {
         let party = signer.party();
         self.watch_policy(party);
@@ -128,7 +132,8 @@ impl Client {
         self.shared.policies.stop_watching(party);
     }
 
-    /// Whether a restore hold has refused the party's credential, and [`Self::recheck_block`] has not seen the block end.
+    /// Whether the party's credential was refused because the party is blocked after a restore, and
+    /// [`Self::recheck_block`] has not seen the block end.
     #[doc(hidden)]
     #[must_use]
     pub fn is_known_blocked(&self, party: &Party) -> bool {
@@ -145,10 +150,12 @@ impl Client {
         self.shared.passes.lock().get_mut(party).and_then(|source| source.blocked_at.take()).is_some()
     }
 
-    /// Lets the client read for a party that signs elsewhere, until the pass expires. Of two passes, the longer one is kept.
+    /// Adds an externally signed read credential, which lets the client read the party's data until it expires. If the
+    /// client already has a credential for the party, it retains the one that expires later.
     ///
     /// # Errors
-    /// If its party has not signed it. Its ledger and time are checked whenever it is needed: see [`Self::can_read_for`].
+    /// If the party's signature is invalid. The credential's ledger and expiry are checked on each use: see
+    /// [`Self::can_read_for`].
     pub fn add_pass(&self, pass: Pass) -> Result<(), PassFault> {
         self.add_read_credential(pass.into())
     }
@@ -171,10 +178,12 @@ impl Client {
         Ok(())
     }
 
-    /// What a party has to sign to let somebody read for it for this long.
+    /// Returns an unsigned read credential. Once the party signs it, the bearer can read the party's data for
+    /// `validity`.
     ///
     /// # Errors
-    /// If that is longer than a day, no node answers, or the ledger's protocol is too old for passes.
+    /// If `validity` is zero or longer than a day, no node responds, or the ledger's protocol is too old for read
+    /// credentials.
     #[compiled_once]
     pub async fn prepare_pass(&self, party: Party, validity: Duration) -> Result<UnsignedPass, Problem> {
         let validity_ms = u64::try_from(validity.as_millis()).ok().filter(|ms| (1..=VALIDITY_MS_MAX).contains(ms));
@@ -191,14 +200,14 @@ impl Client {
         Ok(UnsignedPass::new(cluster, incarnation, party, self.now().plus_millis(validity_ms)))
     }
 
-    /// The same client, which shows only the passes of these parties. Without a valid one its reads are refused, so that it never
-    /// takes a transaction of theirs for one that has not happened.
+    /// Returns a clone of the client that sends only these parties' read credentials. Its reads are refused if it has
+    /// no valid credential, so it never mistakes a hidden transaction of these parties for a missing one.
     #[must_use]
     pub fn reading_as(&self, parties: impl IntoIterator<Item = Party>) -> Self {
         Self { readers: Some(parties.into_iter().collect()), ..self.clone() }
     }
 
-    /// Whether the ledger is private. Unless the client knows that it is, it asks.
+    /// Returns whether the ledger is private. Queries a node unless the ledger is already known to be private.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -214,14 +223,16 @@ impl Client {
         Ok(self.is_known_private())
     }
 
-    /// Whether a node has said that the ledger is private. A client that settles learns it within ten seconds.
+    /// Whether a node has reported that the ledger is private. A client that is submitting transactions detects this
+    /// within ten seconds.
     #[must_use]
     pub fn is_known_private(&self) -> bool {
         self.shared.passes.is_private.load(Ordering::Relaxed)
     }
 
-    /// Whether the client has a party's signer or a valid pass of it, or knows of no need for them. False for ten seconds
-    /// after a restore hold has refused the party.
+    /// Whether the client can read the party's data: it has the party's signer or a valid read credential, or the
+    /// ledger is not known to be private. False for ten seconds after a node reports that the party is blocked after a
+    /// restore.
     #[must_use]
     pub fn can_read_for(&self, party: &Party) -> bool {
         let is_retired = self.is_retired(party);
@@ -233,13 +244,14 @@ impl Client {
             || self.shared.passes.lock().get(party).is_some_and(|it| !it.is_paused() && is_ready(it))
     }
 
-    /// Makes the strategies of this client put only settlements of the same parties into one transaction, as they do on a private
-    /// ledger. Then no proof of one shows a third party's.
+    /// Makes this client's strategies combine settlements in one transaction only if they involve the same parties, as
+    /// on a private ledger. The proof of a settlement then reveals no settlement of a third party.
     pub fn separate_counterparties(&self) {
         self.shared.passes.separates_counterparties.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it does so: because it was asked to, or because a node has said that the ledger is private.
+    /// Whether strategies use separate transactions for different counterparties, either on request or because a node
+    /// has reported that the ledger is private.
     #[must_use]
     pub fn separates_counterparties(&self) -> bool {
         (self.is_known_private() || self.shared.passes.separates_counterparties.load(Ordering::Relaxed))
@@ -269,13 +281,14 @@ impl Client {
     }
 
     fn is_valid(&self, pass: &ReadCredential, at: LogTime) -> bool {
-        // before a node has been reached, only the time can be told
+        // until a node has responded, the ledger's identity is unknown and only the expiry can be checked
         let ledger = self.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
         pass.content.valid_until > at
             && ledger.is_none_or(|ledger| ledger == (pass.content.cluster, pass.content.incarnation))
     }
 
-    /// The passes for a call, as canonical bytes. Parties without one are left out: the node says what is missing.
+    /// Returns the canonically encoded read credentials for a call. Parties without a credential are omitted, and the
+    /// node reports which are missing.
     pub(super) async fn passes(&self, readers: Readers<'_>) -> Result<Vec<Bytes>, Problem> {
         if !self.is_known_private() {
             return Ok(Vec::new());
@@ -297,7 +310,7 @@ impl Client {
         if !needs_all {
             let known = self.shared.passes.lock();
             let is_open = |party: &Party| known.get(party).is_some_and(|source| !source.is_paused());
-            // if all are blocked, the node's refusal explains why
+            // if all parties are blocked, send their credentials anyway, so that the node's refusal gives the reason
             if parties.iter().any(is_open) {
                 parties.retain(is_open);
             }
@@ -312,7 +325,7 @@ impl Client {
         }
         let (known, now) = (self.shared.passes.lock(), self.now());
         let shown = |source: &PassSource| {
-            // if the policy has changed since the renewal, the node's refusal causes another one
+            // if the policy has changed since the renewal, the node's refusal triggers another renewal
             let is_renewable = source.signer.is_some() && source.retired_by.is_none();
             source.pass.filter(|pass| self.is_valid(pass, now) && (needs_all || is_renewable || !self.is_revoked(pass)))
         };
@@ -325,7 +338,7 @@ impl Client {
         self.known_policy(party).is_some_and(|state| Some(state.id) == retired_by)
     }
 
-    /// The signers of those parties that need a new pass.
+    /// Returns the signers of the parties whose read credentials need renewal.
     fn due(&self, parties: &[Party]) -> Vec<Arc<dyn Signer>> {
         let (known, soon) = (self.shared.passes.lock(), self.now().plus_millis(OWN_VALIDITY_MS / 2));
         let sources = parties.iter().filter_map(|party| known.get(party));
@@ -334,7 +347,8 @@ impl Client {
         due.filter_map(|source| source.signer.clone()).collect()
     }
 
-    /// Renews a party's pass. While the current pass is valid, reads neither wait for the signer nor fail with it.
+    /// Renews a party's read credential. While the current credential is valid, a slow or failing signer does not
+    /// affect reads.
     #[compiled_once]
     async fn renew(&self, signer: Arc<dyn Signer>) -> Result<(), Problem> {
         let party = signer.party();
@@ -369,7 +383,7 @@ impl Client {
         if let Some(signed) = signing.as_mut().now_or_never() {
             return if is_valid { Ok(()) } else { signed };
         }
-        // in a task, so that the signature is not lost when this attempt of the read times out
+        // sign in a separate task, so that the signature is not lost if this read attempt times out
         let task = seams::tasks::spawn(signing);
         if is_valid {
             return Ok(());
@@ -377,7 +391,8 @@ impl Client {
         task.await.map_err(|fault| Problem::new(ProblemKind::Unauthenticated, format!("the signer failed: {fault}")))?
     }
 
-    /// The same messages. Where a node ends the stream for its passes, `open` continues it from the batch that the node names.
+    /// Wraps a stream so that, when a node ends it because of its read credentials, `open` reopens it at the batch that
+    /// the node specifies.
     pub(super) fn renewing<T: Send + 'static>(
         &self,
         messages: Messages<T>,
@@ -401,7 +416,7 @@ impl Client {
     }
 }
 
-/// 0 for the founding key.
+/// Returns the version of the policy under which a credential was signed, or 0 for the founding key.
 fn policy_version(credential: &ReadCredential) -> u64 {
     credential.policy_key.map_or(0, |(policy, _)| policy.version)
 }

@@ -25,13 +25,14 @@ use crate::connection::rebuild::Rebuilds;
 use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::SignedTransaction;
 
-/// The most parties in one request.
+/// The maximum number of parties in one policy request.
 const PARTIES_MAX: usize = 256;
-/// The most changes that one call collects. A faulty node could send them for ever.
+/// The maximum number of policy changes that one call collects. A faulty node could otherwise send an endless list.
 const CHANGES_MAX: usize = 100_000;
 /// How often the policies of open accounts are read, to notice a recovery.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a client that waits for a recovery makes a batch: well within [`RecoveryClock::GAP_MS_MAX`].
+/// How often a client that is waiting for a recovery forces a batch to advance log time. This is well within
+/// [`RecoveryClock::GAP_MS_MAX`].
 const RECOVERY_TICK: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
@@ -42,7 +43,8 @@ struct KnownPolicies {
     newest: BTreeMap<Party, Arc<PolicyState>>,
     /// The parties that have a [`crate::PolicySigner`].
     followed: BTreeSet<Party>,
-    /// Those of them that have an account, each with the last revision whose pending recovery was logged.
+    /// The followed parties that also have an account, each with the last policy revision whose pending recovery was
+    /// logged.
     watched: BTreeMap<Party, u64>,
     /// The client whose task reads the watched policies.
     watcher: Weak<ClientInner>,
@@ -96,15 +98,15 @@ impl Client {
         Ok(self.policies(&[*party], consistency).await?.swap_remove(0))
     }
 
-    /// The policies of any number of parties, in their order.
+    /// Returns the signing policy of each party, in input order. There is no limit on the number of parties.
     ///
     /// # Errors
-    /// As [`Self::policy`].
+    /// Returns the same errors as [`Self::policy`].
     #[compiled_once]
     pub async fn policies(&self, parties: &[Party], consistency: Consistency) -> Result<Vec<PolicyStatus>, Problem> {
         let mut all = Vec::with_capacity(parties.len());
         for parties in parties.chunks(PARTIES_MAX) {
-            // taken before the read, because a concurrent read may pin a newer policy
+            // capture the pinned policies before the read, because a concurrent read may pin a newer policy
             let pinned: Vec<_> = parties.iter().map(|party| self.known_policy(party)).collect();
             let mut page = self.policy_page(parties, consistency).await?;
             if consistency != Consistency::Linearizable && check_pins(&page, &pinned).is_err() {
@@ -231,10 +233,11 @@ impl Client {
             .unwrap_or_else(|problem| ChangeOutcome::Unknown(problem.with_unknown_outcome()))
     }
 
-    /// A refused change leaves no record, so the result always comes from reading the party's state.
+    /// Submits a policy change and determines the result by reading the party's state, because a refused change leaves
+    /// no record.
     ///
     /// # Errors
-    /// The last problem, if the outcome is not known.
+    /// Returns the last error if the outcome is unknown.
     #[doc(hidden)]
     #[compiled_once]
     pub async fn relay_policy_change(&self, signed: &SignedPolicyChange) -> Result<ChangeOutcome, Problem> {
@@ -336,7 +339,7 @@ impl Client {
         self.shared.policies.lock().followed.insert(party);
     }
 
-    /// Reads a party's policy, unless nothing suggests that the party uses policies.
+    /// Rereads a party's policy if the party has a policy signer or a known policy.
     pub(crate) async fn refresh_policy(&self, party: &Party) -> Result<(), Problem> {
         let is_followed = self.shared.policies.lock().followed.contains(party);
         if is_followed || self.known_policy(party).is_some() {

@@ -1,4 +1,4 @@
-//! Asks each endpoint about itself, once and without retries.
+//! Queries each endpoint for its status, once and without retries.
 
 use std::time::Duration;
 
@@ -14,34 +14,34 @@ use super::{Client, invalid_answer};
 use crate::connection::api::LedgerApi;
 use crate::connection::endpoint_table::{EndpointTable, mismatch_among};
 
-/// A node that takes longer counts as silent.
+/// The time after which a probed node counts as unresponsive.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What one node says about itself.
+/// The status that one node reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeProbe {
-    /// Its number.
+    /// The node id.
     pub node: u64,
-    /// The node that it takes for the leader.
+    /// The id of the leader, according to this node.
     pub leader: Option<u64>,
-    /// The last batch that it has applied.
+    /// The last batch that the node has applied.
     pub batch: u64,
-    /// The version of its program.
+    /// The version of the node's binary.
     pub software_version: String,
-    /// How long its first answer took.
+    /// The round-trip time of the probe's first request.
     pub round_trip: Duration,
 }
 
 impl Client {
-    /// The ledger and the incarnation that this client uses; `None` before its first call has been answered. Store it with what
-    /// you have read: another incarnation may have another history.
+    /// Returns the ledger and incarnation that this client uses, or `None` before the first response. Store the value
+    /// with any data that you read, because another incarnation may have a different history.
     #[must_use]
     pub fn ledger_in_use(&self) -> Option<Addressee> {
         self.shared.endpoint_table.ledger()
     }
 
-    /// What each endpoint says about itself, in the order of the endpoints. Takes a second at most.
+    /// Returns the status of each endpoint, in endpoint order. Takes at most one second.
     #[compiled_once]
     pub async fn probe_nodes(&self) -> Vec<Result<NodeProbe, Problem>> {
         let silent = || Err(Problem::new(ProblemKind::Timeout, "the node did not respond within a second"));
@@ -63,12 +63,13 @@ impl Client {
         responses.filter(|overview| overview.cluster.as_ref().is_some_and(|it| table.check(it).is_ok())).collect()
     }
 
-    /// For each endpoint, in their order: this client's ledger if the node serves it, or why the endpoint cannot be used. For
-    /// programs that make calls of their own. Waits a second for the other nodes once one has answered, and ten at most for that,
-    /// not counting the first lookup of a host name.
+    /// Checks every endpoint, for applications that call nodes directly. Returns, in endpoint order, this client's
+    /// ledger if the node serves it, or the reason why the endpoint is unusable. Waits up to ten seconds for the first
+    /// response, excluding the first lookup of a host name, then one second for the other nodes.
     ///
     /// # Errors
-    /// If the client would have to choose between ledgers, or no endpoint leads to its ledger and one leads to another.
+    /// If the client would have to choose between ledgers, or no endpoint serves its ledger and at least one serves
+    /// another ledger.
     #[compiled_once]
     pub async fn survey(&self) -> Result<Vec<Result<Addressee, Problem>>, Problem> {
         let mut all = self.shared.endpoint_table.survey().await?;

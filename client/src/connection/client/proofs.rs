@@ -22,15 +22,15 @@ use crate::connection::archive::LogArchive;
 /// An attestation and its number in the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Numbered {
-    /// Attestations are numbered from 1, in the order of the log.
+    /// The attestation's number, counted from 1 in log order.
     pub number: u64,
     /// The attestation. Neither its signature nor its content has been verified.
     pub attestation: Attestation,
 }
 
 impl Client {
-    /// Streams the records of batches in order, starting with a batch (counted from 1). They are a node's claims. The stream
-    /// ends with the first problem: ask again from the batch after the last one received.
+    /// Streams batch records in order, starting at `from_batch` (counted from 1). The records are not verified. The
+    /// stream ends at the first error; resume from the batch after the last one received.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -39,7 +39,7 @@ impl Client {
         self.evidence_and_source(from_batch).await.map(|(_, records)| records)
     }
 
-    /// Like [`Self::evidence`], with the endpoint that sends it.
+    /// Like [`Self::evidence`], but also returns the index of the endpoint that serves the stream.
     pub(crate) async fn evidence_and_source(
         &self,
         from_batch: u64,
@@ -51,10 +51,11 @@ impl Client {
         Ok((position % self.shared.endpoints.len(), records(stream, from_batch)))
     }
 
-    /// Submits an attestation to be ordered.
+    /// Submits an attestation for inclusion in the log.
     ///
     /// # Errors
-    /// If it is refused, with the reason, or if no node responds before the client's deadline: then it may have been ordered.
+    /// If the attestation is refused, or no node responds before the client's deadline. After a timeout, the
+    /// attestation may still have been sequenced.
     #[compiled_once]
     pub async fn submit_attestation(&self, attestation: &Attestation) -> Result<(), Problem> {
         let bytes = Bytes::from(canonical_bytes(attestation));
@@ -78,7 +79,7 @@ impl Client {
         self.call(attempt).await
     }
 
-    /// All attestations that the ledger still keeps, starting with a number (counted from 1). None of them has been verified.
+    /// Returns all retained attestations, starting at number `from` (counted from 1). They are not verified.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -161,15 +162,15 @@ impl Client {
             .collect()
     }
 
-    /// This client, completing consistency proofs from an archive where the nodes have pruned them.
+    /// Makes the client complete consistency proofs from an archive if the nodes have pruned the required history.
     #[doc(hidden)]
     #[must_use]
     pub fn with_archive(self, archive: Option<Arc<dyn LogArchive>>) -> Self {
         Self { archive, ..self }
     }
 
-    /// Streams attestations as they are ordered, starting with a number; 0 starts with the next one. The stream ends with the
-    /// first problem.
+    /// Streams attestations as they are added to the log, starting at number `from`, or with the next attestation if
+    /// `from` is 0. The stream ends at the first error.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.

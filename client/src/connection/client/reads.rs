@@ -31,20 +31,20 @@ pub struct ConsistencyProof {
 /// Selects the updates to watch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Watch {
-    /// The first batch wanted, counted from 1; 0 starts with the next one.
+    /// The first batch to stream, counted from 1, or 0 to start with the next batch.
     pub from_batch: u64,
-    /// The parties whose outputs and proposals are wanted; empty for all that the client may see.
+    /// The parties whose outputs and proposals to include. If empty, includes everything that the client may read.
     pub parties: Vec<Party>,
-    /// Whether outcome records are wanted, too.
+    /// Whether to include outcome records.
     pub with_records: bool,
 }
 
 impl Client {
-    /// The state of a transaction, and the head at which it was read. On a private ledger, one that concerns none of the client's
-    /// parties looks like one that was never ordered: see [`Self::reading_as`].
+    /// Returns a transaction's status and the head at which it was read. On a private ledger, a transaction that
+    /// concerns none of the client's parties appears never to have been sequenced: see [`Self::reading_as`].
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn transaction(
         &self,
@@ -89,7 +89,7 @@ impl Client {
     /// A proof of a transaction's outcome. Trust it only after [`Receipt::verify`].
     ///
     /// # Errors
-    /// If no node answers in time, or the transaction has not been ordered.
+    /// If no node responds in time, or the transaction has not been sequenced.
     #[compiled_once]
     pub async fn receipt(&self, transaction: &TransactionId) -> Result<Receipt, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
@@ -109,7 +109,7 @@ impl Client {
     /// The newest head, with the signatures collected for it.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn head(&self, consistency: Consistency) -> Result<SignedHead, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
@@ -125,7 +125,7 @@ impl Client {
     /// A proof that the log of `new_size` transactions starts with the log of `old_size`.
     ///
     /// # Errors
-    /// If no node answers in time, or none has that many transactions.
+    /// If no node responds in time, or no node has `new_size` transactions.
     #[compiled_once]
     pub async fn consistency(&self, old_size: Sequence, new_size: Sequence) -> Result<ConsistencyProof, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
@@ -141,10 +141,11 @@ impl Client {
         }
     }
 
-    /// A page of an owner's live outputs: the first one, or the one after a page whose `next` is `after`.
+    /// Returns one page of an owner's unspent outputs. Set `after` to the previous page's `next`, or to `None` for the
+    /// first page.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn holdings(
         &self,
@@ -176,17 +177,17 @@ impl Client {
     /// All unspent outputs of an owner at one point in time during the call, even if they change between pages.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn all_holdings(&self, owner: &Party) -> Result<Vec<LiveOutput>, Problem> {
         Ok(crate::connection::holdings::snapshot(self, owner).await?.0)
     }
 
-    /// A page of the open proposals that name a party: the first one, or the one after a page whose `next` is `after`. Expired
-    /// proposals are included until their allocations are returned.
+    /// Returns one page of the open proposals that involve a party. Set `after` to the previous page's `next`, or to
+    /// `None` for the first page. Expired proposals are included until their allocations are refunded.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn proposals(
         &self,
@@ -209,10 +210,10 @@ impl Client {
         Err(Problem::new(ProblemKind::DoubtfulAnswer, "the page contains proposals that were not requested"))
     }
 
-    /// The open proposal of these terms; `None` if nothing is locked to them, either not yet or not any more.
+    /// Returns the open proposal for these terms, or `None` if no funds are currently locked for them.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn proposal(&self, terms: &TermsId, consistency: Consistency) -> Result<Option<Proposal>, Problem> {
         let found = self.query_terms(terms, consistency).await?.proposals.into_iter().next();
@@ -224,10 +225,10 @@ impl Client {
         }
     }
 
-    /// The transaction that settled these terms, if one did and the ledger still keeps that part of its history.
+    /// Returns the transaction that settled these terms, or `None` if they have not settled or that history was pruned.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn settled_by(
         &self,
@@ -240,7 +241,7 @@ impl Client {
     /// Whether these terms are open, or how they ended.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn terms_status(&self, terms: &TermsId, consistency: Consistency) -> Result<TermsStatus, Problem> {
         Ok(self.query_terms(terms, consistency).await?.terms_status(self.now()))
@@ -275,13 +276,13 @@ impl Client {
     /// one received.
     ///
     /// # Errors
-    /// If no node answers in time, or the first batch was pruned.
+    /// If no node responds in time, or the first batch was pruned.
     #[compiled_once]
     pub async fn updates(&self, watch: &Watch) -> Result<BoxStream<'static, Result<Update, Problem>>, Problem> {
         self.updates_with_endpoint(watch).await.map(|(_, updates)| updates)
     }
 
-    /// As [`Self::updates`], with the position of the endpoint that sends them.
+    /// Like [`Self::updates`], but also returns the position of the endpoint that serves the stream.
     pub(crate) async fn updates_with_endpoint(
         &self,
         watch: &Watch,
@@ -318,7 +319,7 @@ impl Client {
     /// The newest head without its signatures.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn position(&self, consistency: Consistency) -> Result<Head, Problem> {
         self.head(consistency).await.map(|signed| signed.head)

@@ -2,7 +2,8 @@
 //!
 //! The body stays the same, so all copies have one id, and at most one commits. Invariants:
 //! 1. Only the signers that the caller names are asked, and only for a body that they have signed before.
-//! 2. Rejection 126 is final only for the caller that holds the newest copy. [`Client::resolve`] cannot know that it does.
+//! 2. Rejection 126 is final only for the caller that holds the most recently signed copy. [`Client::resolve`] cannot
+//!    know whether its copy is the most recent.
 
 use std::sync::Arc;
 
@@ -19,13 +20,13 @@ use crate::transaction::outcome::{Outcome, SignedSubmission, Unresolved};
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 use crate::transaction::swap::{SwapAcceptance, SwapFault};
 
-/// How many policy changes one transaction follows.
+/// The maximum number of times that one transaction is signed again after policy changes.
 const RESIGNS_MAX: u32 = 8;
 
 impl Client {
-    /// Checks the accepting party's keys against its policy. The offering party calls this after [`crate::SwapOffer::verify`],
-    /// which only verifies the signatures, and before it signs. The ledger is not read for a party that has signed with its founding
-    /// key, unless the client knows that it uses policies.
+    /// Checks the accepting party's keys against its policy. The offering party calls this before signing and after
+    /// [`crate::SwapOffer::verify`], which only verifies the signatures. If the accepting party signed with its
+    /// founding key, the ledger is read only if the party is known to use policies.
     ///
     /// # Errors
     /// If the keys do not satisfy the policy, or it cannot be read.
@@ -68,7 +69,7 @@ impl Client {
         Ok(authorization.check(self.known_policy(party).as_deref().map(|state| (&state.id, &state.policy))))
     }
 
-    /// What is wrong with a party's signatures according to the cached policy.
+    /// Checks a party's signatures against the cached policy, and returns the error, if any.
     pub(super) fn known_fault(&self, prepared: &Prepared, party: &Party) -> Option<AuthorizationFault> {
         let state = self.known_policy(party)?;
         prepared.authorization_of(party)?.check(Some((&state.id, &state.policy))).err()
@@ -122,7 +123,7 @@ impl Client {
             if !outcome.is_unauthorised() {
                 break;
             }
-            // with several signers, whoever holds the new keys can complete a copy that was sent
+            // with several signers, any holder of the new keys can complete a copy that was already sent
             let is_void = outcome.is_definite();
             submission = match self.sign_again(&submission, signers).await {
                 Ok(Some(signed)) => signed,
@@ -137,8 +138,8 @@ impl Client {
         outcome
     }
 
-    /// Whether the party's keys satisfied the retired policy that they name. Otherwise anyone who can write to an outbox could
-    /// have a transaction signed.
+    /// Whether the party's existing signatures satisfied the retired policy under which they were made. Without this
+    /// check, anyone who can write to an outbox could have a transaction signed.
     async fn was_authorized(&self, prepared: &Prepared, party: &Party) -> Result<bool, Problem> {
         let Some(authorization) = prepared.authorization_of(party) else { return Ok(false) };
         let satisfies =

@@ -46,8 +46,8 @@ impl Client {
         self.call_observing(attempt, |status| &status.head).await
     }
 
-    /// The event that has last locked funds of an open proposal, and the head after its batch, if it has a reference that the
-    /// ledger remembers. Nodes that do not know protocol 7 find none.
+    /// Returns the latest event that locked funds for an open proposal, and the head after its batch, if the event has
+    /// a reference that is still retained. Nodes that do not support protocol 7 return `None`.
     ///
     /// # Errors
     /// If no node responds before the client's deadline.
@@ -86,7 +86,8 @@ async fn status_at(node: Arc<dyn LedgerApi>, request: &wire::FindReferenceReques
     ReferenceStatus::try_from(&answer?).map_err(|fault| invalid_answer(&fault))
 }
 
-/// The answer of a node that remembers references as long as history. It says only that it has pruned, not up to which batch.
+/// Derives a reference's status from an older node that prunes references together with history. Such a node reports
+/// that it has pruned, but not up to which batch.
 async fn from_history(
     node: &dyn LedgerApi,
     request: &wire::FindReferenceRequest,

@@ -14,13 +14,13 @@ use super::Client;
 /// The parts of an operation that the ledger commits at most once.
 #[derive(Debug, Default)]
 pub(crate) struct OperationKeys {
-    /// In the order of the transaction's notes.
+    /// The operation's references, in the order of the transaction's notes.
     references: Vec<(Party, SettlementReference)>,
     terms: Vec<Terms>,
 }
 
 impl OperationKeys {
-    /// The keys to look up after a shortage of funds.
+    /// Collects the idempotency keys to look up after an operation fails with insufficient funds.
     pub(crate) fn new<'a>(
         references: impl IntoIterator<Item = (Party, SettlementReference)>,
         terms: impl IntoIterator<Item = &'a Terms>,
@@ -78,7 +78,7 @@ impl Client {
     }
 }
 
-/// Nodes that are too old for a lookup do not store what it looks for.
+/// Treats an `Unsupported` error as "not found", because a node that predates a lookup does not store the data either.
 fn if_supported<T>(found: Result<Option<T>, Problem>) -> Result<Option<T>, Problem> {
     found.or_else(|problem| if problem.kind == ProblemKind::Unsupported { Ok(None) } else { Err(problem) })
 }

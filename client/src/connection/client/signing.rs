@@ -30,7 +30,8 @@ impl Client {
     pub async fn sign_with(&self, signer: &dyn Signer, prepared: Prepared) -> Result<Prepared, Problem> {
         let party = signer.party();
         let mut signed = self.call_signer(prepared, |prepared| signer.add_signature(prepared)).await??;
-        // the ledger rejects a sole signer's retired keys at once, but other refusals stay unknown until the expiry
+        // the ledger rejects a sole signer's retired keys immediately; other invalid authorisations leave the outcome
+        // unknown until expiry
         let is_alone = signed.required_signers().len() == 1;
         for _ in 0..REBUILDS_MAX {
             if is_alone || self.known_fault(&signed, &party) != Some(AuthorizationFault::Retired) {
@@ -86,7 +87,8 @@ impl Client {
         Ok(signed.into_partly_signed().0)
     }
 
-    /// As [`Self::sign_with`], for any kind of signer. The inner error is the signer's own.
+    /// Calls any kind of signer with a timeout, and checks that it returns the same transaction. The inner error comes
+    /// from the signer.
     pub(crate) async fn call_signer<E, F: Future<Output = Result<Prepared, E>>>(
         &self,
         prepared: Prepared,

@@ -1,4 +1,5 @@
-//! Submitting and resolving: the same bytes are sent until there is a definite outcome or the deadline comes.
+//! Submits transactions and resolves unknown outcomes, by resending the same bytes until the outcome is definite or the
+//! deadline passes.
 
 use seams::compiled_once;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ impl Client {
     }
 
     pub(crate) async fn submit_until(&self, submission: &SignedSubmission, deadline: Instant) -> Vec<Outcome> {
-        // a trace of its own, or a part of the caller's
+        // the span joins the caller's trace if there is one, and otherwise starts a new trace
         let span = Span::entry("submit", SpanKind::Client, &Parent::current(), Instant::now());
         span.name_call(Call::Grpc("seriatim.v1.Ledger/Submit"));
         let (span, trace) = (&span, &span.parent());
@@ -80,11 +81,13 @@ impl Client {
         outcomes
     }
 
-    /// Finds out the outcome of a transaction, until the client's deadline. Looks the transaction up, and submits the same
-    /// bytes again if it has not been ordered yet. Once log time has passed its `valid_until`, any node's answer is definite,
-    /// unless the history from then was pruned: then the outcome stays unknown. An accepted swap, which only the other party
-    /// can submit, is waited for instead. So is a transaction whose signatures a policy change has retired, because it
-    /// can be signed again until it expires.
+    /// Determines a transaction's outcome, trying until the client's deadline. Looks the transaction up, and resubmits
+    /// the same bytes if it has not been sequenced. Once log time has passed its `valid_until`, any node's response is
+    /// definite, unless the history of that period was pruned, in which case the outcome stays unknown.
+    ///
+    /// The call waits for the outcome of an accepted swap, which only the other party can submit. It also waits if a
+    /// policy change has retired the transaction's signatures, because the transaction can be signed again until it
+    /// expires.
     #[compiled_once]
     pub async fn resolve(&self, token: &Unresolved) -> Outcome {
         let deadline = self.deadline();
@@ -111,7 +114,8 @@ impl Client {
         Outcome::unauthorised(token.clone(), message)
     }
 
-    /// The outcome of the token's own bytes. A copy with other signatures may still commit if these are not authorised.
+    /// Resolves the exact signed bytes in `token`. If their signatures are not authorised, a copy with other signatures
+    /// may still commit.
     #[compiled_once]
     pub(super) async fn resolve_copy(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         if let Some(outcome) = self.look_up(token, deadline).await {
@@ -120,7 +124,7 @@ impl Client {
         let unknown = |problem| Outcome::unknown(token.clone(), problem);
         let outcomes = self.submit_until(&token.submission(), deadline).await;
         match outcomes.into_iter().nth(token.position()) {
-            // this attempt was refused, but an earlier one may still be ordered
+            // this attempt was refused, but an earlier attempt may still be sequenced
             Some(Outcome::Refused { problem }) => unknown(problem),
             Some(outcome) => outcome,
             None => unknown(Problem::new(
@@ -130,14 +134,15 @@ impl Client {
         }
     }
 
-    /// What a node says of the transaction; `None` if only submitting it can tell.
+    /// Queries a node for the transaction's outcome. Returns `None` if only resubmitting the transaction can determine
+    /// the outcome.
     pub(super) async fn look_up(&self, token: &Unresolved, deadline: Instant) -> Option<Outcome> {
         let unknown = |problem| Some(Outcome::unknown(token.clone(), problem));
-        // with the passes of other parties, a transaction that has committed would look expired
+        // with other parties' read credentials, a committed transaction would be hidden and appear to have expired
         let client = self.reading_as(token.signers());
         let status = match client.status_until(&token.transaction(), Consistency::Linearizable, false, deadline).await {
             Ok(status) => status,
-            // whoever has the signed bytes learns their outcome by submitting them
+            // a client without read access can still learn the outcome by resubmitting the signed bytes
             Err((problem, _))
                 if (PassRefusal::of(&problem).is_some() || has_retired_keys(&problem))
                     && !token.lacks_a_signature() =>
@@ -163,7 +168,8 @@ impl Client {
     }
 }
 
-/// The decisions about a submission's members, in order, or an error if a retry may find out more.
+/// Returns the decision for each transaction of a submission, in order, or an error if a retry may give a more definite
+/// result.
 pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Vec<Decision>, Problem> {
     if !answers.iter().map(|answer| &answer.transaction).eq(ids) {
         return Err(Problem::new(
@@ -172,7 +178,7 @@ pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Ve
         ));
     }
     let unknown = answers.iter().find_map(|answer| match &answer.decision {
-        // an outcome that was pruned stays unknown, however often one asks
+        // a pruned outcome stays unknown, so retrying does not help
         Decision::Unknown(problem) if problem.retry() != Retry::Never => Some(problem.clone()),
         Decision::Unknown(_) | Decision::Sequenced { .. } | Decision::Rejected(_) => None,
     });
@@ -181,11 +187,11 @@ pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Ve
         Decision::Rejected(_) | Decision::Sequenced { .. } | Decision::Unknown(_) => None,
     });
     if let Some(message) = too_early {
-        // the same bytes may be ordered later, once the end of their validity is near enough
+        // the same bytes may be sequenced later, once their expiry is within the validity limit
         return Err(Problem::bad_request(VALID_UNTIL, message));
     }
     match unknown {
-        // whatever the node's problem is, the transaction may have happened
+        // whichever error the node reports, the transaction may have committed
         Some(problem) => Err(Problem { kind: ProblemKind::OutcomeUnknown, message: problem.to_string(), ..problem }),
         None if is_torn(&answers) => {
             Err(Problem::new(ProblemKind::DoubtfulAnswer, "the response reports a partly committed atomic group"))
@@ -194,8 +200,8 @@ pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Ve
     }
 }
 
-/// Whether a node claims that some members of a group happened and others did not. That cannot be, unless the answers say
-/// that a member had been ordered outside the group before.
+/// Whether a node claims that only part of an atomic group committed. That is impossible unless the results also show
+/// that a member was sequenced outside the group earlier.
 fn is_torn(answers: &[Answer]) -> bool {
     let was_sequenced_alone = |answer: &Answer| match &answer.decision {
         Decision::Sequenced { record, .. } => {
@@ -218,7 +224,7 @@ pub(crate) fn only(outcomes: Vec<Outcome>) -> Outcome {
     outcomes.into_iter().next().expect("a submission has as many outcomes as members")
 }
 
-/// Whole milliseconds, at least one: zero selects the node's own default.
+/// Converts a timeout to whole milliseconds. The result is at least 1, because 0 selects the node's default timeout.
 pub(crate) fn millis(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX).max(1)
 }

@@ -1,5 +1,6 @@
-//! Second opinions on evidence. Heads cover neither signatures nor the content of a change, so one node can serve a batch with
-//! a spoiled signature, or with another valid one, under the true head. Honest nodes serve the same bytes.
+//! Cross-checks batch records against other nodes. Heads cover neither signatures nor the content of a configuration
+//! change, so one node can serve a batch with a corrupt or substituted signature under the correct head. Honest nodes
+//! serve identical bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,16 +22,17 @@ use super::Client;
 use super::proofs::records;
 use crate::connection::api::LedgerApi;
 
-/// How long a witness may take to confirm a batch.
+/// How long a witness (a second node) may take to confirm a batch.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a witness that failed or disagreed is not asked.
+/// How long a witness node is skipped after it fails or serves a different record.
 const WITNESS_PAUSE: Duration = Duration::from_secs(10);
-/// A witness is replaced once it has been waited for this long in all, so that a slow one cannot hold up the reader.
+/// The total waiting time after which a witness node is replaced, so that a slow witness cannot delay the reader.
 const WITNESS_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a node may take to send a disputed batch.
 const DISPUTE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Reads the evidence of a second node alongside that of its source. Endpoints are counted from 0, in the client's order.
+/// Cross-checks the batch records from one node by streaming the same batches from a second node. Endpoints are
+/// identified by their index in the client's list, from 0.
 pub struct Witnesses {
     client: Client,
     open: Option<OpenWitness>,
@@ -46,30 +48,31 @@ struct OpenWitness {
     waited: Duration,
 }
 
-/// What a second node says about a batch.
+/// The result of comparing a batch record with a second node's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SecondOpinion {
-    /// It serves the same record.
+    /// The second node serves the same record.
     Same,
-    /// It serves another one.
+    /// The second node serves a different record.
     Differs,
-    /// No other node has answered in time.
+    /// No other node responded in time.
     Missing,
 }
 
-/// One version of a batch, and who serves it.
+/// One version of a batch record, and the endpoints that serve it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServedBatch {
-    /// The record, not judged yet.
+    /// The batch record, which has not been verified.
     pub record: BatchRecord,
-    /// The endpoints that serve it, counted from 0 in the client's order.
+    /// The endpoints that serve this version, as indices into the client's list, from 0.
     pub endpoints: Vec<usize>,
 }
 
 impl ServedBatch {
-    /// What is wrong with the record whatever came before it: it cannot be read, or has a false signature.
+    /// Describes a defect that makes the record invalid regardless of earlier history: it is malformed or has an
+    /// invalid signature.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         match screen([&self.record]).pop()? {
@@ -97,13 +100,13 @@ impl std::fmt::Debug for Witnesses {
 }
 
 impl Witnesses {
-    /// The nodes of this client. None is called yet.
+    /// Creates a cross-checker for the client's nodes, without contacting them.
     #[must_use]
     pub fn new(client: &Client) -> Self {
         Self { client: client.clone(), open: None, turn: 0, paused_until: BTreeMap::new() }
     }
 
-    /// Leaves an endpoint alone for a while.
+    /// Stops using an endpoint as a witness for ten seconds.
     pub fn pause(&mut self, endpoint: usize) {
         self.paused_until.insert(endpoint, Instant::now() + WITNESS_PAUSE);
     }
@@ -155,8 +158,8 @@ impl Witnesses {
 }
 
 impl Client {
-    /// Asks all other nodes for a batch of which the endpoint `source` has served this record. Returns every version, the most
-    /// widely served first, and the source's first among equals. Nodes that do not answer are in none.
+    /// Fetches the batch of `record`, which endpoint `source` served, from all other nodes. Returns each distinct
+    /// version, the most widely served first; the source's version wins ties. Nodes that do not respond are omitted.
     #[compiled_once]
     pub async fn versions_of_batch(&self, source: usize, record: &BatchRecord) -> Vec<ServedBatch> {
         let end = Instant::now() + DISPUTE_TIMEOUT;
@@ -171,7 +174,7 @@ impl Client {
                 None => versions.push(ServedBatch { record, endpoints: vec![endpoint] }),
             }
         }
-        // one node may have named all fallbacks, so these do not outvote nodes that were given
+        // a single node may have supplied all the fallback endpoints, so they must not outvote the primary endpoints
         let is_given = |endpoint: &usize| *endpoint < self.shared.given;
         if versions.iter().any(|version| version.endpoints.iter().filter(|it| is_given(it)).count() > 1) {
             versions.iter_mut().for_each(|version| version.endpoints.retain(|it| is_given(it) || *it == source));
@@ -181,13 +184,13 @@ impl Client {
         versions
     }
 
-    /// Whether the ledger says that it has other voters than the one that answers. False if no node says.
+    /// Whether the cluster reports more than one voting member. False if no node responds.
     #[compiled_once]
     pub async fn has_several_voters(&self) -> bool {
         self.fetch_cluster().await.is_ok_and(|cluster| cluster.members.iter().filter(|member| member.voter).count() > 1)
     }
 
-    /// The newest heads of the nodes other than `source`, as far as they answer at once.
+    /// Returns the latest head of each node other than `source` that responds within `WITNESS_TIMEOUT`.
     pub(crate) async fn heads_of_others(&self, source: usize) -> Vec<SignedHead> {
         let end = Instant::now() + WITNESS_TIMEOUT;
         let ask = |endpoint: usize| async move {
@@ -198,12 +201,12 @@ impl Client {
         join_all(self.other_nodes(source).map(ask)).await.into_iter().flatten().collect()
     }
 
-    /// The address of an endpoint, or else its number.
+    /// Returns an endpoint's name for messages: its address, or its index if it has no address.
     pub(crate) fn name_of(&self, endpoint: usize) -> String {
         self.shared.endpoint_table.name(self.table_index(endpoint))
     }
 
-    /// An address that was given twice is still one node.
+    /// Whether two endpoints are the same node. An address that is listed twice counts as one node.
     fn is_same_node(&self, one: usize, other: usize) -> bool {
         let address = |endpoint| self.shared.endpoint_table.nodes()[self.table_index(endpoint)].address();
         one == other || (address(one).is_some() && address(one) == address(other))
@@ -218,7 +221,7 @@ impl Client {
         self.reach(endpoint, end).await.ok()
     }
 
-    /// One attempt to open the evidence of one node.
+    /// Makes one attempt to open a stream of batch records from an endpoint.
     async fn evidence_at(
         &self,
         endpoint: usize,

@@ -1,5 +1,6 @@
-//! Tells a frozen node from a slow one. A node that is silent gets an inquiry, and is left only if it does not answer that while
-//! another endpoint does. So a slow cluster gets nothing twice, and a client whose own network fails stays where it is.
+//! Distinguishes an unresponsive node from a slow one. A silent node is probed, and the client fails over only if the
+//! probe gets no response while another endpoint does respond. A slow cluster therefore receives no duplicate requests,
+//! and a client whose own network fails does not switch endpoints.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -14,19 +15,20 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{EndpointTable, UNCHECKED_AGE_MAX};
 use crate::connection::api::LedgerApi;
 
-/// The default silence timeout. A call notices a frozen node after twice this, which is about what an election takes.
+/// The default silence timeout. A call detects an unresponsive node after twice this time, which is about as long as an
+/// election takes.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long calls skip a node that was found silent, instead of finding that out again.
+/// How long calls skip an unresponsive node without probing it again.
 const SKIPPED_FOR: Duration = Duration::from_secs(1);
-/// The timeout doubles with each node that is left while none answers a call, this often at most. Otherwise a client on a slow
-/// line, whose inquiries wait behind its own uploads, would go round for ever.
+/// The maximum number of times that the silence timeout doubles. It doubles with each failover until a node responds to
+/// a call. Otherwise a client on a slow link, whose probes queue behind its uploads, would fail over endlessly.
 const DOUBLINGS_MAX: u32 = 4;
 
 /// Why an attempt at an endpoint has failed.
 #[derive(Debug)]
 pub(crate) struct AttemptFailure {
     pub(crate) problem: Problem,
-    /// If the node is silent: an endpoint that answers.
+    /// An endpoint that does respond, if the attempt failed because its node is unresponsive.
     pub(crate) answering: Option<usize>,
 }
 
@@ -37,12 +39,12 @@ impl From<Problem> for AttemptFailure {
 }
 
 impl EndpointTable {
-    /// Watches a node from which an answer is due. Returns only if it should be left.
+    /// Monitors a node while a response is outstanding. Returns only if the client should fail over.
     pub(crate) async fn watch_call(&self, endpoint: usize) -> AttemptFailure {
         self.watch(endpoint, self.silence_timeout).await
     }
 
-    /// As [`Self::watch_call`] for a stream, which may be silent for ever and so gets fewer inquiries.
+    /// Like [`Self::watch_call`], but probes less often, because a healthy stream can be idle indefinitely.
     pub(crate) async fn watch_stream(&self, endpoint: usize) -> AttemptFailure {
         self.watch(endpoint, self.silence_timeout * 5 / 2).await
     }
@@ -60,7 +62,7 @@ impl EndpointTable {
                     let message = format!("{} has stopped responding", self.name(endpoint));
                     return AttemptFailure { problem: Problem::new(ProblemKind::Timeout, message), answering };
                 }
-                // the call may have reached the node that was there before
+                // the call may have reached the node that previously had this address
                 Ok(Err(problem)) if LedgerMismatch::of(&problem).is_some() => {
                     return Problem::new(ProblemKind::OutcomeUnknown, problem.message).into();
                 }
@@ -70,7 +72,8 @@ impl EndpointTable {
         }
     }
 
-    /// When a watcher that began or last asked at `since` makes its next inquiry; `None` if no inquiry would change anything.
+    /// Returns when the next probe is due for a monitor that started or last probed at `since`, or `None` if a probe
+    /// would change nothing.
     fn inquiry_due(&self, endpoint: usize, since: Instant, silence: Duration) -> Option<Instant> {
         let state = self.state();
         let known = &state.endpoints[endpoint];
@@ -81,7 +84,7 @@ impl EndpointTable {
         silent.into_iter().chain(outdated).min()
     }
 
-    /// The result of [`Self::examine`], or an error if the node is silent while another one answers.
+    /// Returns the result of [`Self::probe_and_admit`], or an error if the node is silent while another node responds.
     pub(super) async fn examine_unless_silent(
         &self,
         endpoint: usize,
@@ -93,7 +96,7 @@ impl EndpointTable {
         }
         tokio::select! {
             biased;
-            // cancelling loses only an inquiry
+            // cancelling loses only a probe
             examined = self.examine(endpoint) => Ok(examined),
             answering = self.detect_silence(endpoint) => {
                 self.mark_silent(endpoint, answering);
@@ -102,7 +105,8 @@ impl EndpointTable {
         }
     }
 
-    /// Waits until the node has been silent for the timeout and another one has answered after that. Returns that one.
+    /// Waits until the node has been silent for the timeout and another node has then responded. Returns the responding
+    /// endpoint.
     async fn detect_silence(&self, endpoint: usize) -> usize {
         loop {
             let started = Instant::now();
@@ -113,7 +117,7 @@ impl EndpointTable {
                 continue;
             }
             let (answering, round_trip) = self.first_to_answer(endpoint).await;
-            // where the others are slow too, this one gets as much longer
+            // if the other nodes are slow too, extend this node's timeout by their round-trip time
             sleep(round_trip).await;
             if is_silent() {
                 return answering;
@@ -121,7 +125,7 @@ impl EndpointTable {
         }
     }
 
-    /// Waits for another node of the ledger to answer an inquiry. Also returns how long that took.
+    /// Waits until another node of the ledger responds to a probe. Returns its endpoint and round-trip time.
     async fn first_to_answer(&self, except: usize) -> (usize, Duration) {
         let answers = |other: usize| async move {
             loop {
@@ -143,7 +147,7 @@ impl EndpointTable {
         let mut state = self.state();
         let known = &mut state.endpoints[endpoint];
         known.admitted = None;
-        // many calls find the same, which counts once
+        // concurrent calls detect the same unresponsive node; count the failover only once
         if known.silent.replace((Instant::now(), answering)).is_none() {
             tracing::debug!(node = self.name(endpoint), "a node is unresponsive while another node responds");
             state.failovers = state.failovers.saturating_add(1);

@@ -1,4 +1,4 @@
-//! Finds the ledger to use: asks all endpoints, and refuses to choose between two ledgers.
+//! Selects the ledger to use by probing all endpoints. Fails if the choice between ledgers is ambiguous.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,13 +13,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::EndpointTable;
 use crate::connection::api::LedgerApi;
 
-/// How long the other endpoints may take once one has answered. A frozen node delays a client's start by this much.
+/// How long the other endpoints have to respond after the first has. An unresponsive node delays a client's startup by
+/// this much.
 const STRAGGLERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause before an endpoint that has failed is asked again, while the survey waits for a silent one.
+/// The delay before a failed endpoint is probed again, while the survey waits for other endpoints.
 const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
 type Description = Result<Arc<wire::ClusterInfo>, Problem>;
-/// The ledger in use and the node for calls to it, or why the endpoint cannot be used.
+/// The result of checking an endpoint: the ledger in use and a handle to the node, or the reason why the endpoint is
+/// unusable.
 type Admission = Result<(Addressee, Arc<dyn LedgerApi>), Problem>;
 
 /// A node of a ledger that the client might use.
@@ -30,10 +32,10 @@ struct Candidate<'a> {
 }
 
 impl EndpointTable {
-    /// Asks all endpoints what they are, and chooses the ledger unless one is in use. Returns an admission for each endpoint.
+    /// Probes all endpoints, and selects the ledger if none is in use yet. Returns the result for each endpoint.
     ///
     /// # Errors
-    /// If it would have to choose between ledgers.
+    /// If no ledger is in use yet and the endpoints serve several eligible ledgers.
     pub(crate) async fn survey(&self) -> Result<Vec<Admission>, Problem> {
         let descriptions = self.describe_all().await;
         let candidate = |endpoint: usize| {
@@ -45,7 +47,7 @@ impl EndpointTable {
             return Err(self.several_ledgers(&candidates));
         }
         if let Some(chosen) = candidates.iter().max_by_key(|candidate| candidate.ledger.incarnation()) {
-            // first, so that the others are judged by its incarnation
+            // verify the chosen endpoint first, so that the others are checked against its incarnation
             drop(self.verify_ledger(chosen.endpoint, chosen.about));
             let stragglers = (0..descriptions.len()).filter(|endpoint| descriptions[*endpoint].is_none());
             stragglers.for_each(|endpoint| self.mark_silent(endpoint, chosen.endpoint));
@@ -58,7 +60,8 @@ impl EndpointTable {
         Ok(descriptions.iter().enumerate().map(admission).collect())
     }
 
-    /// What each endpoint says about itself; `None` if it is much slower than a node that the client might use.
+    /// Returns each endpoint's cluster information, or `None` for an endpoint that is much slower than the first usable
+    /// node.
     async fn describe_all(&self) -> Vec<Option<Description>> {
         let ask = |endpoint: usize, pause: Option<Duration>| async move {
             if let Some(pause) = pause {
@@ -117,7 +120,7 @@ impl Candidate<'_> {
         }
         match self.ledger.incarnation().zip(other.ledger.incarnation()) {
             Some((one, other)) => one != other,
-            // without incarnations, two clusters of one name show in that they have no member in common
+            // without incarnations, two clusters with the same name are distinguished by having no member in common
             None => self.keys().zip(other.keys()).is_some_and(|(one, other)| one.is_disjoint(&other)),
         }
     }
@@ -129,7 +132,7 @@ impl Candidate<'_> {
     }
 }
 
-/// The problem of a call whose endpoints have all failed with these problems, if one of them serves another ledger.
+/// Combines the errors of all endpoints into a ledger mismatch error, if any endpoint serves another ledger.
 pub(crate) fn mismatch_among<'a>(problems: impl Iterator<Item = &'a Problem> + Clone) -> Option<Problem> {
     let has =
         |mismatch: &LedgerMismatch| problems.clone().any(|problem| LedgerMismatch::of(problem) == Some(*mismatch));

@@ -33,10 +33,10 @@ use crate::connection::route::Route;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks that must find a node not ready. Most elections are over sooner.
 const UNREADY_CHECKS: u32 = 2;
-/// How often the pause between trials doubles.
+/// The maximum number of times that the pause between trial connections doubles.
 const PAUSE_DOUBLINGS_MAX: u32 = 2;
-/// How often the timeout of a check doubles while connections are replaced in a row. On a slow link, the checks wait behind the
-/// client's own uploads, which must be able to finish.
+/// The maximum number of times that the health check timeout doubles during consecutive reconnections. On a slow link,
+/// the checks queue behind the client's own uploads, which must be able to finish.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 
 /// An endpoint's connection and the task that monitors it.
@@ -63,7 +63,7 @@ struct Connection {
     node: Mutex<Option<wire::ClusterInfo>>,
     /// Whether a response has arrived since the latest check began.
     has_responded: AtomicBool,
-    /// Each open call holds a receiver.
+    /// Signals that the connection has been replaced. Each open call holds a receiver.
     is_replaced: watch::Sender<bool>,
 }
 
@@ -82,7 +82,7 @@ pub(super) struct OpenCall {
 }
 
 impl MonitoredConnection {
-    /// Must be called on a runtime.
+    /// Creates a lazy connection and spawns its monitor task. Must be called on a tokio runtime.
     pub(super) fn new(route: Route, silence_timeout: Duration) -> Arc<Self> {
         let current = Mutex::new(Connection::new(&route));
         let state = Arc::new(MonitorState { route, current, ledger: Mutex::default(), call_started: Notify::new() });
@@ -157,9 +157,9 @@ impl OpenCall {
 }
 
 impl MonitorState {
-    /// Never returns.
+    /// Checks the connection's health while it is in use, and replaces it when necessary. Never returns.
     async fn monitor(self: Arc<Self>, check_timeout: Duration) {
-        // all three are counted since a check last passed
+        // all three counters are reset when a health check passes
         let (mut failures, mut trials, mut replacements) = (0_u32, 0_u32, 0_u32);
         let mut trial_due = Instant::now();
         self.wait_until_used().await;

@@ -5,18 +5,21 @@ use ledger::view::LiveOutput;
 
 use crate::transaction::builder::TransactionBuilder;
 
-/// A transaction of the owner alone that rearranges positions of one asset, so that a later transaction can spend them.
+/// A transaction, signed only by the owner, that merges or splits positions of one asset so that a later transaction
+/// can spend them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Merge {
-    /// The positions that it spends.
+    /// The positions that the merge spends.
     pub inputs: Vec<LiveOutput>,
-    /// An amount that gets a position of its own. Two large positions cannot be spent together, so one is split instead.
+    /// An amount to split off into its own position. Used when two positions are so large that their sum would
+    /// overflow.
     pub piece: Option<Quantity>,
 }
 
 impl Merge {
-    /// The next step for positions, in descending order, that hold at least `wanted` but have no [`cover`].
+    /// Plans the next merge or split for positions, sorted in descending order, that total at least `required` but from
+    /// which [`select_inputs`] cannot fund one transaction.
     pub fn towards(descending: impl Iterator<Item = LiveOutput>, wanted: Quantity, inputs_max: usize) -> Self {
         let (mut held, mut inputs, mut split) = (Quantity::ZERO, Vec::new(), None);
         for position in descending.take_while(|position| quantity_of(position).is_positive()) {
@@ -33,7 +36,7 @@ impl Merge {
         split.filter(|_| held < wanted).unwrap_or(Self { inputs, piece: None })
     }
 
-    /// Adds the inputs and the piece to a transaction.
+    /// Adds the merge's inputs, and the split if there is one, to a transaction.
     pub fn add_to(&self, transaction: &mut TransactionBuilder) {
         match self.inputs.as_slice() {
             [single] => transaction.split(single, self.piece.as_slice()),
@@ -42,7 +45,8 @@ impl Merge {
     }
 }
 
-/// The largest of these positions, which are in descending order, that hold `wanted` together and fit in one transaction.
+/// Selects the largest positions until they total `required`. The positions must be sorted in descending order. Returns
+/// `None` if no such selection fits in one transaction.
 pub fn cover(
     descending: impl Iterator<Item = LiveOutput>,
     wanted: Quantity,

@@ -19,7 +19,7 @@ pub enum PartyFileFault {
     File {
         /// The party file.
         path: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The party file's content or permissions are wrong.
@@ -46,7 +46,7 @@ pub enum PartyFileFault {
         /// The ledger that the client uses.
         found: ClusterId,
     },
-    /// The ledger lacks the newest change that the file records.
+    /// The ledger is missing the latest policy change that the file records.
     #[error(
         "the signing policy of {} was rolled back: the ledger lacks a change that the party file records, so a revoked key may \
          work again. Review the lost changes with `seriatim wallet policy reapply`. If the cluster is held, give the party \
@@ -54,7 +54,7 @@ pub enum PartyFileFault {
         .party.address()
     )]
     RolledBack {
-        /// The party.
+        /// The party whose policy was rolled back.
         party: Party,
     },
     /// The ledger cannot be read.

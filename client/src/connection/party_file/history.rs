@@ -1,4 +1,5 @@
-//! What a party file's policy changes say about its keys. The wallet, the desk and the SDKs share these rules.
+//! Derives the status of a party's keys from the policy changes in its party file. The wallet, the desk and the SDKs
+//! share these rules.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +13,10 @@ use crate::connection::policy::is_operating_key;
 /// A change that was prepared or submitted, and is not known to have committed.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct UnfinishedChange {
-    /// The ledger's incarnation at the time. After a restore, the change may have committed and been reversed in the lost history.
+    /// The ledger's incarnation when the change was started. After a restore, the change may have committed and been
+    /// reversed in the lost history.
     pub incarnation: Option<[u8; 16]>,
-    /// The change.
+    /// The policy change that was prepared or submitted.
     pub change: PolicyChange,
 }
 
@@ -62,7 +64,7 @@ impl PartyFile {
             self.changes.push(signed.clone());
             if self.unfinished.take_if(|own| own.change == signed.change).is_some() {
                 approved = policy_version(&self.changes);
-                // a discarded key returns only if the owner has named it
+                // a discarded key is reinstated only if the owner's own change adds it
                 self.discarded = &self.discarded - &(&self.last_policy().keys() - &before);
             }
             self.unfinished.take_if(|own| own.change.previous == signed.change.previous && sets_policy(&signed.change));
@@ -81,7 +83,8 @@ impl PartyFile {
         self.approved_version = Some(version).filter(|version| *version < policy_version(&self.changes));
     }
 
-    /// Keeps only the first changes, and remembers every key that the others added or retired.
+    /// Discards all but the first `retained` changes, and records every key that the discarded changes added or
+    /// retired.
     pub fn discard_after(&mut self, retained: usize) {
         let (all, approved) = (policies(self.party, &self.changes), self.approved_version());
         let lost = self.changes.split_off(retained.min(self.changes.len()));

@@ -28,7 +28,7 @@ pub fn write_policy_key(path: &Path, key: &Key) -> Result<(), KeyFault> {
 /// Reads the file of a policy key or a founding key. For a policy key, [`Key::party`] is not the party that it signs for.
 ///
 /// # Errors
-/// As [`Key::load`].
+/// Returns the same errors as [`Key::load`].
 pub fn read_key(path: &Path) -> Result<Key, KeyFault> {
     let (content, mut seed) = (tls::read_secret(path)?, [0; 32]);
     let mut lines = lines(&content).peekable();
@@ -76,8 +76,9 @@ fn refusal(path: &Path, advice: &str) -> KeyFault {
 }
 
 impl Key {
-    /// Reads a key file. Only its owner may have access to it (mode 0600). A file of another user, such as a mounted secret, may
-    /// be readable by the group (0440). Access of the group to a file of the process's own user is removed.
+    /// Reads a key file, which must be accessible only to its owner (mode 0600). A file owned by another user, such as
+    /// a mounted secret, may be group-readable (0440). If the process's own user owns the file, group access is
+    /// removed.
     ///
     /// # Errors
     /// If the file cannot be read, others have access to it, or it does not hold a founding key.

@@ -40,7 +40,7 @@ impl KeySource {
     /// As [`Self::open`], but does not contact an HSM if the public key is given.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// Returns the same errors as [`Self::open`].
     #[doc(hidden)]
     pub fn open_as(&self, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, PartyFileFault> {
         match self {
@@ -62,7 +62,7 @@ impl KeySource {
         matches!(self, Self::Pkcs11(_))
     }
 
-    /// Whether both name the same location, however their paths are written.
+    /// Whether two sources refer to the same location, even if their paths are spelled differently.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
@@ -128,7 +128,8 @@ impl KeySigner for HsmKey {
 }
 
 impl HsmName {
-    /// Also reports a rejected PIN, which would go unnoticed if other keys complete the quorum.
+    /// Converts an HSM error to a `Problem`. Also logs a rejected PIN, which would go unnoticed if other keys complete
+    /// the quorum.
     fn problem(&self, fault: &pkcs11::Fault) -> Problem {
         static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
         let is_first = || REPORTED.lock().is_ok_and(|mut tokens| tokens.insert(self.token.clone()));

@@ -9,7 +9,8 @@ use toml_edit::{Array, DocumentMut, Item, TomlError, Value};
 use super::source::absolute;
 use super::{KeySource, PartyFile, peek};
 
-/// A file has format 2 only while it has one of [`NEWER_FIELDS`], so that release 0.4.0 can read most files.
+/// The base format version. A file uses format 2 only while it has one of [`NEWER_FIELDS`], so that release 0.4.0 can
+/// read most files.
 const FORMAT: i64 = 1;
 const NEWER_FORMAT: i64 = 2;
 const FIELDS: [&str; 6] = ["format", "party", "ledger", "keys", "marker_secret", "changes"];

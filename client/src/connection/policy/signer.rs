@@ -37,7 +37,8 @@ pub trait KeySigner: Send + Sync + Debug + 'static {
     /// Signs a message. A P-256 key signs its SHA-256 hash, and returns `r` and `s`. The SDK normalises and verifies the result.
     fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>>;
 
-    /// The SDK calls this method. Override it to review or display what the message stands for before signing.
+    /// Signs `message`, which is derived from the given content. The SDK calls this method; override it to review or
+    /// display the content before signing.
     fn sign_content<'a>(
         &'a self,
         _content: SigningContent<'a>,
@@ -46,7 +47,7 @@ pub trait KeySigner: Send + Sync + Debug + 'static {
         self.sign_message(message)
     }
 
-    /// Why the key cannot sign at the moment, if that is known. Never blocks.
+    /// Returns the reason why the key currently cannot sign, if known. Never blocks.
     #[doc(hidden)]
     fn known_fault(&self) -> Option<String> {
         None
@@ -119,7 +120,7 @@ pub(crate) async fn sign_checked(
 pub struct PolicySigner {
     client: Client,
     party: Party,
-    /// The keys that signed last come first.
+    /// The signer's keys, with those that signed most recently first.
     keys: Arc<Mutex<Vec<Arc<dyn KeySigner>>>>,
     has_read_policy: Arc<AtomicBool>,
 }

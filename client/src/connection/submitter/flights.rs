@@ -1,4 +1,4 @@
-//! The open submissions of a pipeline, and when each is due.
+//! Tracks a pipeline's in-flight submissions, with their deadlines and retry times.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,19 +8,19 @@ use tokio::time::Instant;
 
 use crate::transaction::outcome::{Outcome, SignedSubmission};
 
-/// An open submission.
+/// A submission that has been enqueued and has no outcome yet.
 #[derive(Debug)]
 pub(super) struct Flight {
     pub(super) submission: SignedSubmission,
     deadline: Instant,
     reply: oneshot::Sender<Vec<Outcome>>,
-    /// How many times it was sent.
+    /// The number of times that the submission has been sent.
     pub(super) attempts: u32,
-    /// Whether it was sent on the current stream and is unanswered.
+    /// Whether the submission was sent on the current stream and is awaiting a response.
     sent: bool,
     may_have_happened: bool,
     last_problem: Option<Problem>,
-    // frees its place in the window when dropped
+    // counts towards the limit on open submissions until dropped
     _permit: OwnedSemaphorePermit,
 }
 
@@ -44,14 +44,14 @@ impl Flight {
     }
 }
 
-/// All open flights. Invariant: each tag is in `waiting`, in `deferred`, or marked as sent.
+/// A pipeline's in-flight submissions, by tag. Invariant: each tag is in `waiting`, in `deferred`, or marked as sent.
 #[derive(Debug, Default)]
 pub(super) struct Flights {
     next_tag: u64,
     open: BTreeMap<u64, Flight>,
-    /// Flights to send now, in order.
+    /// The tags of the submissions that are ready to send, in order.
     waiting: VecDeque<u64>,
-    /// Flights to send again later, by time.
+    /// The tags of the submissions to retry later, ordered by retry time.
     deferred: BTreeSet<(Instant, u64)>,
     deadlines: BTreeSet<(Instant, u64)>,
     sent: usize,
@@ -70,7 +70,7 @@ impl Flights {
         !self.waiting.is_empty()
     }
 
-    /// How many flights were sent on the current stream and are unanswered.
+    /// Returns the number of submissions that were sent on the current stream and are awaiting a response.
     pub(super) fn sent(&self) -> usize {
         self.sent
     }
@@ -79,7 +79,7 @@ impl Flights {
         self.open.get(&tag)
     }
 
-    /// When the next deadline or deferred flight is due.
+    /// Returns the earliest deadline or retry time of any submission.
     pub(super) fn next_due(&self) -> Option<Instant> {
         let first = |times: &BTreeSet<(Instant, u64)>| times.first().map(|(time, _)| *time);
         [first(&self.deferred), first(&self.deadlines)].into_iter().flatten().min()
@@ -109,7 +109,7 @@ impl Flights {
         message
     }
 
-    /// Ends a flight with its outcomes. Late results and unknown tags change nothing.
+    /// Removes a submission and delivers its outcomes to the caller. Late results and unknown tags are ignored.
     pub(super) fn conclude(&mut self, tag: u64, outcomes: impl FnOnce(&SignedSubmission) -> Vec<Outcome>) {
         if let Some(flight) = self.remove(tag) {
             let outcomes = outcomes(&flight.submission);
@@ -118,7 +118,7 @@ impl Flights {
         }
     }
 
-    /// Ends a flight that got no definite answer.
+    /// Fails a submission that received no definite response.
     pub(super) fn give_up(&mut self, tag: u64, problem: &Problem, may_have_happened: bool) {
         if let Some(flight) = self.remove(tag) {
             let outcomes = flight.submission.unanswered(problem, may_have_happened || flight.may_have_happened);
@@ -126,7 +126,7 @@ impl Flights {
         }
     }
 
-    /// Schedules a flight to be sent again at `due`.
+    /// Schedules a submission to be resent at `due`.
     pub(super) fn defer(&mut self, tag: u64, due: Instant, problem: Problem, may_have_happened: bool) {
         if let Some(flight) = self.open.get_mut(&tag).filter(|flight| flight.sent) {
             flight.sent = false;
@@ -137,7 +137,7 @@ impl Flights {
         }
     }
 
-    /// The stream was lost: everything sent on it may have happened, and is sent again in the original order.
+    /// Requeues the submissions sent on a lost stream, in their original order, and marks them as possibly executed.
     pub(super) fn requeue_sent(&mut self, problem: &Problem) {
         let mut waiting: BTreeSet<u64> = self.waiting.drain(..).collect();
         for (tag, flight) in self.open.iter_mut().filter(|(_, flight)| flight.sent) {
@@ -150,14 +150,14 @@ impl Flights {
         self.waiting = waiting.into_iter().collect();
     }
 
-    /// Records why nothing can be sent. Flights whose deadline passes first end with this problem.
+    /// Records why nothing can be sent. Submissions that time out in the meantime fail with this error.
     pub(super) fn set_last_problem(&mut self, problem: &Problem) {
         for flight in self.open.values_mut() {
             flight.last_problem = Some(problem.clone());
         }
     }
 
-    /// Ends flights whose deadline has passed, and queues deferred ones that are due.
+    /// Fails the submissions whose deadline has passed, and queues the retries that are due.
     pub(super) fn advance(&mut self, now: Instant) {
         while let Some((_, tag)) = self.deadlines.first().copied().filter(|(deadline, _)| *deadline <= now) {
             let flight = self.open.get(&tag);

@@ -1,4 +1,4 @@
-//! The task behind a [`super::Submitter`]. It owns the open flights and the stream.
+//! The task behind a [`super::Submitter`]. It owns the in-flight submissions and the stream.
 
 use std::future::pending;
 use std::time::Duration;
@@ -17,19 +17,20 @@ use super::flights::{Flight, Flights};
 use crate::connection::api::BatchStream;
 use crate::connection::client::{Client, FasterEndpoint, SEARCH_INTERVAL, definite, invalid_answer, millis};
 
-/// The most flights taken from the queue at once.
+/// The maximum number of submissions taken from the queue at once.
 const ADMIT_MAX: usize = 1_024;
 /// After this many attempts with an unknown outcome, try another node.
 const ATTEMPTS_PER_NODE: u32 = 3;
-/// At least this many flights may be in progress at once, however overloaded the node is: one small bundle.
+/// The lowest value to which overload can reduce the limit on in-flight submissions: one small bundle.
 const IN_FLIGHT_MIN: usize = 64;
-/// A pipeline with more open flights fills bundles by itself, and stays where it is, which spreads the work over the nodes.
+/// The most open submissions that count as light load. A busier pipeline fills bundles by itself, so it does not switch
+/// to the leader, which spreads the work over the nodes.
 const LIGHT_FLIGHTS_MAX: usize = 64;
-/// A pipeline leaves the nearby leader that it moved to if that is silent for this long, which is less than an election takes. A follower then forwards to the
-/// next leader as soon as there is one.
+/// How long a pipeline that switched to the nearby leader waits for a response before failing over. This is shorter
+/// than an election, so a follower can forward to the next leader as soon as there is one.
 const LEADER_SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// Runs until the queue is closed and nothing is open.
+/// Runs the pipeline until the queue is closed and every submission has an outcome.
 pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mpsc::UnboundedReceiver<Flight>) {
     let mut pipeline = Pipeline {
         client,
@@ -55,32 +56,33 @@ pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mp
         let due = pipeline.next_due();
         let wants_to_send = pipeline.wants_to_send();
         tokio::select! {
-            // cancelling loses nothing: `recv_many` takes flights only when it returns
+            // cancel safe: `recv_many` removes submissions only when it returns
             count = queue.recv_many(&mut arrivals, ADMIT_MAX), if accepting => {
                 accepting = count > 0;
                 arrivals.drain(..).for_each(|flight| pipeline.flights.admit(flight));
             }
-            // the connection attempt lives in `link`, not in this branch
+            // cancel safe: `link` owns the connection attempt
             event = pipeline.link.next_event(wants_to_send) => {
                 if matches!(event, LinkEvent::Writable) {
                     collect_arrivals(&mut queue, &mut pipeline.flights).await;
                 }
                 pipeline.handle_event(event);
             }
-            // the search lives in the pipeline, not in this branch
+            // cancel safe: the pipeline owns the search
             Some(found) = OptionFuture::from(pipeline.search.as_mut()) => {
                 (pipeline.search, pipeline.next_link) = (None, found);
             }
-            // a timer; the loop checks what is due
+            // cancel safe: the next iteration handles whichever timers are due
             () = sleep_or_wait(due) => {}
         }
     }
 }
 
-/// Yields to callers that are about to submit, because one message for many costs little more than one for the first.
+/// Yields to callers that are about to submit, because a message with many submissions costs little more than a message
+/// with one.
 async fn collect_arrivals(queue: &mut mpsc::UnboundedReceiver<Flight>, flights: &mut Flights) {
-    // The first flight that arrives wakes this task, and so ends the first yield early. That uses the wake-up, so no
-    // flight can cut the second one short.
+    // Yield twice. The first submission to arrive wakes this task, which ends the first yield early. That consumes the
+    // waker, so the second yield runs in full.
     for _ in 0..2 {
         yield_now().await;
         if queue.is_empty() {
@@ -103,7 +105,7 @@ async fn sleep_or_wait(due: Option<Instant>) {
 enum Link {
     /// No connection is needed.
     Idle,
-    /// Being made, including a pause before the attempt.
+    /// A connection attempt is in progress, possibly still in its backoff delay.
     Connecting(BoxFuture<'static, Result<BatchStream, Problem>>),
     Open(BatchStream),
 }
@@ -118,7 +120,7 @@ enum LinkEvent {
 }
 
 impl Link {
-    /// Waits for the next event. Cancelling loses nothing: streams and channels keep what was not taken.
+    /// Waits for the next event. Cancel safe, because unread messages stay in their streams and channels.
     async fn next_event(&mut self, has_waiting: bool) -> LinkEvent {
         match self {
             Self::Idle => pending().await,
@@ -151,14 +153,16 @@ struct Pipeline {
     failures: u32,
     /// Nothing is sent before this time.
     paused_until: Instant,
-    /// How many flights may be in progress at once: halved when the node is overloaded, one more with each outcome.
+    /// The current limit on in-flight submissions. It is halved when the node is overloaded, and grows by one with each
+    /// outcome.
     in_flight_max: usize,
-    /// When the node last answered, or when an answer first became due.
+    /// When the node last responded, or when the pipeline started waiting for a response.
     heard_at: Instant,
     /// The running search for a faster endpoint.
     search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
     search_due: Instant,
-    /// A faster endpoint and a stream to it, which replaces the link once everything on that is answered.
+    /// A faster endpoint and a stream to it. The stream replaces the current link once no responses are outstanding
+    /// there.
     next_link: Option<(FasterEndpoint, BatchStream)>,
     /// Whether the link leads to a node that was chosen as the leader.
     is_on_leader: bool,
@@ -181,7 +185,8 @@ impl Pipeline {
         if self.is_on_leader { longest.min(LEADER_SILENCE_MAX) } else { longest }
     }
 
-    /// Called when answers arrive. Slow ones cause no move within a region, because a leader that is as slow would be left again.
+    /// Starts a search for a faster endpoint if one is due. Called when responses arrive. Slow responses cause no
+    /// switch within a region, because the pipeline would fail over from an equally slow leader.
     fn search_if_due(&mut self) {
         let is_light = self.flights.len() <= LIGHT_FLIGHTS_MAX && self.heard_at.elapsed() < LEADER_SILENCE_MAX / 4;
         if self.search.is_none()
@@ -198,7 +203,8 @@ impl Pipeline {
     }
 
     fn move_if_drained(&mut self) {
-        // a follower may not have the last submission yet, so local reads move there only with the next one
+        // a follower may not have applied the last submission yet, so switch local reads to it only with the next
+        // submission
         let flights = &self.flights;
         let next = self.next_link.take_if(|(to, _)| flights.sent() == 0 && (to.is_local_hop || flights.has_waiting()));
         if let Some((FasterEndpoint { position, is_local_hop }, stream)) = next {
@@ -244,7 +250,7 @@ impl Pipeline {
 
     fn send(&mut self) {
         let Link::Open(stream) = &self.link else { return };
-        // only this task sends on this stream, so the room is still there
+        // only this task sends on the stream, so the channel still has capacity
         let Ok(permit) = stream.outgoing.try_reserve() else { return };
         if self.flights.sent() == 0 {
             self.heard_at = Instant::now();
@@ -295,7 +301,7 @@ impl Pipeline {
         }
     }
 
-    /// The node is overloaded: pauses all sending until `due`, and halves how many flights may be in progress.
+    /// Backs off from an overloaded node: pauses sending until `due`, and halves the limit on in-flight submissions.
     fn slow_down(&mut self, due: Instant) {
         if self.paused_until <= Instant::now() {
             self.in_flight_max = self.flights.sent().div_euclid(2).max(IN_FLIGHT_MIN);

@@ -37,7 +37,7 @@ impl Needs<'_> {
 type Build<'a> = dyn FnMut(&mut TransactionBuilder, &[LiveOutput]) -> Result<Vec<Prepared>, BuildFault> + Send + 'a;
 
 impl Account {
-    /// As [`Self::run`], for an operation that takes the account's reference.
+    /// Like [`Self::run`], for an operation that uses the account's reference as an idempotency key.
     pub(super) async fn run_once(
         &self,
         needs: Needs<'_>,
@@ -66,8 +66,8 @@ impl Account {
         repeat.map_or(result, |rejection| Ok(Outcome::Rejected { rejection, record: None }))
     }
 
-    /// Claims inputs, builds, signs and submits. Starts again with other inputs if another transaction spent one of them,
-    /// and as [`Rebuilds`] decides. At the client's deadline, returns the last rejection.
+    /// Claims inputs, then builds, signs and submits a transaction. Retries if another transaction spent an input, or
+    /// if [`Rebuilds`] requires a rebuild. At the client's deadline, returns the last rejection.
     pub(super) async fn run(&self, needs: Needs<'_>, build: &mut Build<'_>) -> Result<Outcome, AccountFault> {
         let mut deadline = self.client.deadline();
         let (mut rounds, mut rebuilds) = (0_u32, Rebuilds::default());

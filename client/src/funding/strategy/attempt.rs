@@ -22,15 +22,15 @@ use crate::transaction::outcome::{Outcome, Unresolved, lost_input};
 use crate::transaction::outputs::filtered_outputs_of;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 
-/// How many times an unknown outcome is resolved, each time until the client's deadline. Together, that is longer than a
-/// transaction is valid, and after that the answer is definite.
+/// The maximum number of attempts to resolve an unknown outcome, each lasting until the client's deadline. Together
+/// they outlast a transaction's validity, after which the outcome is definite.
 const RESOLVES_MAX: u32 = 12;
-/// The most allocations that one transaction returns.
+/// The maximum number of expired allocations that one transaction refunds.
 const EXPIRED_MAX: usize = 200;
 /// The pause before an unknown outcome is resolved again.
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 
-/// Everything that is needed to make and send transactions.
+/// Builds, signs and submits a strategy's transactions.
 #[derive(Debug, Clone)]
 pub(super) struct TransactionSender {
     pub(super) client: Client,
@@ -51,34 +51,35 @@ pub(super) struct Draft {
     pub(super) items: Vec<Item>,
     /// Positions to create for the party itself, in addition to its change.
     pub(super) pieces: Vec<(AssetType, Quantity)>,
-    /// Expired allocations of the party, to be returned.
+    /// The party's expired allocations to refund.
     pub(super) expired: Vec<LiveOutput>,
-    /// Set once the transaction has happened. Keeps it in the outbox until every request has its result.
+    /// A guard that holds the committed transaction in the outbox until every request has received its result.
     pub(super) delivery: Option<PendingDelivery>,
     /// When the transaction committed.
     pub(super) log_time: Option<LogTime>,
-    /// Whether the claim is a loan that other requests can pass.
+    /// Whether the claim is reserved for a swap offer, which other requests can overtake.
     pub(super) is_offer: bool,
-    /// Of a loan: dropped with the draft, which tells the borrower that the funds show the result.
+    /// Set for a funds reservation. Dropping the draft closes this channel, which tells the reservation's holder that
+    /// the strategy's funds reflect the result.
     pub(super) taken_in: Option<oneshot::Sender<()>>,
 }
 
 /// The result of a transaction, as far as it matters to its strategy.
 #[derive(Debug)]
 pub(super) enum AttemptResult {
-    /// It happened, and created the positions `own` for its own party.
+    /// The transaction committed, and created `own_positions` for the strategy's party.
     Committed {
         transaction: TransactionId,
         batch: u64,
-        /// The allocations of its proposals, in the order of the requests and their legs.
+        /// The allocations that the transaction's proposals created, in the order of the requests and their legs.
         locked: Vec<LiveOutput>,
         own: Vec<LiveOutput>,
     },
-    /// Another transaction consumed a position of its claim.
+    /// Another transaction spent one of the claimed positions first.
     LostRace(OutputId, Rejection),
     /// One request cannot be carried out: its terms have settled, its reference is used, or an allocation that it needs is gone or has expired.
     ItemFailed(usize, Rejection),
-    /// It cannot happen, for a reason that does not point to a single request.
+    /// The transaction failed for a reason that cannot be attributed to a single request.
     Failed(Unsettled),
     /// The outcome is unknown.
     Unknown(Box<Unresolved>, Problem),
@@ -99,7 +100,7 @@ impl TransactionSender {
         Ok(signed)
     }
 
-    /// The party's live outputs within the scope. Each was live at some time between the first page and now.
+    /// Reads the party's unspent outputs of the assets in scope. Each output was unspent at some point during the read.
     pub(super) async fn read_ledger(&self) -> Result<Vec<LiveOutput>, Problem> {
         let mut outputs = self.client.all_holdings(&self.party()).await?;
         outputs.retain(|output| self.owner.assets.contains(&output.contract.asset()));
@@ -114,7 +115,7 @@ impl TransactionSender {
         None
     }
 
-    /// The expired allocations among these outputs that return to this party.
+    /// Returns the expired allocations among these outputs that are refundable to this party.
     pub(super) fn expired_of(&self, live: &[LiveOutput]) -> Vec<LiveOutput> {
         let (now, party) = (self.client.now(), self.party());
         let expired = |output: &&LiveOutput| match &output.contract {
@@ -124,7 +125,8 @@ impl TransactionSender {
         live.iter().filter(expired).copied().collect()
     }
 
-    /// The allocations of each transaction that returns these. An allocation does not say who its counterparties are.
+    /// Groups expired allocations into refund transactions. To separate counterparties, they are grouped by terms,
+    /// because an allocation does not identify its counterparties.
     pub(super) fn refunds_of(&self, mut expired: Vec<LiveOutput>) -> Vec<Vec<LiveOutput>> {
         let separates = self.client.separates_counterparties();
         let terms = |output: &LiveOutput| match output.contract {
@@ -142,7 +144,7 @@ impl TransactionSender {
         refunds
     }
 
-    /// Returns this party's expired allocations. If one cannot be returned, tries again without it.
+    /// Refunds this party's expired allocations. If an allocation cannot be refunded, retries without it.
     pub(super) async fn return_expired(
         self: &Arc<Self>,
         live: &[LiveOutput],
@@ -215,8 +217,8 @@ impl TransactionSender {
         Ok(self.sign(transaction.into_prepared()?).await?.into_signed()?)
     }
 
-    /// Submits until the outcome is definite, or can no longer be found out. A transaction that happened stays in the outbox
-    /// until all `waiters` have received and dropped its result.
+    /// Submits a transaction until its outcome is definite or can no longer be determined. A committed transaction
+    /// stays in the outbox until all `waiters` have received and dropped its result.
     pub(super) async fn send(
         &self,
         transaction: SignedTransaction,
@@ -261,7 +263,7 @@ impl TransactionSender {
             match &outcome {
                 Outcome::Committed { .. } => delivery = Some(outbox.remove_after_delivery(&kept.id(), waiters)),
                 Outcome::Rejected { .. } if !outcome.is_unauthorised() => outbox.drop_known(&kept.id()),
-                // a later process must not send or sign a transaction that was reported as never having happened
+                // a later process must not send or sign a transaction that was reported as failed
                 Outcome::Rejected { .. } | Outcome::Refused { .. } => {
                     if let Err(fault) = outbox.withdraw(&kept.id()).await {
                         outcome = outbox_failure(&kept, &fault);
@@ -278,8 +280,8 @@ impl TransactionSender {
         (outcome, delivery)
     }
 
-    /// Waits for the outcome of a transaction in the outbox that another party has to sign and submit. Gives up only if no
-    /// node tells it for long after the transaction has expired.
+    /// Waits for the outcome of an outbox transaction that another party must sign and submit. Gives up only if the
+    /// outcome is still unknown long after the transaction has expired.
     pub(super) async fn await_other_signer(
         &self,
         token: &Unresolved,
@@ -323,7 +325,7 @@ impl TransactionSender {
     }
 }
 
-/// The outcome if the outbox fails: no node accepted the transaction, and it could not be stored or not be removed.
+/// Returns the outcome of a transaction that no node accepted and that the outbox failed to store or remove.
 fn outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outcome {
     let problem = Problem::new(ProblemKind::Cancelled, fault.to_string());
     if fault.may_be_found {
@@ -368,7 +370,7 @@ impl Draft {
         }
     }
 
-    /// Ends all requests as carried out, with the allocations that they locked. Returns how many there are.
+    /// Completes every request as settled, passing it the allocations that it created. Returns the number of requests.
     pub(super) fn settle(self, transaction: TransactionId, batch: u64, locked: Vec<LiveOutput>) -> u64 {
         let mut settled = 0;
         let delivery = self.delivery.map(Arc::new);
@@ -386,8 +388,8 @@ enum Culprit {
     Item(usize),
 }
 
-/// After a rejection, the allocations that can still be returned without the one at fault. This clock may be ahead of the
-/// ledger's, or somebody else may have returned one.
+/// Returns the allocations that can still be refunded after a refund was rejected. The local clock may be ahead of the
+/// ledger's, or another party may already have refunded an allocation.
 pub(super) fn returnable(expired: &[LiveOutput], rejection: &Rejection) -> Vec<LiveOutput> {
     let returns = |output: &&LiveOutput| match (rejection, lost_input(rejection)) {
         (Rejection::NotYetExpired { expires_at: too_late, .. }, _) => {

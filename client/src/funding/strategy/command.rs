@@ -1,5 +1,5 @@
-//! The command lane: the ledger chooses the inputs after ordering, so no request ever loses a race. In return, every payer
-//! has to sign, nobody knows beforehand which positions pay, and the ledger applies commands one after another.
+//! The `command` strategy. The ledger selects inputs after sequencing, so no request loses a race. In exchange, every
+//! payer must sign, the inputs are not known in advance, and the ledger applies commands serially.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -33,7 +33,7 @@ pub trait CoSigner: Send + Sync + Debug + 'static {
     fn co_sign(&self, prepared: Prepared) -> BoxFuture<'static, Result<Prepared, Unsettled>>;
 }
 
-/// Signs everything without looking at it, for applications that hold the keys of several payers.
+/// A co-signer that signs every transaction without review, for applications that hold the keys of several payers.
 #[derive(Debug)]
 pub struct SignsAll(pub Key);
 
@@ -57,12 +57,12 @@ struct CommandWorker {
     co_signer: Arc<dyn CoSigner>,
     limits: Limits,
     retries_max: u32,
-    /// If there are too many positions, one request merges them, and the others wait for that.
+    /// Held by the request that is merging fragmented positions, while other requests wait.
     merging: Mutex<()>,
 }
 
 impl CommandLane {
-    /// Opens the lane. Funds in the party's expired proposals are returned first.
+    /// Opens the strategy, after refunding the party's expired proposals.
     pub(super) async fn open(
         sender: Arc<TransactionSender>,
         co_signer: Arc<dyn CoSigner>,
@@ -225,7 +225,8 @@ impl CommandWorker {
         let claim: Vec<LiveOutput> = summable(funds.free(asset).filter(|it| quantity_of(it).is_positive()).copied())
             .take(self.limits.inputs_max)
             .collect();
-        // with fewer positions than that, every leg can be paid: somebody has merged or spent them since the rejection
+        // with fewer positions every leg can be paid, so the positions must have been merged or spent since the
+        // rejection
         if claim.len() > 1
             && funds.stock(asset).free_positions > self.limits.command_inputs_max / terms.legs.len().max(1)
         {

@@ -1,4 +1,4 @@
-//! The choice of a strategy, as a value and as text.
+//! The configuration that selects a strategy, and its text format.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,79 +6,85 @@ use std::time::Duration;
 
 use super::plan::SplitPlan;
 
-/// Requests per transaction if the text does not say: as many as a transaction of the slow-ledger cost model holds.
+/// The default number of requests per transaction: as many as one transaction holds in the slow-ledger cost model.
 const BATCH: usize = 50;
-/// How long the first request of a batch waits for others if the text does not say. A busy ledger needs this long to fill
-/// batches. On an idle one, half of a transaction's time is shorter, and limits the wait.
+/// The default time that the first request of a batch waits for more requests. A busy ledger needs this long to fill
+/// batches. On an idle ledger, the shorter limit of half the transaction latency applies instead.
 const LINGER: Duration = Duration::from_millis(10);
 /// How long requests are gathered into a burst before it is planned.
 const GATHER: Duration = Duration::from_millis(20);
-/// Positions in a pool if the text does not say.
+/// The default number of positions in a pool.
 const TARGET: usize = 100;
-/// The positions of an asset are netted once there are this many.
+/// The default number of positions of an asset at which the `bookkeeping` strategy nets them.
 const NET_AT: usize = 100;
 
 /// Selects a strategy. As text: `naive`, `serial`, `batching[:N]`, `per-position[:N]`, `bookkeeping[:N]`, `shards[:S[:N]]`,
 /// `p99[:S[:N]]`, `split`, `command`, with N requests per transaction and S positions in the pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StrategyConfig {
-    /// Sends every request at once, all with the same position. One wins and the others are rejected: only a demonstration.
+    /// Sends all requests concurrently with the same input, so one commits and the others are rejected. For
+    /// demonstration only.
     Naive,
-    /// One request after another.
+    /// Settles one request at a time.
     Serial,
-    /// Requests in batches, one batch after another.
+    /// Combines requests into one transaction, and sends one transaction at a time.
     Batching {
-        /// The most requests in one transaction.
+        /// The maximum number of requests in one transaction.
         batch: usize,
-        /// How long the first one waits for others at most. Never longer than half of what transactions take.
+        /// The maximum time that a batch's first request waits for more requests. Capped at half the recent transaction
+        /// latency.
         linger: Duration,
     },
     /// As [`Self::Batching`], but each asset has its own batches. Using an asset merges all its positions.
     PerPosition {
-        /// The most requests in one transaction; 1 turns batching off.
+        /// The maximum number of requests in one transaction; 1 disables batching.
         batch: usize,
-        /// How long the first one waits for others at most. Never longer than half of what transactions take.
+        /// The maximum time that a batch's first request waits for more requests. Capped at half the recent transaction
+        /// latency.
         linger: Duration,
     },
     /// Pays by negative positions under a grant, so that no request waits for funds. They are netted in the background.
     Bookkeeping {
-        /// The most requests in one transaction.
+        /// The maximum number of requests in one transaction.
         batch: usize,
-        /// How long the first one waits for others at most. Never longer than half of what transactions take.
+        /// The maximum time that a batch's first request waits for more requests. Capped at half the recent transaction
+        /// latency.
         linger: Duration,
         /// The positions of an asset are netted once there are this many.
         net_at: usize,
     },
     /// Keeps about `target` positions. Each is used by one transaction at a time.
     Shards {
-        /// The number of positions.
+        /// The number of positions to maintain in the pool.
         target: usize,
-        /// The most requests in one transaction.
+        /// The maximum number of requests in one transaction.
         batch: usize,
-        /// How long the first one waits for others at most. Never longer than half of what transactions take.
+        /// The maximum time that a batch's first request waits for more requests. Capped at half the recent transaction
+        /// latency.
         linger: Duration,
     },
     /// Keeps positions between the 99th percentile of the requests' sizes and twice that, and one large remainder.
     P99 {
         /// The number of positions, including the remainder.
         target: usize,
-        /// The most requests in one transaction.
+        /// The maximum number of requests in one transaction.
         batch: usize,
-        /// How long the first one waits for others at most. Never longer than half of what transactions take.
+        /// The maximum time that a batch's first request waits for more requests. Capped at half the recent transaction
+        /// latency.
         linger: Duration,
     },
     /// For bursts: splits the position into a tree of positions, then settles everything in parallel.
     Split {
-        /// The tree; `None` lets the planner find the fastest.
+        /// The shape of the split tree, or `None` to let the planner choose the fastest shape.
         plan: Option<SplitPlan>,
         /// How long requests are gathered into a burst.
         gather: Duration,
     },
-    /// The ledger chooses the inputs after ordering. Every payer has to sign.
+    /// Sends commands, whose inputs the ledger selects after sequencing. Every payer must sign.
     Command,
 }
 
-/// A text that does not name a strategy.
+/// The error returned when a string is not a valid strategy configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a strategy. Use naive, serial, batching[:N], per-position[:N], bookkeeping[:N], shards[:S[:N]], p99[:S[:N]], split or command"
@@ -86,7 +92,7 @@ pub enum StrategyConfig {
 pub struct StrategyConfigFault(String);
 
 impl StrategyConfig {
-    /// The name of the strategy, without its numbers.
+    /// Returns the strategy's name, without its parameters.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {

@@ -42,30 +42,30 @@ use offers::OfferedFunds;
 use sharing::AssetUse;
 use upkeep::refresh_result;
 
-/// The most requests taken from the channel at once.
+/// The maximum number of requests taken from the channel at once.
 const RECEIVED_MAX: usize = 1_024;
-/// A transaction on the remainder of a pool may carry at least this many requests. The remainder is a single position, so
-/// they have to share it.
+/// The minimum batch limit for transactions that spend a pool's large remainder position. There is only one such
+/// position, so requests must share it.
 const REMAINDER_BATCH: usize = 50;
 
 /// When to merge free positions of one asset into one. This takes a separate transaction, so requests do not wait for it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Merging {
-    /// Merge from this many free positions on.
+    /// The number of free positions at which merging starts.
     pub(super) at: usize,
-    /// Leave this many positions as they are: the largest.
+    /// The number of largest positions that are left unmerged.
     pub(super) keep: usize,
 }
 
 /// The options of an engine.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EngineOptions {
-    /// The most requests in one transaction.
+    /// The maximum number of requests in one transaction.
     pub(super) batch_max: usize,
-    /// How long the first request of a transaction waits for others at most. It never waits longer than half of what recent
-    /// transactions took: if they are fast, waiting costs more than sharing a transaction saves.
+    /// The maximum time that a transaction's first request waits for more requests. Capped at half the recent
+    /// transaction latency, because on a fast ledger waiting costs more than batching saves.
     pub(super) linger: Duration,
-    /// The most open transactions of one queue; 1 sends one after another.
+    /// The maximum number of in-flight transactions per queue; 1 sends them serially.
     pub(super) open_max: usize,
     /// Whether each asset has a queue of its own.
     pub(super) by_asset: bool,
@@ -75,7 +75,7 @@ pub(super) struct EngineOptions {
     pub(super) retries_max: u32,
     /// How long a request waits for claimed positions before it fails.
     pub(super) funds_timeout: Duration,
-    /// How often the ledger is read to see what others changed.
+    /// How often the party's outputs are reread to pick up external changes.
     pub(super) refresh_every: Duration,
     pub(super) refresh: Refresh,
 }
@@ -83,9 +83,9 @@ pub(super) struct EngineOptions {
 /// When the periodic reads of the party's outputs happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refresh {
-    /// Also while idle, which keeps [`super::Strategy::stocks`] current.
+    /// Refresh even while idle, which keeps [`super::Strategy::stocks`] current.
     Always,
-    /// While idle, only to return expired allocations. The next request catches up.
+    /// While idle, refresh only to refund expired allocations. The next request triggers the skipped refresh.
     OnDemand,
 }
 
@@ -99,10 +99,10 @@ struct RequestQueue {
     open: usize,
     /// Whether the first request waits for an event that will mark the queue dirty. Requests that arrive behind it change nothing.
     is_blocked: bool,
-    /// When one of its transactions last started or ended. Only since then has the first request waited for funds; before, it
-    /// waited for the requests ahead of it.
+    /// When a transaction of this queue last started or finished. The first request's wait for funds is measured from
+    /// this time, because until then it was waiting for earlier requests.
     last_progress_at: Option<Instant>,
-    /// The time of its entry in `timers`.
+    /// The time of this queue's entry in the engine's `timers`.
     due: Option<Instant>,
 }
 
@@ -112,9 +112,9 @@ enum Purpose {
     Requests(QueueId),
     /// Merges or rebalances positions. Only one at a time per asset.
     Upkeep(AssetType),
-    /// Returns expired allocations.
+    /// Refunds expired allocations.
     Return,
-    /// Swaps, in a transaction that another task builds and sends.
+    /// Reserves funds for swaps, in a transaction that another task builds and sends.
     Loan,
 }
 
@@ -144,25 +144,26 @@ pub(super) struct Engine {
     limits: Limits,
     funds: SharedFunds,
     queues: BTreeMap<QueueId, RequestQueue>,
-    /// Queues that have to be checked, because something happened to them. All others are unchanged: blocked or empty.
+    /// The queues to dispatch again because their state has changed. All other queues are blocked or empty.
     dirty: BTreeSet<QueueId>,
     /// When to check each queue again even if nothing happens to it.
     timers: BTreeSet<(Instant, QueueId)>,
     /// Blocked queues whose first request needs several assets. It may be waiting for any of them.
     blocked_multi_asset: BTreeSet<QueueId>,
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedAttempt>>,
-    /// The duration of recent transactions with requests, and how many may be open.
+    /// Tracks the latency of recent transactions, and limits how many may be in flight.
     window: CongestionWindow,
     /// Requests that wait for a pause or a lookup before they are retried.
     backing_off: FuturesUnordered<BoxFuture<'static, Vec<Item>>>,
-    /// The assets that requests have paid or received. Only these get upkeep, because anybody can send the party others.
+    /// The assets that requests have paid or received. Only these are merged and rebalanced, because anyone can send
+    /// the party other assets.
     used: BTreeMap<AssetType, AssetUse>,
-    /// The assets with upkeep in flight, and the queue that needs it to be merged, if any.
+    /// The assets with a maintenance transaction in flight, each with the queue that is waiting for it, if any.
     upkeep: BTreeMap<AssetType, Option<QueueId>>,
-    /// Assets whose upkeep failed. It is not tried again until the ledger has been read.
+    /// Assets whose last maintenance transaction failed. Maintenance resumes after the next refresh.
     upkeep_suspended: BTreeSet<AssetType>,
-    /// Assets that are reserved for the first request of a queue, because it needs several assets or much of one. Requests that
-    /// arrived later yield to it.
+    /// The queue whose first request has priority for each asset, because the request needs several assets or a large
+    /// amount. Later requests yield to that request.
     reservations: BTreeMap<AssetType, QueueId>,
     returning: BTreeMap<OutputId, AssetType>,
     refresh: Option<HoldingsTask>,
@@ -171,7 +172,8 @@ pub(super) struct Engine {
     holdings_as_of: Instant,
     /// The number of refreshes that have started.
     refreshes: u64,
-    /// The assets that may have unknown positions, such as the change of a lost race, and the first refresh that will show them.
+    /// The assets that may have positions unknown to the engine, such as the change from a lost race, each with the
+    /// number of the first refresh that will include them.
     uncertain: BTreeMap<AssetType, u64>,
     /// Why the last refresh failed, if it did.
     refresh_error: Option<Problem>,
@@ -183,7 +185,7 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Opens an engine with the funds that the ledger shows.
+    /// Opens an engine, reading the party's funds from the ledger.
     #[compiled_once]
     pub(super) async fn open(
         sender: Arc<TransactionSender>,
@@ -237,7 +239,7 @@ impl Engine {
         while accepting || self.has_work() {
             let due = self.dispatch(accepting);
             tokio::select! {
-                // cancelling loses nothing: `recv_many` takes requests only when it returns
+                // cancel safe: `recv_many` removes requests only when it returns
                 count = requests.recv_many(&mut arrivals, RECEIVED_MAX), if accepting => {
                     accepting = count > 0;
                     if !accepting {
@@ -248,7 +250,7 @@ impl Engine {
                         self.enqueue(item);
                     }
                 }
-                // cancelling loses nothing: open transactions stay in their set
+                // cancel safe: unfinished transactions stay in `in_flight`
                 Some((purpose, draft, result, latency)) = self.in_flight.next() => {
                     if let Purpose::Requests(id) = purpose {
                         let open = self.queues.get(&id).map_or(1, |queue| queue.open);
@@ -262,13 +264,14 @@ impl Engine {
                     self.requeue(items);
                 }
                 live = refresh_result(&mut self.refresh) => self.finish_refresh(live),
-                // a timer; `dispatch` checks what is due
+                // cancel safe: `dispatch` handles whichever timers are due
                 () = sleep_until(due) => {}
             }
         }
     }
 
-    /// How this engine paces transactions; `None` if it makes no claims, and so no loans.
+    /// Returns the engine's batching and concurrency limits, or `None` if it does not claim positions and so cannot
+    /// reserve funds.
     pub(super) fn pacing(&self) -> Option<Pacing> {
         let EngineOptions { batch_max, linger, open_max, retries_max, .. } = self.options;
         let open_max = match &self.selector {
@@ -286,7 +289,7 @@ impl Engine {
     }
 
     fn enqueue(&mut self, mut item: Item) {
-        // at least one more input is the party's own, unless a grant replaces it
+        // the party needs at least one input of its own, unless it pays under a grant
         let own = usize::from(!matches!(self.selector, Selector::Bookkeeping));
         if item.request.allocations().count() + own > self.limits.inputs_max {
             return self.fail(item, Unsettled::Unsupported("consume this many allocations in one transaction"));
@@ -298,7 +301,8 @@ impl Engine {
             self.begin_refresh();
         }
         if item.arrived == self.refresh_started_at {
-            // a coarse or paused clock does not show that the refresh came first
+            // with a coarse or paused clock, equal timestamps can hide that the refresh started before the request
+            // arrived
             self.doubt_needs(&item);
         }
         let kind = self.selector.queue_for(&item);
@@ -306,11 +310,12 @@ impl Engine {
         let id = self.queue_id(&item);
         let queue = self.queues.entry(id).or_default();
         if kind == QueueKind::Loans && queue.waiting.is_empty() {
-            // its swap may have waited elsewhere, but not for this party's funds
+            // restart the funds timeout: the swap may have waited elsewhere, but not for this party's funds
             queue.last_progress_at = Some(Instant::now());
         }
         queue.waiting.push_back(item);
-        // behind a blocked request it changes nothing, except in a sized pool, whose estimate it has changed
+        // a request behind a blocked request needs no dispatch, except in a sized pool, where it changes the size
+        // estimate
         if !queue.is_blocked || matches!(self.selector, Selector::Sized(_)) {
             self.dirty.insert(id);
         }
@@ -319,7 +324,7 @@ impl Engine {
     /// Puts requests back at the head of their queues, in the order in which they came.
     fn requeue(&mut self, items: Vec<Item>) {
         for item in items.into_iter().rev() {
-            // the reservations were for the request that was first until now
+            // the queue's asset priority belonged to its previous first request
             self.release_reservations(self.queue_id(&item));
             self.dirty_queue(&item).waiting.push_front(item);
         }

@@ -15,11 +15,11 @@ pub(super) use crate::connection::holdings::quantity_of;
 use crate::transaction::faults::Shortage;
 use crate::transaction::total::Total;
 
-/// How many free positions of the largest size class one is drawn from: enough that processes which share a key rarely
-/// draw the same one.
+/// The number of largest free positions among which one is chosen at random. It is high enough that processes sharing a
+/// key rarely choose the same position.
 const CANDIDATES_MAX: usize = 8;
 
-/// The positions of one asset, summed up. A sum beyond the range of [`Quantity`] is capped.
+/// The totals of a party's positions in one asset. A sum beyond the range of [`Quantity`] is capped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stock {
     /// The sum of the free positions.
@@ -55,11 +55,13 @@ struct AssetFunds {
     claimed: BTreeMap<OutputId, LiveOutput>,
     free_sum: Total,
     claimed_sum: Total,
-    /// Whether positions that a refresh discovers are parked.
+    /// Whether another process is spending this asset. If so, positions that a refresh discovers are parked for that
+    /// process.
     is_shared: bool,
-    /// The position that was last parked as a spare.
+    /// The position most recently set aside as a spare for other processes with the same key.
     spare: Option<PositionKey>,
-    /// Whether a request has had to wait since then. The pool then grows by a position to replace the spare.
+    /// Whether a request has had to wait since the spare was set aside. If so, the pool grows by one position to
+    /// replace the spare.
     is_spare_missed: bool,
 }
 
@@ -83,9 +85,9 @@ pub(super) struct Funds {
     refresh: Option<PendingRefresh>,
 }
 
-/// The funds in the party's proposals. Other parties settle these without notice, so a busy party may have half a million
-/// entries here, and hardly any after the next refresh from the ledger. That is why it is a tree, which grows without pauses,
-/// and is replaced as a whole.
+/// The funds locked in the party's proposals. Other parties settle proposals without notice, so a busy party may have
+/// half a million entries here, and almost none after the next refresh. The entries are therefore in a B-tree, which
+/// grows without pauses, and each refresh replaces the whole tree.
 #[derive(Debug, Default)]
 struct Allocated {
     outputs: BTreeMap<OutputId, (AssetType, Quantity)>,
@@ -113,16 +115,16 @@ impl Allocated {
 /// A refresh from the ledger that is in progress.
 #[derive(Debug)]
 struct PendingRefresh {
-    /// The positions that were free or parked when it started.
+    /// The positions that were free or parked when the refresh started.
     free: BTreeSet<OutputId>,
-    /// The allocations that existed when it started and have not been consumed since.
+    /// The allocations that existed when the refresh started and have not been consumed since.
     allocated: Allocated,
-    /// The outputs that were consumed since it started. The refresh may still show them.
+    /// The outputs consumed since the refresh started, which its result may still include.
     consumed: BTreeSet<OutputId>,
 }
 
 impl Funds {
-    /// Adds a live output, unless it is known already. A parked position becomes free.
+    /// Adds an unspent output, unless it is already known. A parked position becomes free.
     pub(super) fn insert(&mut self, output: &LiveOutput) {
         match &output.contract {
             Contract::Position(held) => {
@@ -169,8 +171,8 @@ impl Funds {
         }
     }
 
-    /// Ends a refresh. A position that was free when it started, but does not show, was spent elsewhere. An unknown one that
-    /// shows was created elsewhere.
+    /// Applies the result of a refresh. A previously free position that is missing from the result was spent by another
+    /// process, and an unknown position in the result was created by another process.
     pub(super) fn end_refresh(&mut self, live: &[LiveOutput]) {
         let Some(PendingRefresh { free, consumed, .. }) = self.refresh.take() else { return };
         let live_ids: BTreeSet<OutputId> = live.iter().map(|output| output.id).collect();
@@ -205,7 +207,8 @@ impl Funds {
         }
     }
 
-    /// Parks the positions of an asset that another process may be using: at first all free ones, and later the `suspect` ones.
+    /// Parks the positions of an asset that another process may be using: all free positions on the first call, and
+    /// only `suspect` on later calls.
     pub(super) fn share(&mut self, asset: &AssetType, suspect: &[LiveOutput]) {
         let was_shared = std::mem::replace(&mut self.assets.entry(*asset).or_default().is_shared, true);
         let positions = if was_shared { suspect.to_vec() } else { self.free(asset).copied().collect() };
@@ -327,7 +330,7 @@ impl Funds {
         }
     }
 
-    /// Ends a claim: the outputs are free again.
+    /// Releases claimed outputs, making them free again.
     pub(super) fn release(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
             if self.unclaim(&output.id) {
@@ -336,7 +339,7 @@ impl Funds {
         }
     }
 
-    /// Ends a claim: the outputs are gone.
+    /// Removes outputs that have been spent, and ends any claim on them.
     pub(super) fn spend(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
             match &output.contract {
@@ -365,7 +368,7 @@ impl Funds {
         true
     }
 
-    /// The fewest free positions that cover `wanted`, largest first; at most `inputs_max`.
+    /// Selects the fewest free positions that cover `required`, largest first, up to `inputs_max`.
     pub(super) fn cover(
         &self,
         asset: &AssetType,
@@ -386,7 +389,7 @@ impl Funds {
         holdings::summable(self.free(asset).take(inputs_max).copied()).collect()
     }
 
-    /// A random one of the largest free positions: those of more than half the size of the largest.
+    /// Picks a random free position among those that are more than half the size of the largest.
     pub(super) fn random_largest(&self, asset: &AssetType, entropy: &dyn Entropy) -> Option<LiveOutput> {
         let largest = quantity_of(self.free(asset).next_back()?).minor_units();
         let class = |output: &&LiveOutput| quantity_of(output).minor_units() > largest / 2;
@@ -395,13 +398,13 @@ impl Funds {
         candidates.get(usize::try_from(index).unwrap_or_default()).copied().copied()
     }
 
-    /// The smallest free position that holds at least `wanted`.
+    /// Returns the smallest free position that holds at least `required`.
     pub(super) fn smallest_holding(&self, asset: &AssetType, wanted: Quantity) -> Option<LiveOutput> {
         let from = (wanted, OutputId::from_bytes([0; 32]));
         self.assets.get(asset)?.free.range(from..).next().map(|(_, output)| *output)
     }
 
-    /// Why these needs cannot be covered together: the most severe of their shortages.
+    /// Returns the most severe shortage among the required amounts, or `None` if one transaction can cover them all.
     pub(super) fn shortage_of(&self, needs: &[(AssetType, Quantity)], inputs_max: usize) -> Option<Shortage> {
         let severity = |shortage: &Shortage| match shortage {
             Shortage::Fragmented { .. } => 0,
@@ -419,7 +422,7 @@ impl Funds {
         shortages.into_iter().max_by_key(severity)
     }
 
-    /// Why the free positions do not cover a need.
+    /// Classifies why the free positions cannot pay `required`: the funds are fragmented, locked or insufficient.
     pub(super) fn shortage(&self, asset: &AssetType, wanted: Quantity, inputs_max: usize) -> Shortage {
         let Stock { free, claimed, allocated, .. } = self.stock(asset);
         if free >= wanted {
@@ -437,7 +440,7 @@ pub(super) fn is_paid_by(output: &LiveOutput, party: &Party) -> bool {
     matches!(&output.contract, Contract::Allocation(locked) if locked.payer == *party)
 }
 
-/// Adds for choosing positions. Saturates, because the exact value does not matter beyond 128 bits.
+/// Adds two quantities, saturating on overflow. Position selection does not need exact sums beyond 128 bits.
 pub(super) fn sum(a: Quantity, b: Quantity) -> Quantity {
     Quantity::new(a.minor_units().saturating_add(b.minor_units()))
 }
@@ -454,7 +457,7 @@ mod tests {
     use super::*;
     use crate::transaction::key::Key;
 
-    /// An allocation of this party that locks as many units as its number says.
+    /// Returns an allocation that locks `number` minor units.
     fn locked(number: u8) -> LiveOutput {
         let party = Key::from_seed([1; 32]).party();
         let contract = Contract::Allocation(Allocation {
@@ -479,7 +482,8 @@ mod tests {
         funds.stock(&cash()).allocated.minor_units()
     }
 
-    /// 1 and 2 are locked before a refresh. During it, 1 is consumed, 4 is locked, and 2 is added again.
+    /// Returns funds with a refresh in progress. Allocations 1 and 2 predate the refresh. During it, 1 is consumed, 4
+    /// is created, and 2 is inserted again.
     fn during_refresh() -> Funds {
         let mut funds = Funds::default();
         [1, 2].map(locked).iter().for_each(|output| funds.insert(output));
@@ -502,7 +506,8 @@ mod tests {
     #[test]
     fn a_refresh_drops_settled_allocations_and_does_not_restore_consumed_ones() {
         let mut funds = during_refresh();
-        // 2 was settled by others, 8 was locked by another process, 1 was read before it was consumed
+        // allocation 2 was settled by another party, 8 was created by another process, and 1 was read before it was
+        // consumed
         funds.end_refresh(&[1, 8].map(locked));
         assert_eq!(allocated(&funds), 4 + 8);
     }

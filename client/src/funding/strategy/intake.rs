@@ -1,4 +1,4 @@
-//! Accepts requests: the handle of all strategies that run as a task.
+//! The handle through which requests reach a strategy that runs as a background task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,11 @@ use super::{Strategy, StrategyOptions};
 pub(super) struct RequestIntake {
     sender: Arc<TransactionSender>,
     funds: SharedFunds,
-    // bounded by the window: every request holds a permit until it has its result
+    // bounded by the semaphore: every request holds a permit until it has its result
     requests: mpsc::UnboundedSender<Item>,
     permits: Arc<Semaphore>,
-    /// How the task paces transactions, if it lends funds for swaps. Otherwise, what it does not do.
+    /// The task's batching and concurrency limits if it can reserve funds for swaps, or else the message for the
+    /// `Unsupported` error.
     pacing: Result<Pacing, &'static str>,
 }
 

@@ -5,8 +5,8 @@
 //!            ▲                       │                                                │
 //!            └── not covered ◄───────┘◄─────── after a lost race, or another's failure ┘
 //! ```
-//! Every batch borrows in ascending order of the parties, whichever way its swaps run. So it waits only for a party after those
-//! whose funds it holds, and no batches can wait for each other in a circle.
+//! Every batch reserves funds in ascending order of party, regardless of the direction of its swaps. This fixed lock
+//! order prevents deadlocks between batches.
 
 mod batch;
 
@@ -36,9 +36,10 @@ use crate::transaction::swap::check_terms;
 pub(super) use batch::owner_of_cause;
 use batch::{BatchEnd, SwapBatch};
 
-/// Settles swaps among some parties of this process. Keep one for each set of strategies: only its own swaps share transactions.
-/// The transactions go through the outbox and the pipeline of one strategy, so give all the same. After its last clone is
-/// dropped, it still finishes the swaps that it has accepted.
+/// Settles swaps among parties whose strategies run in this process. Use one instance for each set of strategies,
+/// because only swaps of the same instance share transactions. Transactions go through one strategy's outbox and
+/// pipeline, so configure all the strategies with the same outbox and pipeline. Accepted swaps still finish after the
+/// last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct JointSwaps {
     parties: Arc<JointParties>,
@@ -51,9 +52,9 @@ pub struct JointSwaps {
 #[error("{reason}")]
 #[non_exhaustive]
 pub struct JointFault {
-    /// The party whose funds, grant, key or reference is the cause, if it is one party's.
+    /// The party whose funds, grant, key or reference caused the failure, if a single party did.
     pub party: Option<Party>,
-    /// The cause.
+    /// The reason why the swap failed.
     pub reason: Unsettled,
 }
 
@@ -72,11 +73,11 @@ impl Future for JointSettlement {
 
 #[derive(Debug)]
 struct JointParties {
-    /// In ascending order of their parties.
+    /// Each party's swapper, in ascending order of party.
     swappers: Vec<Swapper>,
-    /// The one that stores and sends the transactions, and whose limit of open requests applies.
+    /// The swapper that stores and sends the transactions, and whose limit on open requests applies.
     sending: Swapper,
-    /// What all of them allow.
+    /// The strictest batching and concurrency limits of all the parties' strategies.
     pacing: Pacing,
 }
 
@@ -85,13 +86,15 @@ struct JointParties {
 struct JointSwap {
     terms: Terms,
     references: Vec<(Party, SettlementReference)>,
-    /// What it needs of each party, in their order.
+    /// The funds that the swap needs from each party, in ascending order of party.
     needs: Vec<Needs>,
     arrived: Instant,
     retries: u32,
-    /// The most swaps that its next transaction may have. Lowered when it may have made a transaction fail.
+    /// The maximum number of swaps in this swap's next transaction. Lowered when this swap may have caused a
+    /// transaction to fail.
     batch_max: usize,
-    /// The results of its earlier transactions that a policy has refused. Until they expire, they can still be signed again.
+    /// The pending results of this swap's earlier transactions that a signing policy refused. Those transactions can be
+    /// signed again until they expire.
     abandoned: Vec<Shared<BoxFuture<'static, Result<Settled, Unsettled>>>>,
     reply: Reply,
     permit: OwnedSemaphorePermit,
@@ -101,7 +104,7 @@ impl JointSwaps {
     /// Starts to settle swaps among these parties. Must be called on a runtime.
     ///
     /// # Errors
-    /// If they are not two or more different parties.
+    /// If there are fewer than two swappers, or two belong to the same party.
     pub fn open(swappers: impl IntoIterator<Item = Swapper>) -> Result<Self, Unsettled> {
         let mut swappers: Vec<Swapper> = swappers.into_iter().collect();
         swappers.sort_by_key(Swapper::party);
@@ -129,8 +132,8 @@ impl JointSwaps {
         Ok(Self { parties, swaps })
     }
 
-    /// Accepts a swap, as [`super::Strategy::settle_as`] accepts a request. Every payer, and every party with a reference, has to be
-    /// one of those that this was opened with. Events show the references in this order.
+    /// Accepts a swap, as [`super::Strategy::settle_as`] accepts a request. Every payer, and every party with a
+    /// reference, must be among the parties passed to [`Self::open`]. Events list the references in the given order.
     pub fn settle(&self, terms: Terms, references: Vec<(Party, SettlementReference)>) -> JointSettlement {
         let (reply, settlement) = Settlement::pending();
         let admitted = self.parties.admit(&terms, &references);
@@ -235,7 +238,8 @@ impl JointQueue {
         while accepting || !self.waiting.is_empty() || !self.in_flight.is_empty() {
             let now = Instant::now();
             let due = self.due(now, accepting);
-            // cancelling a branch loses nothing; a batch is formed only once all that has happened is taken in
+            // all branches are cancel safe; `biased` handles finished transactions and arrivals before a batch is
+            // formed
             tokio::select! {
                 biased;
                 Some(ended) = self.in_flight.next() => {
@@ -247,14 +251,14 @@ impl JointQueue {
                     accepting = count > 0;
                     self.waiting.extend(arrivals.drain(..));
                 }
-                // not a timer, which would wait for its next tick
+                // use a ready future, because a timer would wait for its next tick
                 () = ready(()), if due.is_some_and(|due| due <= now) => self.launch().await,
                 () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
             }
         }
     }
 
-    /// When to form the next batch; `None` if something has to happen first.
+    /// Returns when to form the next batch, or `None` if no swap is waiting or too many transactions are in flight.
     fn due(&self, now: Instant, accepting: bool) -> Option<Instant> {
         let (first, open) = (self.waiting.front()?, self.in_flight.len());
         if open >= self.window.limit() {
@@ -271,7 +275,8 @@ impl JointQueue {
         swaps.into_iter().rev().for_each(|swap| self.waiting.push_front(swap));
     }
 
-    /// The next swaps that may share a transaction. Equal terms may not: they would be paid twice, and settle once.
+    /// Takes the next swaps that can share a transaction. Swaps with identical terms cannot, because they would be paid
+    /// twice but settle only once.
     fn take_batch(&mut self) -> Vec<JointSwap> {
         let (mut batch, mut nonces) = (Vec::<JointSwap>::new(), BTreeSet::new());
         let (mut batch_max, separates) = (usize::MAX, self.parties.sending.sender.client.separates_counterparties());
@@ -289,7 +294,7 @@ impl JointQueue {
         batch
     }
 
-    /// Borrows the funds for a batch and sends it. Its first swap is either sent or fails.
+    /// Reserves the funds for a batch and sends it. The batch's first swap is either sent or fails.
     async fn launch(&mut self) {
         let parties = Arc::clone(&self.parties);
         let mut swaps = self.take_batch();

@@ -1,4 +1,5 @@
-//! Loans: a strategy's claims for a transaction that another task builds, because other parties pay in it, too.
+//! Funds reservations: positions that a strategy claims for a transaction that another task builds, because the
+//! transaction has other payers too.
 
 use ledger::{AssetType, Body, Quantity, Sequence};
 use tokio::sync::oneshot;
@@ -9,10 +10,11 @@ use super::request::Unsettled;
 use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::Outcome;
 
-/// What one swap needs of one party, by asset.
+/// The amount of each asset that one party pays in one swap.
 pub(super) type Needs = Vec<(AssetType, Quantity)>;
 
-/// A request for a loan. It waits, or fails, for its first swap. The others are covered if their funds are free then.
+/// A request to reserve funds for swaps. Only the first swap can make the request wait or fail; the others are covered
+/// if their funds are free at that time.
 #[derive(Debug)]
 pub(super) struct LoanRequest {
     pub(super) swaps: Vec<Needs>,
@@ -20,10 +22,10 @@ pub(super) struct LoanRequest {
     pub(super) reply: oneshot::Sender<Result<Loan, Unsettled>>,
 }
 
-/// How much `shards` may claim for a loan.
+/// How much the `shards` strategy may claim for a reservation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LoanClaim {
-    /// As much as for a payment.
+    /// Any positions, selected as for an ordinary payment.
     Any,
     /// One position, if enough other funds stay free. Otherwise the exact amount.
     Shard,
@@ -31,22 +33,22 @@ pub(super) enum LoanClaim {
     Exact,
 }
 
-/// The result of a loan's transaction. The sender is dropped once the strategy has taken it in.
+/// The result of a reservation's transaction, and a sender that the strategy drops once it has applied the result.
 pub(super) type LoanEnd = (AttemptResult, oneshot::Sender<()>);
 
-/// Claimed funds. Dropping the loan releases them, so it has to be kept while a signed transaction can spend them. The
-/// exception is [`super::Swapper::abandon`].
+/// Funds claimed for a transaction. Dropping the reservation releases them, so hold it for as long as a signed
+/// transaction can spend them. The exception is [`super::Swapper::abandon`].
 #[derive(Debug)]
 pub(crate) struct Loan {
-    /// The positions, grants and pieces.
+    /// The reserved positions and grants, and the outputs to split from the change.
     pub(super) funds: Draft,
-    /// The places of the swaps that it pays for, ascending. The first is 0.
+    /// The indices of the swaps that the reservation pays for, in ascending order. Always starts with 0.
     pub(super) covered: Vec<usize>,
     pub(super) end: oneshot::Sender<LoanEnd>,
 }
 
 impl Loan {
-    /// The result of a transaction that nobody has sent.
+    /// The result to report if the reservation's transaction was never sent.
     pub(super) const UNUSED: AttemptResult = AttemptResult::Failed(Unsettled::Stopped);
 
     /// Puts the funds into a transaction.
@@ -68,12 +70,12 @@ impl Loan {
         self.end_with(result).await;
     }
 
-    /// Ends the loan, and returns once its funds are free.
+    /// Cancels the reservation, and waits until its funds are free.
     pub(super) async fn release(self) {
         self.end_with(Self::UNUSED).await;
     }
 
-    /// Ends the loan with the outcome of its transaction, and returns once the lender's funds show it.
+    /// Ends the reservation with its transaction's outcome, and waits until the strategy's funds reflect that outcome.
     pub(super) async fn conclude(self, lender: &TransactionSender, body: &Body, outcome: Outcome) {
         let result = lender.interpret(&self.funds, body, outcome);
         self.end_with(result).await;

@@ -11,24 +11,25 @@ use ledger::Rejection;
 pub struct Metrics {
     /// The number of requests that the strategy has received.
     pub requests: u64,
-    /// Requests carried out.
+    /// The number of requests that succeeded.
     pub settled: u64,
     /// Requests that failed for any reason, including those whose outcome is unknown.
     pub failed: u64,
     /// Transactions sent. Retries with the same bytes do not count.
     pub transactions: u64,
-    /// Transactions that committed, including upkeep.
+    /// Transactions that committed, including maintenance transactions such as merges.
     pub committed: u64,
-    /// Transactions that were ordered and then rejected, which wastes the ledger's capacity.
+    /// Transactions that were sequenced and then rejected, which wastes the ledger's capacity.
     pub wasted: u64,
-    /// Rejections by number and name, both before and after ordering.
+    /// Rejection counts by error code and name, both before and after sequencing.
     pub rejected: BTreeMap<String, u64>,
     /// Transactions that lost a race for a position of this party. They count as wasted, too.
     pub lost_races: u64,
     /// How many times a request was put into another transaction, after a lost race or because another request of its
     /// transaction failed. Each request of a transaction counts.
     pub retries: u64,
-    /// Committed transactions without requests: merging, netting, splitting, rebalancing, returning expired allocations.
+    /// Committed maintenance transactions, which carry no requests: merges, netting, splits, rebalancing and refunds of
+    /// expired allocations.
     pub upkeep: u64,
     /// Requests that were paid from the large remainder of a p99 pool.
     pub on_remainder: u64,

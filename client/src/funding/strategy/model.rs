@@ -1,9 +1,8 @@
 //! The cost of transactions: a model of latency and capacity, and a clock that simulates it.
 //!
-//! A transaction needs processor time for its work, and its outcome comes no sooner than its latency after it was accepted.
-//! Both run at the same time: on an idle ledger the latency dominates, on a busy one the processors do. The planner asks
-//! the clock how long a plan would take. The testkit, and nodes that have a [`CostModel`] in their settings, delay their
-//! answers by it.
+//! A transaction needs CPU time, and its outcome also takes at least a minimum latency. The two overlap: latency
+//! dominates on an idle ledger, and CPU time on a busy ledger. The planner uses the clock to estimate a plan's
+//! duration. The testkit, and nodes that have a [`CostModel`] in their settings, use it to delay their responses.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,31 +11,31 @@ use std::time::Duration;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Command, Intent, TermsAction};
 
-/// The most processors that a model can have.
+/// The maximum number of CPUs in a cost model.
 const PROCESSORS_MAX: usize = 1_024;
 /// The largest factor by which a model can be slowed down.
 const SLOWDOWN_MAX: u32 = 1_000;
 
-/// The cost of transactions.
+/// A model of the latency and CPU time of transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CostModel {
     /// Latency of a transaction that settles nothing.
     pub latency_fixed: Duration,
     /// Latency that each settlement of a transaction adds.
     pub latency_per_settlement: Duration,
-    /// Processor time of a transaction that settles nothing.
+    /// The CPU time of a transaction that settles nothing.
     pub work_fixed: Duration,
-    /// Processor time that each settlement of a transaction adds.
+    /// The CPU time that each settlement adds to a transaction.
     pub work_per_settlement: Duration,
-    /// The number of processors.
+    /// The number of CPUs.
     pub processors: usize,
-    /// The most settlements in one transaction.
+    /// The maximum number of settlements in one transaction.
     pub settlements_max: usize,
     /// How long it takes to apply one command. Commands are applied one after another.
     pub command: Duration,
 }
 
-/// A text that does not describe a model.
+/// The error returned when a string is not a valid cost model.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a cost model. Use \"slow-ledger\", followed by \",processors=N\" or \",slowdown=N\" if they differ from 10 and 1"
@@ -44,9 +43,9 @@ pub struct CostModel {
 pub struct CostModelFault(String);
 
 impl CostModel {
-    /// A slow ledger, on which contention is expensive. Latency: 250 ms, and 10 ms per settlement. Work: 1 unit, and 0.04 units
-    /// per settlement, on 10 processors of 100 units per second. A transaction has 3 units at most, and so 50 settlements.
-    /// `docs/applications/strategies.md` names the source of these figures.
+    /// A slow ledger, on which contention is expensive. Latency is 250 ms plus 10 ms per settlement. Work is 1 unit
+    /// plus 0.04 units per settlement, on 10 CPUs that each process 100 units per second. A transaction has at most 3
+    /// units, which allows 50 settlements. `docs/applications/strategies.md` names the source of these figures.
     pub const SLOW_LEDGER: Self = Self {
         latency_fixed: Duration::from_millis(250),
         latency_per_settlement: Duration::from_millis(10),
@@ -57,16 +56,16 @@ impl CostModel {
         command: Duration::from_millis(10),
     };
 
-    /// The first name of [`Self::SLOW_LEDGER`].
+    /// The former name of [`Self::SLOW_LEDGER`].
     pub const DOCUMENT: Self = Self::SLOW_LEDGER;
 
-    /// The same model with this many processors.
+    /// Returns the model with the given number of CPUs.
     #[must_use]
     pub const fn with_processors(self, processors: usize) -> Self {
         Self { processors, ..self }
     }
 
-    /// The same model with all times multiplied by a factor, so that the delays of the machine itself matter less.
+    /// Returns the model with all times multiplied by `factor`, so that the host's own delays matter less.
     #[must_use]
     pub fn slowed_down(self, factor: u32) -> Self {
         Self {
@@ -85,13 +84,13 @@ impl CostModel {
         self.latency_fixed.saturating_add(self.latency_per_settlement.saturating_mul(count(settlements)))
     }
 
-    /// Processor time of a transaction with this many settlements.
+    /// Returns the CPU time of a transaction with this many settlements.
     #[must_use]
     pub fn work(&self, settlements: usize) -> Duration {
         self.work_fixed.saturating_add(self.work_per_settlement.saturating_mul(count(settlements)))
     }
 
-    /// How many transactions with this many settlements all processors together can handle per second.
+    /// Returns the throughput of all CPUs together, for transactions with this many settlements.
     #[must_use]
     pub fn transactions_per_second(&self, settlements: usize) -> f64 {
         f64::from(count(self.processors)) / self.work(settlements).as_secs_f64()
@@ -108,7 +107,7 @@ impl FromStr for CostModel {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let fault = || CostModelFault(text.to_owned());
         let mut parts = text.split(',');
-        // "document" is the model's first name, which settings may still use
+        // "document" is the model's former name, which settings may still use
         if !matches!(parts.next(), Some("slow-ledger" | "document")) {
             return Err(fault());
         }
@@ -132,12 +131,12 @@ impl FromStr for CostModel {
     }
 }
 
-/// The kind of a transaction, as far as its cost depends on that.
+/// The properties of a transaction that determine its cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cost {
-    /// It names its inputs, and settles this many terms.
+    /// A transaction with explicit inputs and this number of settlements.
     Movements(usize),
-    /// It is a command: the ledger chooses its inputs after ordering.
+    /// A command, whose inputs the ledger selects after sequencing.
     Command,
 }
 
@@ -156,11 +155,12 @@ impl Cost {
     }
 }
 
-/// Simulates a model: computes when each transaction may be answered. First come, first served.
+/// Simulates a cost model by computing when each transaction's response is due. Transactions are served in arrival
+/// order.
 #[derive(Clone)]
 pub struct WorkClock {
     model: CostModel,
-    /// When each processor is free again, as time since the clock started.
+    /// When each CPU next becomes idle, measured from the start of the clock.
     free_at: Vec<Duration>,
     commands_free_at: Duration,
 }
@@ -172,7 +172,7 @@ impl fmt::Debug for WorkClock {
 }
 
 impl WorkClock {
-    /// A clock whose processors are all free.
+    /// Creates a clock with all CPUs idle.
     #[must_use]
     pub fn new(model: CostModel) -> Self {
         Self { model, free_at: vec![Duration::ZERO; model.processors.max(1)], commands_free_at: Duration::ZERO }
@@ -182,7 +182,7 @@ impl WorkClock {
     /// must never decrease.
     ///
     /// # Panics
-    /// Never: there is at least one processor.
+    /// Does not panic in practice, because a clock always has at least one CPU.
     pub fn take_in(&mut self, now: Duration, cost: Cost) -> Duration {
         match cost {
             Cost::Movements(settlements) => {
@@ -193,7 +193,7 @@ impl WorkClock {
                 (*free_at).max(now.saturating_add(self.model.latency(settlements)))
             }
             Cost::Command => {
-                // a single thread applies the commands, however many processors there are
+                // a single thread applies commands, regardless of the number of CPUs
                 let begin = self.commands_free_at.max(now);
                 self.commands_free_at = begin.saturating_add(self.model.command);
                 self.commands_free_at.max(now.saturating_add(self.model.latency(1)))

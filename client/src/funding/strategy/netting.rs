@@ -3,8 +3,8 @@
 //! ```text
 //! trades ─► net changes ─► a loan of each strategy, for what its party pays net ─► each party checks and signs ─► outbox ─► ledger
 //! ```
-//! Loans are taken in ascending order of the parties, as for [joint swaps](super::JointSwaps), so neither waits for the other in
-//! a circle. Deliberately absent: choosing the trades, and deciding who may see whose.
+//! Funds are reserved in ascending order of party, as for [joint swaps](super::JointSwaps), so netting and joint swaps
+//! cannot deadlock. The caller chooses the trades and decides which parties may see each other's trades.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,28 +27,31 @@ use crate::transaction::outcome::lost_input;
 use crate::transaction::prepared::SignedTransaction;
 use crate::transaction::swap::check_terms;
 
-/// The loans together get this fraction of the inputs that a transaction may have, which leaves its bytes to the trades.
+/// The divisor applied to a transaction's input limit for all reservations together, which leaves room for the trades
+/// within the size limit.
 const INPUTS_DIVISOR: usize = 2;
 
-/// Why trades have not settled together. None of them has, except perhaps with [`Unsettled::Unknown`] and [`Unsettled::Stopped`].
+/// The reason why a netted settlement failed. No trade has settled, except possibly after [`Unsettled::Unknown`] or
+/// [`Unsettled::Stopped`].
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{reason}")]
 #[non_exhaustive]
 pub struct NettingFault {
-    /// The place of the trade whose terms or reference are the cause, if it is one trade's.
+    /// The index of the trade whose terms or reference caused the failure, if a single trade did.
     pub trade: Option<usize>,
-    /// The party whose funds, grant or key is the cause, if it is one party's.
+    /// The party whose funds, grant or key caused the failure, if a single party did.
     pub party: Option<Party>,
-    /// The cause.
+    /// The reason why the trades did not settle.
     pub reason: Unsettled,
 }
 
-/// Settles all these trades in one transaction, or none. Every party that pays or gives a reference needs a swapper, and one for
-/// each asset that it pays net: give those of one party always in the same order. All of them see all the trades, also on a private
-/// ledger. Dropping the future does not stop the transaction.
+/// Settles the trades atomically in one transaction. Every party that pays or has a reference needs a swapper, and its
+/// swappers must cover each asset of which it is a net payer. Always pass a party's swappers in the same order. All
+/// parties see all the trades, even on a private ledger. Dropping the future does not stop the transaction.
 ///
 /// # Errors
-/// If a party lacks what it pays net, a reference is used, the transaction would be too large, or no node answers.
+/// If a party has insufficient funds for its net payment, a reference is already used, the transaction would be too
+/// large, or no node responds.
 #[compiled_once]
 pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>) -> Result<Settled, NettingFault> {
     swappers.sort_by_key(Swapper::party);
@@ -71,9 +74,9 @@ pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>)
 }
 
 struct Netting {
-    /// In ascending order of their parties, each with what it lends.
+    /// Each swapper with the net funds that it must reserve, in ascending order of party.
     lenders: Vec<(Swapper, Needs)>,
-    /// The one that stores and sends the transaction.
+    /// The swapper that stores and sends the transaction.
     sending: Swapper,
     trades: Vec<NettedTrade>,
     /// Whether all legs cancel out.
@@ -93,7 +96,7 @@ impl Netting {
             let rejected = |rejection| of_trade(BuildFault::from(rejection).into());
             check_terms(terms, &sending.pacing.limits).map_err(rejected)?;
             if !seen.insert(terms.id()) {
-                // they would be paid twice, and settle once
+                // duplicate terms would be paid twice but settle only once
                 return Err(rejected(Rejection::DuplicateTerms { terms: terms.id() }));
             }
             for (number, leg) in (0..).zip(&terms.legs) {
@@ -109,7 +112,7 @@ impl Netting {
         }
         debts.retain(|_, debt| debt.is_positive());
         let moves_nothing = debts.is_empty();
-        // a debt that no strategy may pay stays unfunded, which building the transaction reports
+        // a net debt outside every strategy's asset scope stays unfunded, and building the transaction then fails
         let with_needs = |swapper: Swapper| {
             let pays = |(party, asset): &(Party, AssetType)| {
                 *party == swapper.party() && swapper.sender.owner.assets.contains(asset)
@@ -143,7 +146,8 @@ impl Netting {
         }
     }
 
-    /// Returns once the loans have ended, with `None` if the transaction has to be rebuilt.
+    /// Makes one attempt to settle, and waits for all reservations to end. Returns `None` if the transaction must be
+    /// rebuilt.
     async fn attempt(&self, rebuilds: &mut Rebuilds) -> Result<Option<(Settled, Option<PendingDelivery>)>, JointFault> {
         let mut loans = Vec::with_capacity(self.lenders.len());
         let built = match self.borrow(&mut loans).await {
@@ -178,7 +182,8 @@ impl Netting {
         result_of(outcome).map(|settled| Some((settled, delivery))).map_err(|reason| JointFault { party, reason })
     }
 
-    /// A strategy that pays nothing lends nothing, and learns from its loan what its party has received.
+    /// Reserves funds from every strategy. A strategy that pays nothing gets an empty reservation, through which it
+    /// learns of the positions that its party receives.
     async fn borrow(&self, loans: &mut Vec<Loan>) -> Result<(), JointFault> {
         let paying = self.lenders.iter().filter(|(_, needs)| !needs.is_empty()).count();
         let (first, arrived) = (&self.trades[0].terms, Instant::now());
@@ -189,7 +194,8 @@ impl Netting {
         Ok(())
     }
 
-    /// Change is not split into the pieces that the loans suggest: a strategy does that with its next payment.
+    /// Builds the transaction and collects the signatures. Change is not split as the reservations suggest; each
+    /// strategy splits it with its next payment.
     async fn build_and_sign(&self, loans: &[Loan]) -> Result<(SignedTransaction, Body), JointFault> {
         let (of_nobody, client) = (|reason| JointFault { party: None, reason }, &self.sending.sender.client);
         let mut transaction = client.begin().await.map_err(Unsettled::Refused).map_err(of_nobody)?;
@@ -224,7 +230,7 @@ impl Netting {
         prepared.into_signed().map_err(|fault| of_nobody(fault.into()))
     }
 
-    /// The place of the trade whose terms have settled, or whose reference is used or invalid.
+    /// Returns the index of the trade whose terms have already settled, or whose reference is used or invalid.
     fn trade_at_fault(&self, reason: &Unsettled) -> Option<usize> {
         let rejection = if let Unsettled::Build(BuildFault::Rejected(error)) = reason {
             &error.0

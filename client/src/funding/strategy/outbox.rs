@@ -1,14 +1,14 @@
-//! Open transactions, stored in a folder: if a client is killed, the next one finds out what became of them.
+//! Stores in-flight transactions in a directory, so that a client can determine their outcomes after a crash.
 //!
 //! ```text
 //! keep ─► queue ─► a thread that may block on the disk: one file and one sync for all that wait ─► replies
 //! ```
 //! Invariants:
 //! 1. A transaction is on disk before it is sent.
-//! 2. A transaction that never happened is gone from the disk before anybody is told so.
-//! 3. A transaction that happened is removed some time after every waiter has dropped the result ([`PendingDelivery`]), and
-//!    a rejected one some time after its outcome. If one is still found after a crash, sending it again is safe: the same
-//!    bytes happen at most once.
+//! 2. A refused transaction is removed from disk before the refusal is reported.
+//! 3. A committed transaction is removed some time after every waiter has dropped the result ([`PendingDelivery`]), and
+//!    a rejected transaction some time after its outcome. If either is still stored after a crash, resending it is
+//!    safe, because the same bytes commit at most once.
 
 mod disk;
 
@@ -36,12 +36,14 @@ use crate::transaction::prepared::SignedTransaction;
 use disk::LockedFolder;
 pub use disk::OutboxDisk;
 
-/// The extension of the files. Each holds the transactions that were stored together.
+/// The extension of outbox files. Each file holds the transactions that were written together.
 const EXTENSION: &str = "transactions";
-/// How many outcomes a recovery resolves at once: few compared with what a node has open, and much faster than one by one.
+/// The number of outcomes that recovery resolves concurrently. This is a light load for a node, and much faster than
+/// resolving them serially.
 const RECOVERY_CONCURRENCY: usize = 64;
 
-/// A folder of transactions whose outcome is not known yet. Only one process can use it at a time. Clones share it.
+/// A directory of transactions whose outcome is not yet known. Only one process can use the directory at a time. Clones
+/// share the same outbox.
 #[derive(Debug, Clone)]
 pub struct Outbox {
     shared: Arc<OutboxInner>,
@@ -51,11 +53,11 @@ pub struct Outbox {
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{path}: {source}")]
 pub struct OutboxFault {
-    /// The file or folder.
+    /// The file or directory on which the operation failed.
     pub path: PathBuf,
     /// The error that the operating system reported.
     pub source: Arc<io::Error>,
-    /// Whether a later process may find the transaction here and send it.
+    /// Whether the transaction may still be on disk, where a later process could find and send it.
     pub may_be_found: bool,
 }
 
@@ -66,14 +68,15 @@ struct OutboxInner {
     queue: Mutex<OutboxQueue>,
     /// Locked only by threads that may block on the disk.
     files: Mutex<OutboxFiles>,
-    /// Set when the first strategy is opened: the transactions of an earlier process that the application has yet to learn
-    /// about. All others in the folder are open in this process, and somebody waits for them.
+    /// The transactions of an earlier process whose outcomes the application has not yet received. Set when the first
+    /// strategy is opened. All other stored transactions are in flight in this process.
     recovered: OnceCell<BTreeSet<TransactionId>>,
     /// The transactions whose outcomes [`Outbox::recover`] has reported; `None` if it was never called.
     reported: Mutex<Option<BTreeSet<TransactionId>>>,
 }
 
-/// Changes that wait for the thread. Never longer than the number of open transactions, each of which has one at most.
+/// The changes waiting for the writer thread. The queue is bounded, because each in-flight transaction has at most one
+/// change.
 #[derive(Debug, Default)]
 struct OutboxQueue {
     waiting: Vec<OutboxChange>,
@@ -81,12 +84,12 @@ struct OutboxQueue {
     writer_running: bool,
 }
 
-/// A transaction that happened, while one of its waiters has not received the result or still holds it. If the
-/// process ends before that, the next one finds the transaction in the outbox. Afterwards, dropping this value removes the
-/// transaction from there, some time later.
+/// A guard that retains a committed transaction in the outbox until every waiter has received and dropped its result.
+/// If the process exits earlier, the next process finds the transaction. Once no waiters remain, dropping the guard
+/// schedules the removal.
 #[derive(Debug)]
 pub(super) struct PendingDelivery {
-    /// Weak, so that a result which somebody holds does not keep the folder locked.
+    /// A weak reference, so that holding a result does not keep the directory locked.
     outbox: Weak<OutboxInner>,
     transaction: TransactionId,
     runtime: Handle,
@@ -94,7 +97,7 @@ pub(super) struct PendingDelivery {
 }
 
 impl PendingDelivery {
-    /// Decrements the waiters: one has received and dropped the result, or does not want it.
+    /// Records that one waiter has dropped the result or does not need it.
     pub(super) fn release_waiter(&self) {
         self.waiters.fetch_sub(1, Ordering::Relaxed);
     }
@@ -115,7 +118,7 @@ type OutboxReply = oneshot::Sender<Result<(), OutboxFault>>;
 #[derive(Debug)]
 enum OutboxChange {
     Keep(TransactionId, Bytes, OutboxReply),
-    /// Does not wait for the disk: if the transaction reappears after a crash, it is resolved again.
+    /// Removes a resolved transaction without syncing. If it reappears after a crash, it is resolved again.
     DropKnown(TransactionId),
     Withdraw(TransactionId, OutboxReply),
 }
@@ -128,17 +131,18 @@ struct OutboxFiles {
 }
 
 impl Outbox {
-    /// Opens the outbox in this folder, and makes the folder if necessary.
+    /// Opens the outbox in a directory, creating the directory if necessary.
     ///
     /// # Errors
-    /// If the folder cannot be made, or is already in use: two users would find and send each other's open transactions.
+    /// If the directory cannot be created or is already in use. Two outboxes in one directory would resend each other's
+    /// transactions.
     pub fn open(folder: impl Into<PathBuf>) -> Result<Self, OutboxFault> {
         let folder = folder.into();
         let disk = LockedFolder::open(&folder).map_err(|source| fault(&folder, source, false))?;
         Ok(Self::on_disk(folder, disk))
     }
 
-    /// The outbox in a folder of another disk than the machine's. The caller ensures that no other outbox uses the folder.
+    /// Creates an outbox on a custom storage backend. The caller must ensure that no other outbox uses the directory.
     pub fn on_disk(folder: impl Into<PathBuf>, disk: impl OutboxDisk) -> Self {
         let shared = OutboxInner {
             folder: folder.into(),
@@ -161,22 +165,23 @@ impl Outbox {
         self.enqueue_and_wait(|reply| OutboxChange::Keep(id, bytes, reply)).await
     }
 
-    /// Removes a transaction whose outcome is in the ledger, some time later. Must be called on a runtime.
+    /// Schedules the removal of a transaction whose outcome is recorded in the ledger. Must be called on a tokio
+    /// runtime.
     pub fn drop_known(&self, transaction: &TransactionId) {
         self.enqueue(&Handle::current(), OutboxChange::DropKnown(*transaction));
     }
 
-    /// Removes a transaction that happened, once this many waiters have received and dropped its result. Must be called on a runtime.
+    /// Removes a committed transaction once `waiters` callers have received and dropped its result. Must be called on a
+    /// tokio runtime.
     pub(super) fn remove_after_delivery(&self, transaction: &TransactionId, waiters: usize) -> PendingDelivery {
         let (outbox, waiters) = (Arc::downgrade(&self.shared), AtomicUsize::new(waiters));
         PendingDelivery { outbox, transaction: *transaction, runtime: Handle::current(), waiters }
     }
 
-    /// Removes a transaction, and returns once it is gone from the disk: nobody can find and send it any more. Must be called
-    /// on a runtime.
+    /// Durably removes a transaction, so that no later process can find and send it. Must be called on a tokio runtime.
     ///
     /// # Errors
-    /// If its file cannot be changed.
+    /// If the transaction's file cannot be rewritten or removed.
     #[compiled_once]
     pub async fn withdraw(&self, transaction: &TransactionId) -> Result<(), OutboxFault> {
         self.enqueue_and_wait(|reply| OutboxChange::Withdraw(*transaction, reply)).await
@@ -185,20 +190,21 @@ impl Outbox {
     /// The stored transactions, in ascending order of their identifiers. Blocks on the disk.
     ///
     /// # Errors
-    /// If a file cannot be read or holds something else.
+    /// If a file cannot be read or decoded.
     pub fn kept(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
         self.shared.kept()
     }
 
-    /// Resolves all stored transactions, and sends those again that have not been ordered yet. They stay stored until a
-    /// strategy is opened, so an application that is killed before it has recorded the outcomes gets them again. Those whose
-    /// outcome is still unknown stay for the next process, even if it becomes known in this one.
+    /// Resolves all stored transactions, resubmitting any that have not been sequenced. They remain stored until a
+    /// strategy is opened, so an application that crashes before recording the outcomes receives them again.
+    /// Transactions whose outcome is still unknown remain for the next process, even if this process later learns the
+    /// outcome.
     ///
     /// If a policy change has retired a sole signer's signatures, the signer from [`Client::read_for`] signs the transaction again.
     /// Other transactions with retired signatures stay unknown until they expire.
     ///
     /// # Errors
-    /// If the folder cannot be read.
+    /// If the directory cannot be read.
     pub async fn recover(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
         // from here on, only reported outcomes may be removed, even if this call is cancelled half-way
         self.shared.report([]);
@@ -213,7 +219,7 @@ impl Outbox {
         let (reply, kept) = oneshot::channel();
         let read = move || {
             let kept = shared.kept();
-            // before the reply, so that the caller can release the folder
+            // drop before replying, so that the caller can release the directory lock
             drop(shared);
             drop(reply.send(kept));
         };
@@ -230,9 +236,9 @@ impl Outbox {
         Ok(resolving.buffered(RECOVERY_CONCURRENCY).collect().await)
     }
 
-    /// As [`Self::recover`], but only for the first caller among all clones: transactions that are stored later are open in
-    /// this process, and somebody waits for them. Removes those with a definite outcome. If the application has called
-    /// `recover`, removes only those that were reported to it.
+    /// Resolves the transactions left by an earlier process, and removes those with a definite outcome. If the
+    /// application has called [`Self::recover`], removes only the transactions reported to it. Runs once across all
+    /// clones, because transactions stored later are in flight in this process.
     pub(super) async fn recover_earlier(
         &self,
         client: &Client,
@@ -340,7 +346,7 @@ impl OutboxInner {
                         && files.forget_empty(&path)
                         && let Err(source) = self.disk.remove(&path)
                     {
-                        // it is resolved again after a restart, which is safe
+                        // the transaction is resolved again after a restart, which is safe
                         tracing::warn!(path = %path.display(), %source, "known outcomes could not be deleted from the outbox");
                     }
                 }
@@ -392,7 +398,7 @@ impl OutboxInner {
         }
     }
 
-    /// Removes a file, and syncs the folder.
+    /// Removes a file, and syncs the directory.
     fn erase(&self, path: &Path) -> io::Result<()> {
         self.disk.remove(path)?;
         self.disk.sync(&self.folder)
@@ -424,7 +430,7 @@ impl OutboxFiles {
         self.contents.insert(path, contents);
     }
 
-    /// Returns the file that the transaction was in.
+    /// Removes a transaction from the index, and returns the file that held it.
     fn remove(&mut self, transaction: &TransactionId) -> Option<PathBuf> {
         let path = self.file_of.remove(transaction)?;
         if let Some(contents) = self.contents.get_mut(&path) {
@@ -433,7 +439,7 @@ impl OutboxFiles {
         Some(path)
     }
 
-    /// Forgets a file if none of its transactions is needed any more. Returns whether it did.
+    /// Removes a file from the index if none of its transactions is still needed. Returns whether the file was removed.
     fn forget_empty(&mut self, path: &Path) -> bool {
         let empty = self.contents.get(path).is_some_and(BTreeMap::is_empty);
         if empty {
@@ -558,7 +564,7 @@ mod tests {
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
         assert!(outbox.withdraw(&one.id()).await.unwrap_err().may_be_found);
-        // a folder that is gone can store nothing, and holds nothing
+        // storing into a deleted directory fails, and leaves nothing that could be found later
         fs::remove_dir_all(folder.path()).unwrap();
         assert!(!outbox.keep(&one).await.unwrap_err().may_be_found);
     }

@@ -13,18 +13,19 @@ use super::model::{Cost, CostModel, WorkClock};
 /// A tree of splits with settlements on its leaves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SplitPlan {
-    /// How many positions each split makes, level by level from the root. Empty: everything is settled on the position itself.
+    /// The number of positions that each split creates, for each level from the root. If empty, all settlements use the
+    /// original position.
     pub fan_outs: Vec<usize>,
     /// Settlements per transaction.
     pub batch: usize,
 }
 
-/// Bounds of a plan.
+/// The limits within which the planner chooses a [`SplitPlan`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlanBounds {
-    /// The most positions that one transaction creates.
+    /// The maximum number of positions that one transaction creates.
     pub fan_out_max: usize,
-    /// The most settlements in one transaction.
+    /// The maximum number of settlements in one transaction.
     pub batch_max: usize,
 }
 
@@ -109,7 +110,7 @@ impl SplitPlan {
     }
 }
 
-/// The size of part `index` if `whole` is divided into `parts` as evenly as possible.
+/// Returns the size of part `index` when `total` is divided into `parts` as evenly as possible.
 pub(super) const fn share(whole: usize, parts: usize, index: usize) -> usize {
     if parts == 0 {
         return 0;

@@ -23,14 +23,15 @@ use crate::funding::legs::{allocations_to_settle, needs_of, open_legs, replace_a
 use crate::transaction::builder::TransactionBuilder;
 pub use crate::transaction::faults::Unsettled;
 
-/// Something that a party wants done. The strategy decides which of the party's positions pay for it.
+/// A proposal, settlement or payment for a strategy to execute. The strategy decides which of the party's positions
+/// fund it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Proposes terms: locks the funds of this party's legs until `expires_at`.
     Propose {
         /// The terms to offer to the counterparties.
         terms: Terms,
-        /// The log time from which on the locked funds can be returned.
+        /// The log time from which the locked funds can be refunded.
         expires_at: LogTime,
     },
     /// Accepts terms and settles them. The proposal's allocations fund their legs, and this party funds the others. Terms
@@ -45,7 +46,7 @@ pub enum Request {
 pub struct ReferencePair {
     /// The first reference.
     pub first: SettlementReference,
-    /// Another one.
+    /// The second reference.
     pub second: SettlementReference,
 }
 
@@ -57,10 +58,10 @@ impl ReferencePair {
     }
 }
 
-/// A request that was carried out.
+/// The result of a request that succeeded.
 #[derive(Debug, Clone)]
 pub struct Settled {
-    /// The transaction that carried it out, perhaps together with other requests.
+    /// The transaction that executed the request, possibly together with other requests.
     pub transaction: TransactionId,
     /// The batch that contains the transaction.
     pub batch: u64,
@@ -68,14 +69,14 @@ pub struct Settled {
     pub proposal: Option<Proposal>,
     /// How many earlier transactions with this request failed, because of a lost race or of another request in them.
     pub retries: u32,
-    /// Keeps the transaction in the outbox until this is dropped.
+    /// A guard that retains the transaction in the outbox until it is dropped.
     pub kept: Kept,
 }
 
-/// Keeps a transaction in the [`Outbox`](super::Outbox), if there is one, until this value and all its clones are dropped.
-/// An application that records the settlement before it drops this never misses one, even if it is killed or panics. At
-/// worst, it learns of one twice. Note that an early return or a cancelled task drops it, too: [`std::mem::forget`] leaves
-/// the transaction to the next process.
+/// A guard that retains a transaction in the [`Outbox`](super::Outbox), if there is one, until the guard and all its
+/// clones are dropped. An application that records each settlement before dropping the guard never misses a settlement,
+/// even if it is killed or panics; at worst, it sees a settlement twice. An early return or a cancelled task also drops
+/// the guard. Use [`std::mem::forget`] to leave the transaction for the next process.
 #[derive(Debug, Clone, Default)]
 pub struct Kept {
     _hold: Option<Arc<OutboxHold>>,
@@ -101,7 +102,8 @@ impl Drop for OutboxHold {
 }
 
 impl Unsettled {
-    /// The keys that show whether an earlier execution of the same request has caused this failure.
+    /// Returns the idempotency keys to look up to determine whether an earlier execution of the same request caused
+    /// this failure.
     pub(super) fn keys_to_check<'a>(
         &self,
         references: impl IntoIterator<Item = (Party, SettlementReference)>,
@@ -116,12 +118,13 @@ impl Unsettled {
         }
     }
 
-    /// Replaces this failure by rejection 214 or 213 if one of the keys is used, or by the lookup's own failure.
+    /// Looks up the idempotency keys, and replaces this failure with rejection 214 or 213 if one is already used. If
+    /// the lookup fails, returns the lookup's error.
     pub(super) async fn unless_repeated(self, client: &Client, keys: OperationKeys) -> Self {
         client.find_repeat(&keys).await.map_or_else(Self::Refused, |repeat| repeat.map_or(self, Self::Rejected))
     }
 
-    /// Whether the signer's keys are the cause, and not any of the transaction's requests.
+    /// Whether the failure was caused by the signer's retired keys rather than by a request in the transaction.
     pub(crate) fn has_retired_keys(&self) -> bool {
         matches!(self, Self::Rejected(Rejection::SignatureInvalid { .. }))
             || matches!(self, Self::Refused(problem) if crate::connection::policy::has_retired_keys(problem))
@@ -154,7 +157,8 @@ impl RequestResult {
 pub(super) struct Reply(oneshot::Sender<RequestResult>);
 
 impl Reply {
-    /// If the receiver is gone, by intent or because its task was stopped, the outbox keeps a transaction that happened.
+    /// Sends the result. If the receiver has been dropped, deliberately or by cancellation, a committed transaction
+    /// stays in the outbox.
     pub(super) fn respond(self, outcome: Result<Settled, Unsettled>, delivery: Option<Arc<PendingDelivery>>) {
         drop(self.0.send(RequestResult { outcome, delivery, cause: None }));
     }
@@ -175,7 +179,7 @@ impl Settlement {
         (Reply(reply), Self(outcome))
     }
 
-    /// The result, and the party that [`Reply::blame`] has named.
+    /// Polls for the result and for the party that caused a failure, as given to [`Reply::fail_with_cause`].
     pub(super) fn poll_with_cause(
         &mut self,
         context: &mut Context<'_>,
@@ -229,7 +233,7 @@ impl Request {
         }
     }
 
-    /// The legs that `party` has to fund, by position. An error if another party has to fund one first.
+    /// Returns the indices of the legs that `party` must fund, or an error if another party must fund a leg first.
     pub(super) fn legs_of(&self, party: &Party) -> Result<Vec<u16>, Unsettled> {
         match self {
             Self::Propose { terms, .. } => {
@@ -300,17 +304,18 @@ impl Request {
 pub(super) enum QueueKind {
     /// The asset's only queue, or the one for the pool.
     Main,
-    /// The queue for the large remainder.
+    /// The queue for requests paid from the large remainder position of a `p99` pool.
     Remainder,
-    /// The queue for loans.
+    /// The queue for funds reservations.
     Loans,
 }
 
-/// Who waits for an [`Item`].
+/// The caller that is waiting for a [`PendingRequest`].
 enum Requester {
-    /// The application, with the request's permit among those that may be open. The client looks up the party's references.
+    /// The application. `permit` counts towards the limit on open requests, and `client` looks up the party's
+    /// references after a failure.
     Application { reply: Reply, permit: OwnedSemaphorePermit, client: Client, party: Party },
-    /// A task that builds a transaction of so many parties.
+    /// A task that reserves funds for its own transaction, with the number of parties in that transaction.
     Borrower(LoanRequest, usize),
 }
 
@@ -325,7 +330,7 @@ pub(super) struct Item {
     /// Limits the validity of every transaction with this request.
     pub(super) not_after: Option<LogTime>,
     pub(super) guard: Option<RequestGuard>,
-    /// Whether its references have been looked up because another request was a repeat.
+    /// Whether this request's references were already looked up after another request turned out to be a repeat.
     pub(super) is_screened: bool,
     /// Whether the caller looks up the reference itself after a failure.
     pub(super) caller_finds_repeats: bool,
@@ -333,11 +338,12 @@ pub(super) struct Item {
     pub(super) needs: Vec<(AssetType, Quantity)>,
     pub(super) arrived: tokio::time::Instant,
     pub(super) retries: u32,
-    /// The queue that it waits in.
+    /// The queue in which the request waits.
     pub(super) queue: QueueKind,
-    /// The most requests that its next transaction may have. Lowered when it may have made a transaction fail.
+    /// The maximum number of requests in this request's next transaction. Lowered when this request may have caused a
+    /// transaction to fail.
     pub(super) batch_max: usize,
-    /// How many more times its allocations may be replaced. Zero unless the proposal had spare ones.
+    /// How many more times the request may switch to other allocations. Zero unless the proposal had spare allocations.
     replacements: u32,
     requester: Requester,
 }
@@ -353,7 +359,7 @@ impl Debug for Item {
 }
 
 impl Item {
-    /// Accepts a request of this party. If it is obviously wrong, its result is ready at once.
+    /// Validates and accepts a request. If it is refused, returns `None` and a future that is ready with the error.
     pub(super) fn new(
         mut request: Request,
         reference: Option<SettlementReference>,
@@ -406,7 +412,8 @@ impl Item {
         }
     }
 
-    /// A request for a loan, which waits as its first swap would. That one has these terms, and came at this time.
+    /// Creates the queue entry for a funds reservation. `terms` and `arrived_at` are those of its first swap, which
+    /// determines how the entry waits.
     pub(super) fn of_loan(terms: Terms, loan: LoanRequest, parties: usize, arrived: tokio::time::Instant) -> Self {
         Self {
             request: Request::Settle(Proposal { terms, allocations: Vec::new() }),
@@ -427,7 +434,7 @@ impl Item {
         }
     }
 
-    /// The loan that it asks for, and the number of parties in its transaction.
+    /// Returns the requested reservation, if any, and the number of parties in its transaction.
     pub(super) const fn loan(&self) -> Option<(&LoanRequest, usize)> {
         match &self.requester {
             Requester::Application { .. } => None,
@@ -435,7 +442,8 @@ impl Item {
         }
     }
 
-    /// Ends a request for a loan. If the borrower is gone, the loan is dropped, which releases it.
+    /// Delivers reserved funds to the requester. If the requester has stopped waiting, the reservation is dropped,
+    /// which releases the funds.
     pub(super) fn lend(self, loan: Loan) {
         if let Requester::Borrower(request, _) = self.requester {
             drop(request.reply.send(Ok(loan)));
@@ -452,7 +460,7 @@ impl Item {
         self.reference.iter().chain(&self.second_reference)
     }
 
-    /// The quantity that it needs of its first asset; zero if it needs nothing.
+    /// Returns the quantity that the request needs of its first asset, or zero if it needs no funds.
     pub(super) fn size(&self) -> Quantity {
         self.needs.first().map(|(_, quantity)| *quantity).unwrap_or_default()
     }
@@ -461,7 +469,8 @@ impl Item {
         self.needs.first().map(|(asset, _)| *asset)
     }
 
-    /// Switches to spare allocations if the rejection shows that a chosen one is gone. Returns whether it did.
+    /// Switches to spare allocations if the rejection shows that a selected allocation is spent or unknown. Returns
+    /// whether it switched.
     pub(super) async fn use_spare_allocations(&mut self, client: &Client, rejection: &Rejection) -> bool {
         let (Request::Settle(proposal), 1..) = (&mut self.request, self.replacements) else { return false };
         self.replacements -= 1;
@@ -487,7 +496,8 @@ impl Item {
         });
     }
 
-    /// Ends the request as carried out. A proposal takes its allocations from the front of `locked`, one for each leg.
+    /// Completes the request successfully. A proposal takes its allocations from the front of `locked`, one for each
+    /// leg.
     pub(super) fn respond_settled(
         self,
         transaction: TransactionId,
@@ -509,7 +519,8 @@ impl Item {
     }
 }
 
-/// Reports the result of [`Unsettled::unless_repeated`]. Any lookup runs in its own task, so that other requests do not wait.
+/// Passes the result of [`Unsettled::check_for_repeat`] to `report`. Any lookup runs in a separate task, so that other
+/// requests do not wait.
 pub(super) fn report_failure(
     client: &Client,
     fault: Unsettled,

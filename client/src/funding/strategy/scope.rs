@@ -10,9 +10,9 @@ use crate::connection::signer::Signer;
 /// The assets whose positions a strategy uses. Strategies of one party do not compete if their scopes do not overlap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AssetScope {
-    /// These assets.
+    /// Only the listed assets.
     Only(BTreeSet<AssetType>),
-    /// All assets but these.
+    /// All assets except the listed assets.
     Except(BTreeSet<AssetType>),
 }
 
@@ -30,11 +30,11 @@ impl AssetScope {
     }
 }
 
-/// Whose funds a strategy pays with.
+/// The party whose funds a strategy spends, and the assets that it may use.
 #[derive(Debug, Clone)]
 pub struct StrategyOwner {
     /// Signs for the party.
     pub signer: Arc<dyn Signer>,
-    /// To the strategy, the party holds nothing outside this scope.
+    /// The assets that the strategy may use. It ignores the party's other holdings.
     pub assets: AssetScope,
 }

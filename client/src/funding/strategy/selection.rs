@@ -15,9 +15,9 @@ use super::sizes::SizeEstimate;
 use crate::connection::holdings::{Merge, summable};
 use crate::transaction::faults::Shortage;
 
-/// The most positions that a transaction merges in addition to those that it needs.
+/// The maximum number of extra positions that a transaction merges beyond the inputs that it needs.
 const EXTRA_MERGED_MAX: usize = 16;
-/// The most positions that a transaction makes of its change.
+/// The maximum number of positions into which a transaction splits its change.
 const PIECES_MAX: usize = 1_000;
 /// The most out-of-range positions that one transaction rebalances.
 const REBALANCED_MAX: usize = 256;
@@ -29,14 +29,14 @@ pub(super) enum Selector {
     Everything,
     /// The largest positions, even if another transaction is using them.
     Unclaimed,
-    /// One of about `target` positions, which are kept about equally large.
+    /// Selects one position from a pool of about `target` positions of similar size.
     Shards {
         /// The number of positions.
         target: usize,
     },
     /// The smallest sufficient position of a pool with sizes between p99 and twice that. Larger requests use one remainder.
     Sized(SizedPool),
-    /// No positions: a grant allows a negative one.
+    /// Selects no positions, and instead creates a negative position under a grant.
     Bookkeeping,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct SizedPool {
     pub(super) sizes: SizeEstimate,
 }
 
-/// What one request or swap needs, by asset.
+/// The amount of each asset that one request or swap needs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Demand<'a> {
     pub(super) needs: &'a [(AssetType, Quantity)],
@@ -63,33 +63,33 @@ impl Demand<'_> {
     }
 }
 
-/// Bounds of the next transaction.
+/// The size limits for the next transaction.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
-    /// The most requests in it.
+    /// The maximum number of requests in the transaction.
     pub(super) items_max: usize,
-    /// The most positions that it may claim.
+    /// The maximum number of positions that the transaction may claim.
     pub(super) inputs_max: usize,
 }
 
-/// The next transaction.
+/// The requests, inputs and split outputs selected for the next transaction.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Selection {
-    /// How many requests it takes from the head of the queue.
+    /// The number of requests that the transaction takes from the head of the queue.
     pub(super) items: usize,
     pub(super) claim: Vec<LiveOutput>,
     pub(super) grants: Vec<LiveOutput>,
     pub(super) pieces: Vec<(AssetType, Quantity)>,
 }
 
-/// Why there is no next transaction.
+/// The reason why funds cannot be selected for a queue's first request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NotSelected {
     /// Open transactions have claimed the funds. Wait until these are free again.
     Wait,
-    /// One transaction cannot spend enough of the positions. Send this one first.
+    /// The funds are too fragmented for one transaction, so this merge must be sent first.
     Merge(Selection),
-    /// Split off a position of this amount first. It pays for so many requests.
+    /// A position of `amount` must be split off first. It will pay for the first `items` requests.
     Split { asset: AssetType, amount: Quantity, items: usize },
     /// The first request cannot be paid.
     Short(Shortage),
@@ -100,7 +100,7 @@ pub(super) enum NotSelected {
 }
 
 impl Selector {
-    /// Chooses the queue for a request. The estimate of sizes learns from it.
+    /// Chooses the queue for a request, and records the request's size if the pool is sized.
     pub(super) fn queue_for(&mut self, item: &Item) -> QueueKind {
         if let Some((loan, _)) = item.loan() {
             if let Self::Sized(pool) = self {
@@ -146,7 +146,8 @@ impl Selector {
         }
     }
 
-    /// As [`Self::select`]. A loan stays in its queue, and draws on the remainder of a pool from there.
+    /// Like [`Self::select`], but falls back on the pool's remainder position directly, because a reservation does not
+    /// change queues.
     pub(super) fn select_for_loan(
         &self,
         funds: &Funds,
@@ -184,8 +185,8 @@ pub(super) fn positions_to_merge(
     received.iter().filter(is_mergeable).flat_map(all_but_largest).take(inputs_left).copied().collect()
 }
 
-/// The asset of the first request, and all requests up to the first that needs anything else. `None` if the first one needs
-/// several assets, or nothing.
+/// Returns the first request's asset and the leading requests that need only that asset, or `None` if the first request
+/// needs several assets or none.
 fn of_one_asset<'a, 'b>(items: &'a [Demand<'b>]) -> Option<(AssetType, &'a [Demand<'b>])> {
     let asset = items.first()?.asset()?;
     let count = items.iter().take_while(|item| item.needs.len() == 1 && item.asset() == Some(asset)).count();
@@ -230,13 +231,14 @@ fn not_covered(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: Bou
     }
 }
 
-/// The next transaction that brings fragmented funds closer to paying `wanted`.
+/// Selects the next merge that brings fragmented funds closer to paying `required` in one transaction.
 pub(super) fn merge_towards(funds: &Funds, asset: &AssetType, wanted: Quantity, inputs_max: usize) -> Selection {
     let Merge { inputs, piece } = Merge::towards(funds.free(asset).rev().copied(), wanted, inputs_max.max(2));
     Selection { claim: inputs, pieces: Vec::from_iter(piece.map(|piece| (*asset, piece))), ..Selection::default() }
 }
 
-/// The next step if the positions of earlier assets use up all inputs: merge the asset that has the most.
+/// Requests a merge of the asset with the most claimed positions. Used when earlier assets have exhausted the input
+/// limit.
 fn merge_most_numerous(claim: &[LiveOutput]) -> NotSelected {
     let by_asset = claim.chunk_by(|one, next| one.contract.asset() == next.contract.asset());
     let claim = by_asset.max_by_key(|positions| positions.len()).unwrap_or_default().to_vec();
@@ -248,7 +250,7 @@ fn everything(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Sel
         let needs = needs_of(items.get(..*count).unwrap_or_default());
         needs.iter().all(|(asset, needed)| funds.stock(asset).free >= *needed)
     };
-    // usually all of them can be paid; otherwise try one more at a time
+    // usually the funds cover all requests; otherwise find the longest prefix that they cover
     let count =
         if payable(&items.len()) { items.len() } else { (1..items.len()).take_while(payable).last().unwrap_or(1) };
     let needs = needs_of(items.get(..count).unwrap_or_default());
@@ -304,7 +306,8 @@ fn shards(
     let (count, paid) = fitting(items, shard.as_ref().map(quantity_of).unwrap_or_default());
     let (count, paid, mut claim) = match shard {
         Some(shard) if count > 0 => (count, paid, vec![shard]),
-        // no single position is enough, or none is free: the first request collects free ones, and stays first until they suffice
+        // no single free position is large enough, so the first request combines positions, and stays at the head until
+        // enough are free
         _ => {
             let needed = items.first().map(|item| item.size()).unwrap_or_default();
             let claim = funds.cover(&asset, needed, bounds.inputs_max);
@@ -327,7 +330,7 @@ pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Resu
     let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
     let holding =
         |asset: &AssetType, amount| funds.smallest_holding(asset, amount).filter(|it| quantity_of(it) == amount);
-    // reports a lack of funds
+    // called only to report insufficient funds
     covering(funds, items, bounds)?;
     let Some((asset, items)) = of_one_asset(items) else {
         let needs = needs_of(items.get(..1).unwrap_or_default()).into_iter().filter(|(_, amount)| amount.is_positive());
@@ -348,7 +351,8 @@ pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Resu
     Err(NotSelected::Split { asset, amount, items: count })
 }
 
-/// Divides change into `count` positions. The last one is not returned, because it is what remains.
+/// Divides change evenly into `count` positions. The last position is omitted, because it is the transaction's ordinary
+/// change.
 pub(super) fn even_pieces(asset: AssetType, change: Quantity, count: usize) -> Vec<(AssetType, Quantity)> {
     let count = i128::try_from(count).unwrap_or(i128::MAX).min(change.minor_units()).max(1);
     let piece = Quantity::new(change.minor_units() / count);
@@ -356,8 +360,8 @@ pub(super) fn even_pieces(asset: AssetType, change: Quantity, count: usize) -> V
 }
 
 impl SizedPool {
-    /// The largest position, if it is above the range. Any others above the range belong to the pool, and are only there
-    /// because the estimate has moved.
+    /// Returns the remainder: the largest position, if it exceeds the pool's size range. Other oversized positions
+    /// still belong to the pool, and exist only because the size estimate has changed.
     fn remainder(&self, funds: &Funds, asset: &AssetType) -> Option<OutputId> {
         let claimed = funds.claimed(asset).map(|output| (quantity_of(output), output.id));
         let free = funds.free(asset).next_back().map(|output| (quantity_of(output), output.id));
@@ -384,7 +388,8 @@ impl SizedPool {
             }
             count /= 2;
         }
-        // if all are claimed, one will be free again; waiting for one that is larger than the free ones would delay all behind it
+        // wait only if all pool positions are claimed; waiting for a larger position while others are free would delay
+        // later requests
         let some_free = funds.free(&asset).any(in_pool);
         let will_be_released = funds.claimed(&asset).any(|output| in_pool(output) && quantity_of(output) >= needed(1));
         if will_be_released && !some_free { Err(NotSelected::Wait) } else { Err(NotSelected::ToRemainder) }
@@ -421,7 +426,8 @@ impl SizedPool {
         summable(free_remainder.into_iter().chain(outside).copied()).take(inputs_max.min(REBALANCED_MAX)).collect()
     }
 
-    /// New positions that the pool lacks, as far as the change suffices. The rest of the change becomes the remainder.
+    /// Returns the outputs that refill the pool, as far as the change covers them. The rest of the change becomes the
+    /// remainder.
     fn missing_pieces(
         &self,
         funds: &Funds,
@@ -440,7 +446,7 @@ impl SizedPool {
             return Vec::new();
         }
         let affordable = usize::try_from(change.minor_units() / piece).unwrap_or(usize::MAX);
-        // leave at least the size of one more piece for the remainder
+        // leave at least one pool position's worth for the remainder
         let count = missing.min(affordable.saturating_sub(1)).min(PIECES_MAX);
         vec![(*asset, Quantity::new(piece)); count]
     }

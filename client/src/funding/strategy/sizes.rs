@@ -1,16 +1,17 @@
-//! The sizes of requests: an estimate of the 99th percentile of recent ones.
+//! Estimates the 99th percentile of recent request sizes.
 //!
-//! Sizes are counted in generations of a few hundred requests. When a new generation starts, the oldest one is dropped. So
-//! the estimate follows a shift of the distribution within as many requests as are remembered.
+//! Sizes are counted in generations of a few hundred requests, and the oldest generation is dropped when a new one
+//! starts. The estimate therefore adapts fully to a new distribution once all retained generations have been replaced.
 
 use std::collections::VecDeque;
 
 use hdrhistogram::Histogram;
 use ledger::Quantity;
 
-/// Requests per generation.
+/// The number of requests recorded in each histogram generation.
 const GENERATION: u64 = 256;
-/// Generations that are remembered: about two thousand requests, of which twenty are above the 99th percentile.
+/// The number of histogram generations retained: about two thousand requests, of which twenty are above the 99th
+/// percentile.
 const GENERATIONS: usize = 8;
 /// The estimate is updated after this many requests.
 const ESTIMATED_EVERY: u64 = 32;
@@ -46,7 +47,7 @@ impl SizeEstimate {
             }
         }
         self.observed += 1;
-        // at the beginning, each request makes a difference
+        // while there are few samples, update the estimate after every request
         if self.observed < 2 * ESTIMATED_EVERY || self.observed.is_multiple_of(ESTIMATED_EVERY) {
             self.estimate();
         }

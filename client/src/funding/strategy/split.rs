@@ -1,4 +1,4 @@
-//! Bursts of requests on one position: planned, split, and settled in parallel.
+//! The `split` strategy, which splits one position into many to settle a burst of requests in parallel.
 //!
 //! A burst is a set of requests that arrive within a short time. They are distributed over the leaves of the plan's tree.
 //! Each position in the tree holds exactly what the leaves below it need, and each split is sent as soon as its parent has
@@ -94,7 +94,7 @@ impl Bursts {
             }
             let until = Instant::now() + self.planner.gather;
             while burst.len() < BURST_MAX {
-                // cancelling loses nothing: received requests are already in the burst
+                // cancel safe: received requests are already in the burst
                 match timeout_at(until, arrivals.recv_many(&mut burst, BURST_MAX)).await {
                     Ok(0) | Err(_) => break,
                     Ok(_) => {}
@@ -156,7 +156,7 @@ impl Bursts {
                 left = difference(left, wanted);
                 paid.push(item);
             } else if wanted <= available {
-                // requests before it may fail, and leave enough for it
+                // defer this request, because earlier requests may fail and leave enough funds
                 later.push(item);
             } else {
                 self.fail(item, Unsettled::Shortage(self.shortage(&asset, wanted)));
@@ -198,8 +198,8 @@ impl Bursts {
         }
     }
 
-    /// Claims the largest positions, but only so many that inputs are left for requests. If they are not enough, and there are
-    /// more, merges positions first.
+    /// Claims the largest positions, using at most half of a transaction's inputs so that the rest remain for requests.
+    /// Merges first if those positions are insufficient and the party has more.
     async fn claim_funds(&self, asset: &AssetType, needed: Quantity) -> Result<Vec<LiveOutput>, Unsettled> {
         loop {
             let Selection { claim, pieces, .. } = {
@@ -255,7 +255,7 @@ struct Tree {
 }
 
 impl Tree {
-    /// Settles `items` with the positions in `claim`. They are node `index` of `level`; covers everything below it, too.
+    /// Settles `items` in the subtree rooted at node `index` of `level`, funded by the positions in `claim`.
     fn node(
         self: Arc<Self>,
         level: usize,
@@ -316,7 +316,7 @@ impl Tree {
                 let change = Leftover { positions: own.collect(), items: Vec::new() };
                 join_all(below).await.into_iter().flatten().fold(change, Leftover::merge)
             }
-            // nothing was settled; the next burst starts with what the ledger shows then
+            // nothing was settled; the next burst rereads the holdings from the ledger
             (draft, result) => {
                 let fault = fault_of(result);
                 let positions = if is_claim_lost(&fault) { Vec::new() } else { draft.claim };
@@ -392,7 +392,7 @@ impl Tree {
         self.retry_if(may_retry, items, &fault)
     }
 
-    /// As [`Self::retry_or_fail`], for requests that were to follow that transaction but were not in it: nothing of them happened.
+    /// Like [`Self::retry_or_fail`], for requests that were queued behind the failed transaction and were never sent.
     fn retry_or_fail_unsent(&self, items: Vec<Item>, fault: Unsettled) -> Vec<Item> {
         let may_retry = is_claim_lost(&fault) || may_succeed_later(&fault);
         let fault = if let Unsettled::Unknown { problem, .. } = fault { Unsettled::Refused(problem) } else { fault };
@@ -426,7 +426,7 @@ fn fault_of(result: AttemptResult) -> Unsettled {
     }
 }
 
-/// Whether the claimed positions are gone, or may be.
+/// Whether the claimed positions have been, or may have been, spent.
 fn is_claim_lost(fault: &Unsettled) -> bool {
     matches!(
         fault,

@@ -1,10 +1,12 @@
-//! A strategy's side of swaps in one transaction, and the steps of such a swap between two processes.
+//! Funds a party's side of single-transaction swaps, and implements the offer and acceptance steps between two
+//! processes.
 //!
 //! ```text
 //! A: offer ─► claims ─► OpenOffer ───────────────── SwapOffer ─► B: accept ─► claims, checks, signs ─► outbox
 //! A: outbox ◄─ signs ◄─ checks ◄─ OpenOffer::settle ◄─ SwapAcceptance ─┘            └─► looks the outcome up
 //! ```
-//! Invariant: claims end early only while the party has not signed. After that they end with the outcome.
+//! Invariant: claimed funds can be released early only before the party signs. After signing, they stay claimed until
+//! the outcome is known.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +28,8 @@ use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 use crate::transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare, check_terms, other_party};
 
-/// The default validity. It is shorter than the default patience, so requests outlast a counterparty that never answers.
+/// The default validity of an offer. It is shorter than the default time that requests wait for funds, so they survive
+/// a counterparty that never responds.
 const VALIDITY: Duration = Duration::from_secs(20);
 /// How far the clock of the party that offers may be ahead, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
@@ -37,13 +40,13 @@ const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 pub struct SwapOptions {
     /// The party's references. If it has used one before, the swap is rejected with [`ledger::Rejection::NoteRepeated`].
     pub references: Vec<SettlementReference>,
-    /// How long the party's funds may be claimed. An offer is valid for this long, and one that is valid for over five seconds
-    /// longer is not accepted. Default: 20 s.
+    /// How long the party's funds may be claimed. The party's own offers are valid for this long, and it refuses offers
+    /// whose validity exceeds this by more than five seconds. Default: 20 s.
     pub validity: Duration,
     /// The swap must not be valid beyond this log time.
     pub(crate) not_after: Option<LogTime>,
-    /// Set if the offering caller checks acceptances against the counterparty's policy itself, and wants to learn at once that the
-    /// ledger has refused one.
+    /// Whether the offering caller checks acceptances against the counterparty's policy itself. If so, it is notified
+    /// immediately when the ledger refuses the signatures.
     pub(crate) handles_rotation: bool,
 }
 
@@ -74,13 +77,13 @@ impl SwapOptions {
     }
 }
 
-/// How a strategy puts requests into transactions.
+/// A strategy's limits on batching, concurrency and retries.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pacing {
     pub(super) limits: Limits,
     pub(super) batch_max: usize,
     pub(super) linger: Duration,
-    /// How many transactions of one asset can have funds at once.
+    /// The maximum number of concurrently funded transactions per asset.
     pub(super) open_max: usize,
     pub(super) retries_max: u32,
 }
@@ -96,7 +99,7 @@ pub struct Swapper {
     pub(super) limits_claims: bool,
 }
 
-/// An offer whose funds are claimed. They are free again if it is released or dropped, or expires.
+/// A swap offer whose funds are claimed. The funds become free when the offer is released, is dropped or expires.
 #[derive(Debug)]
 #[must_use = "dropping an offer releases it"]
 pub struct OpenOffer {
@@ -108,12 +111,13 @@ pub struct OpenOffer {
 }
 
 impl Swapper {
-    /// Keeps a slow counterparty from blocking the party's other requests: see [`LoanClaim`].
+    /// Limits the funds that a swap claims, so that a slow counterparty cannot block the party's other requests. See
+    /// [`ClaimMode`].
     pub(crate) fn with_limited_claims(self) -> Self {
         Self { limits_claims: true, ..self }
     }
 
-    /// The party that it pays for.
+    /// Returns the party whose funds this swapper spends.
     #[must_use]
     pub fn party(&self) -> Party {
         self.sender.party()
@@ -122,7 +126,7 @@ impl Swapper {
     /// Claims the funds for this party's legs, and makes the offer for the other party. Nothing is signed or sent.
     ///
     /// # Errors
-    /// If the terms are not between this party and one other, or it cannot pay.
+    /// If the terms are not between this party and exactly one other, or this party cannot pay.
     pub async fn offer(&self, terms: Terms, options: &SwapOptions) -> Result<OpenOffer, SwapFault> {
         let request = self.admit()?;
         check_terms(&terms, &self.pacing.limits).map_err(BuildFault::from)?;
@@ -145,9 +149,10 @@ impl Swapper {
         Ok(OpenOffer { offer, context, accepted, ended })
     }
 
-    /// Claims the funds for this party's legs, checks the transaction, signs it and stores it in the outbox. `agreed` are the terms
-    /// that the application wants. Returns the answer for the other party, and the result, which needs no help from that party:
-    /// if it never submits, the result is [`ledger::Rejection::Expired`]. The claims end with the result.
+    /// Claims the funds for this party's legs, checks the transaction against the `agreed` terms, signs it and stores
+    /// it in the outbox. Returns the acceptance to send to the other party, and a future for the result. The future
+    /// resolves even if that party never submits, with [`ledger::Rejection::Expired`]. The funds stay claimed until
+    /// then.
     ///
     /// # Errors
     /// If the offer is not as agreed, has expired or is valid for too long, or this party cannot pay.
@@ -174,7 +179,7 @@ impl Swapper {
         let acceptance = SwapAcceptance::new(&signed, &party)?;
         let (transaction, body) = signed.into_partly_signed();
         if let Some(outbox) = &self.sender.outbox {
-            // a copy that may be found is harmless: nobody else has the signature
+            // a copy left in the outbox after a failed write is harmless, because the signature was never shared
             let kept = outbox.keep(&transaction).await;
             kept.map_err(|fault| Problem::new(ProblemKind::Cancelled, fault.to_string()))?;
         }
@@ -187,11 +192,11 @@ impl Swapper {
         Ok((acceptance, settlement))
     }
 
-    /// Ends a loan whose transaction waits for another party's current keys, so that this party's other requests can proceed. If
-    /// that transaction commits after all, they lose a race and are retried.
+    /// Releases a reservation whose transaction is waiting for another party's current keys, so that this party's other
+    /// requests can proceed. If that transaction commits after all, those requests lose a race and are retried.
     pub(super) async fn abandon(&self, loan: Loan) {
         loan.release().await;
-        // if this party's keys are the retired ones, its next attempt fails before anything is sent
+        // refresh the policy, so that if this party's keys are retired, its next attempt fails before anything is sent
         let _read = self.sender.client.policy(&self.party(), Consistency::Linearizable).await;
     }
 
@@ -221,7 +226,7 @@ impl Swapper {
         needs_of(terms, &own.collect::<Vec<u16>>())
     }
 
-    /// Borrows the funds for one swap between two processes.
+    /// Reserves the funds for one swap between two processes.
     async fn borrow_for_swap(
         &self,
         terms: &Terms,
@@ -242,7 +247,8 @@ impl Swapper {
         Err(fault.unless_repeated(&self.sender.client, keys).await)
     }
 
-    /// Borrows funds for swaps, in a transaction of so many parties. The first swap has these terms, and came at this time.
+    /// Reserves funds for swaps in a transaction that has `parties` parties. `first` and `arrived_at` are the terms and
+    /// arrival time of the first swap.
     pub(super) async fn borrow(
         &self,
         first: &Terms,
@@ -253,7 +259,7 @@ impl Swapper {
         self.request_loan(first, swaps, parties, arrived, LoanClaim::Any).await
     }
 
-    /// Borrows the funds for a payment that the caller submits itself.
+    /// Reserves the funds for a payment that the caller submits itself.
     pub(crate) async fn borrow_for(&self, payment: Leg) -> Result<Loan, Unsettled> {
         let terms = Terms { legs: vec![payment], nonce: 0 };
         self.borrow(&terms, vec![self.needs_of(&terms)?], 1, Instant::now()).await
@@ -282,11 +288,11 @@ impl OpenOffer {
         &self.offer
     }
 
-    /// Checks the other party's answer. If it is as offered, signs and submits it, as [`super::Strategy::settle`] does. The
-    /// transaction is not retried after a lost race: offer the same terms again.
+    /// Checks that the other party's acceptance matches the offer, then signs and submits the swap, as
+    /// [`super::Strategy::settle`] does. The transaction is not retried after a lost race: offer the same terms again.
     ///
     /// # Errors
-    /// If the answer is not as offered, or too late. Nothing was signed, and the offer is released.
+    /// If the acceptance does not match the offer or arrives too late. Nothing was signed, and the offer is released.
     pub fn settle(self, acceptance: &SwapAcceptance) -> Result<Settlement, SwapFault> {
         let prepared = self.offer.verify(&self.context, acceptance)?;
         let (reply, settlement) = Settlement::pending();
@@ -295,7 +301,7 @@ impl OpenOffer {
         Ok(settlement)
     }
 
-    /// Gives the offer up, and returns once its funds are free.
+    /// Cancels the offer, and waits until its funds are free.
     pub async fn release(self) {
         drop(self.accepted);
         let _dropped = self.ended.await;
@@ -329,7 +335,7 @@ impl OpenSwap {
         let accepted = match timeout_at(expires_at, &mut acceptance).await {
             Ok(accepted) => accepted.ok(),
             Err(_elapsed) => {
-                // an acceptance that came in this very moment still gets its result
+                // still process an acceptance that arrived just as the offer expired
                 acceptance.close();
                 acceptance.try_recv().ok()
             }
@@ -363,7 +369,8 @@ impl OpenSwap {
         }
     }
 
-    /// Anyone can sign an acceptance with keys of their own, so they must be compared with the counterparty's policy.
+    /// Checks an acceptance's keys against the counterparty's policy, because anyone can sign an acceptance with their
+    /// own keys.
     async fn check_counterparty(&self, accepted: &Prepared) -> Result<(), Unsettled> {
         for party in accepted.required_signers() {
             if let Some(signed) = accepted.authorization_of(party)

@@ -1,29 +1,29 @@
-//! How many transactions of a queue may be open at once.
+//! Congestion control: limits the number of in-flight transactions of a queue.
 //!
-//! Beyond what keeps the ledger busy, further transactions only wait there. Proposals among them delay the transactions
-//! that complete settlements, so an overloaded ledger would settle less and less. If transactions take much longer than they
-//! need to, fewer are opened, and requests wait here, where they fill batches.
+//! Once the ledger is saturated, additional transactions only queue there. Queued proposals delay the transactions that
+//! complete settlements, so an overloaded ledger's throughput would keep falling. When latency rises far above its
+//! minimum, the window shrinks, and requests wait in the client, where they fill larger batches.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The ledger counts as overloaded if transactions take this many times as long as the fastest ones. A ledger that is just
-/// far away does not, because there even the fastest ones are slow.
+/// The ratio of smoothed to minimum latency above which the ledger counts as overloaded. A distant ledger does not
+/// exceed it, because its minimum latency is also high.
 const OVERLOAD_FACTOR: u32 = 10;
 /// At least this many requests may be open, however long they take: enough for large bundles at several nodes.
 const REQUESTS_MIN: usize = 8_192;
-/// The newest transaction contributes one part in this many to the smoothed duration.
+/// The smoothing factor of the latency average: each new sample has a weight of 1 divided by this value.
 const WEIGHT: u32 = 8;
-/// The shortest duration grows by one part in this many each time the limit is adjusted, so it is forgotten within about
-/// an hour. It has to be, because the route to the ledger may have changed, but so slowly that overload does not pass for
-/// such a change.
+/// At each adjustment of the limit, the recorded minimum latency grows by 1 part in this value, so an old minimum
+/// expires within about an hour. This adapts to a changed network route, but slowly enough that overload is not
+/// mistaken for a route change.
 const MIN_LATENCY_DECAY: u32 = 16_384;
 
 /// The resolution of timers.
 const TICK: Duration = Duration::from_millis(1);
 
-/// Learns from the duration of transactions how many may be open.
+/// Adapts the limit on in-flight transactions to their observed latency.
 #[derive(Debug)]
 pub(super) struct CongestionWindow {
     /// Requests in a full transaction.
@@ -51,10 +51,12 @@ impl CongestionWindow {
         self.limit
     }
 
-    /// How long the first of the `waiting` requests waits for others: at most `most`, and half of what transactions take.
+    /// Returns how long the first of the `waiting` requests waits for more requests: at most `linger_max`, and at most
+    /// half the transaction latency.
     ///
-    /// A lone request does not wait. It is not alone while a transaction is open, or just after one with several requests, whose
-    /// callers are about to send more. Timers fire late rather than early, so if nothing is open, less than a tick is skipped.
+    /// A single request does not wait, unless a transaction is in flight or a multi-request transaction has just
+    /// finished, whose callers are about to send more. Timers fire late rather than early, so a wait shorter than the
+    /// timer resolution is skipped if nothing is in flight.
     pub(super) fn linger(&self, most: Duration, open: usize, waiting: usize, now: Instant) -> Duration {
         let half = self.latency.map(|latency| latency / 2);
         let linger = half.map_or(most, |half| most.min(half));
@@ -62,7 +64,8 @@ impl CongestionWindow {
         if open == 0 && (is_alone || half.is_some_and(|half| half < TICK)) { Duration::ZERO } else { linger }
     }
 
-    /// Records that a transaction with this many requests has ended, while `open` were open.
+    /// Records the latency of a finished transaction with `requests` requests, and adjusts the limit. `open`
+    /// transactions were in flight.
     pub(super) fn ended(&mut self, requests: usize, open: usize, latency: Duration, now: Instant) {
         // one eighth of the new value and seven eighths of the old one, as is usual for round-trip times (RFC 6298)
         let smoothed = self.latency.map_or(latency, |before| (before * (WEIGHT - 1) + latency) / WEIGHT);
@@ -118,7 +121,7 @@ mod tests {
     #[test]
     fn the_limit_shrinks_to_what_an_overloaded_ledger_handles() {
         let limits = limits_under_load(200, MILLI * 20, 250);
-        // what the ledger handles in 200 ms
+        // the limit settles near the number of transactions that the ledger handles in 200 ms
         assert!(limits.iter().skip(40).all(|limit| (30..=60).contains(limit)), "{limits:?}");
     }
 

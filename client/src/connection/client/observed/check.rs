@@ -20,7 +20,7 @@ use crate::connection::client::reads::read_consistency;
 /// How long heads from the source of a false head are ignored. Submissions to that node cost a second request meanwhile.
 const DISTRUSTED_FOR: Duration = Duration::from_secs(600);
 
-/// The fields of [`HeadState`] that a node's log is compared with, as they were before the node was queried.
+/// A snapshot of the [`HeadState`] fields that a node's log is compared with, taken before the node is queried.
 struct Expected {
     acknowledged: Sequence,
     confirmed: Option<SeenHead>,
@@ -31,11 +31,11 @@ struct Expected {
 
 /// How a node's log compares with the client's observations.
 enum Comparison {
-    /// The log contains them all, or has pruned them.
+    /// The node's log contains every observed head and outcome, or has pruned it.
     Consistent,
-    /// The log lacks a head or an outcome that only one node reported. `source` is that node, if it is known.
+    /// The log is missing a head or an outcome that only one node reported. `source` is that node, if it is known.
     LacksReported { size: Sequence, source: Option<usize> },
-    /// The log lacks a head that the ledger had accepted in a committed transaction.
+    /// The log is missing a head that the ledger had accepted in a committed transaction.
     LacksConfirmed { size: Sequence },
 }
 
@@ -138,7 +138,7 @@ impl Client {
 }
 
 impl Expected {
-    /// Returns `None` if the node fails to respond.
+    /// Compares a node's log with the client's observations. Returns `None` if the node fails to respond.
     async fn compare(&self, node: &dyn LedgerApi, current: SeenHead) -> Option<Comparison> {
         if let Some(confirmed) = self.confirmed
             && lacks(node, current, confirmed).await?

@@ -3,8 +3,8 @@
 //! ```text
 //! shard ─► a split that only the payer can read ─► one position for each coming transaction ─► payments without change
 //! ```
-//! No position is reserved. A request takes any position of the right size, and one that is left over is an ordinary position.
-//! A loan can request the same treatment on any ledger.
+//! The prepared positions are not assigned to particular requests. A request takes any position of the right size, and
+//! an unused position is an ordinary position. A funds reservation can ask for an exact position on any ledger.
 
 use ledger::{AssetType, Quantity};
 
@@ -17,9 +17,10 @@ use super::queues::GATHERED_FROM_MAX;
 use super::{Engine, QueueId};
 use crate::connection::holdings::summable;
 
-/// The transactions that one split prepares, and the shards that it makes of the rest.
+/// The limit on the payments that one split prepares positions for, and on the shards that it creates from the change.
 const PIECES_MAX: usize = 128;
-/// From this many free positions on, a split also merges the smallest. It exceeds what two queues have prepared.
+/// The number of free positions above which a split also merges the smallest positions. It exceeds the number that two
+/// queues can have prepared.
 const MERGED_FROM: usize = 3 * PIECES_MAX;
 
 impl Engine {
@@ -42,7 +43,8 @@ impl Engine {
             .any(|id| self.pays_exactly(*id) && self.first_needs(*id).iter().any(|(needed, _)| needed == asset))
     }
 
-    /// Splits off `first` for the first `items` requests of a queue, and positions for the later ones as far as the funds reach.
+    /// Splits off a position of amount `first` for the first `items` requests of a queue, and positions for as many
+    /// later requests as the funds cover.
     pub(super) fn launch_split(&mut self, id: QueueId, asset: AssetType, first: Quantity, items: usize) {
         let Selector::Shards { target } = self.selector else { return };
         if self.upkeep.contains_key(&asset) {
@@ -76,7 +78,7 @@ impl Engine {
             rest = difference(rest, amount);
             pieces.push((asset, amount));
         }
-        // with several large positions, processes that share the key rarely choose the same
+        // create several large positions, so that processes that share the key rarely select the same one
         let others = funds.free(&asset).rev().filter(|it| !claim.contains(it)).take(target);
         let large = others.filter(|it| quantity_of(it).minor_units() > rest.minor_units() / 8).count();
         pieces.extend(even_pieces(asset, rest, (target - large).min(PIECES_MAX)));

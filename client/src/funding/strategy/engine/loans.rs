@@ -1,5 +1,5 @@
-//! Loans: which funds pay for swaps, and their claims. Loans have queues of their own, one for each asset, so that they neither
-//! split the batches of other requests nor count as their open transactions.
+//! Selects and claims the funds that are reserved for swaps. Reservations have a separate queue for each asset, so that
+//! they neither break up the batches of other requests nor count towards their in-flight limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,11 +15,12 @@ use super::super::request::Item;
 use super::super::selection::{Bounds, Demand, NotSelected, Selection, exact};
 use super::{Engine, Purpose, QueueId};
 
-/// A loan covers no further assets once it makes this many pieces, so that the loans of all parties fit in one transaction.
+/// A reservation covers no further assets once it has this many split outputs, so that the reservations of all parties
+/// fit in one transaction.
 const PIECES_MAX: usize = 128;
 
 impl Engine {
-    /// Lends to the first request of a queue of loans.
+    /// Reserves funds for the first request in a reservation queue.
     pub(super) fn lend(&mut self, id: QueueId) -> Result<(), NotSelected> {
         let first = self.queues.get(&id).and_then(|queue| queue.waiting.front());
         let Some((request, parties)) = first.and_then(Item::loan) else { return Ok(()) };
@@ -45,7 +46,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Funds for the first swap, and for as many others as are free now. Returns them with the places of these swaps.
+    /// Selects funds for the first swap, and for as many other swaps as the free funds cover. Returns the selection and
+    /// the indices of the covered swaps.
     fn select_loan(
         &self,
         id: QueueId,
@@ -100,7 +102,8 @@ impl Engine {
     }
 }
 
-/// The places of the swaps, grouped by their first asset and by whether it is their only one. The first swap's group is first.
+/// Groups the indices of the swaps by their first asset and by whether they need other assets. The first swap's group
+/// comes first.
 fn by_asset(swaps: &[Needs]) -> Vec<Vec<usize>> {
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
     for (place, needs) in swaps.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! Keeps open swap offers from blocking other requests. An offer's claim lasts as long as its counterparty likes, up to its expiry.
+//! Prevents open swap offers from blocking other requests. An offer holds its claim until the counterparty responds or
+//! the offer expires.
 
 use std::time::Duration;
 
@@ -12,10 +13,12 @@ use super::super::selection::{NotSelected, Selection};
 use super::{Engine, QueueId, count};
 use crate::transaction::total::Total;
 
-/// A swap cannot be retried with other positions, so it does not rely on an older read of them.
+/// The maximum age of the holdings from which a swap selects a position, because a swap cannot be retried with other
+/// positions.
 const HOLDINGS_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Beside other swaps, a swap claims a whole shard only if the rest pays for this many more. Its surplus could block them otherwise.
+/// While other swaps are active, a swap claims a whole shard only if the remaining funds cover this many more swaps.
+/// Otherwise, locking the shard's surplus could block them.
 const FURTHER_SWAPS_MIN: i128 = 16;
 
 /// The open offers of one asset.
@@ -35,7 +38,7 @@ impl Engine {
         asset: &AssetType,
         amount: Quantity,
     ) -> Option<Result<Selection, NotSelected>> {
-        // a split makes a position that no other process knows, and that no deferred request lacks
+        // prefer a split, which creates a position that no other process knows and no deferred request is waiting for
         let is_shared = self.used.get(asset).is_some_and(|used| used.was_shared);
         if is_shared || self.conceals_balance() || self.offered.get(asset).is_some_and(|it| !it.deferred.is_empty()) {
             return None;
@@ -94,7 +97,7 @@ impl Engine {
             self.fail(item, Unsettled::Shortage(shortage));
             return true;
         }
-        // funds that the party has received since the last read may pay for it
+        // funds received since the last refresh may cover the request
         if self.refresh_started_at < item.arrived {
             self.begin_refresh();
         }

@@ -1,4 +1,4 @@
-//! The queues: which requests go next, with which funds, and which have waited too long.
+//! Dispatches the request queues: chooses the next requests and their funds, and fails requests that time out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,12 @@ use super::super::selection::{Bounds, Demand, NotSelected, Selection, Selector, 
 use super::{Engine, Purpose, QueueId, REMAINDER_BATCH, RequestQueue, count};
 use crate::transaction::faults::Shortage;
 
-/// How many waiting requests are searched for those with the same parties: 40 for each of 100 counterparties.
+/// The number of waiting requests that are scanned for requests with the same parties: about 40 for each of 100
+/// counterparties.
 pub(super) const GATHERED_FROM_MAX: usize = 4_096;
 
 impl Engine {
-    /// The queue of a request, marked to be checked.
+    /// Returns a request's queue, and marks the queue for dispatch.
     pub(super) fn dirty_queue(&mut self, item: &Item) -> &mut RequestQueue {
         let id = self.queue_id(item);
         self.dirty.insert(id);
@@ -29,7 +30,8 @@ impl Engine {
         )
     }
 
-    /// Positions of an asset were created, consumed or released: marks all queues that may have waited for this.
+    /// Marks for dispatch every queue that may be waiting for `asset`, after positions of it were created, spent or
+    /// released.
     pub(super) fn mark_dirty(&mut self, asset: AssetType) {
         let key = self.options.by_asset.then_some(asset);
         let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main), (Some(asset), QueueKind::Loans)];
@@ -50,7 +52,7 @@ impl Engine {
     pub(super) fn dispatch(&mut self, accepting: bool) -> Instant {
         let now = Instant::now();
         if now >= self.next_refresh_at {
-            // also if a refresh is in progress, which may take longer than the interval
+            // reschedule even if a refresh is in progress, because it may take longer than the interval
             self.next_refresh_at = now + self.options.refresh_every;
             self.refresh_unless_idle();
         }
@@ -73,7 +75,8 @@ impl Engine {
         self.timers.first().map_or(self.next_refresh_at, |(due, _)| self.next_refresh_at.min(*due))
     }
 
-    /// Checks a queue again at this time. A queue without requests needs no timer, and is removed once nothing of it is open.
+    /// Schedules the next dispatch of a queue at `due`. An empty queue needs no timer, and is removed once it has no
+    /// transactions in flight.
     pub(super) fn schedule(&mut self, id: QueueId, due: Instant) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         if let Some(before) = queue.due.take() {
@@ -106,10 +109,10 @@ impl Engine {
                     self.blocked_multi_asset.insert(id);
                 }
                 if let Some(queue) = self.queues.get_mut(&id) {
-                    // it waits for its turn and not for positions, so its timeout starts again
+                    // the request is waiting for an older request rather than for funds, so restart its timeout
                     queue.last_progress_at = Some(now);
                 }
-                // otherwise, two requests with reservations could wait for each other
+                // otherwise two requests that each have priority for an asset could deadlock
                 self.release_reservations(id);
                 return next_refresh;
             }
@@ -179,19 +182,19 @@ impl Engine {
         self.queues.get(&id).and_then(|queue| queue.waiting.front()).map_or(&[], |first| &first.needs)
     }
 
-    /// The age of a queue's first request: the smallest value is the oldest.
+    /// Returns a sort key that orders queues by the arrival of their first request, oldest first.
     pub(super) fn age(&self, id: QueueId) -> Option<(Instant, QueueId)> {
         self.queues.get(&id)?.waiting.front().map(|first| (first.arrived, id))
     }
 
-    /// Whether an asset that this request needs is reserved for an older request of another queue.
+    /// Whether an older request in another queue has priority for an asset that this request needs.
     pub(super) fn must_yield(&self, id: QueueId, item: &Item) -> bool {
         let is_older = |holder: QueueId| holder != id && self.age(holder).is_some_and(|age| age < (item.arrived, id));
         item.needs.iter().any(|(asset, _)| self.reservations.get(asset).is_some_and(|holder| is_older(*holder)))
     }
 
-    /// Reserves the assets that the first request of a queue lacks. Earlier reservations of the queue stay; all other assets are
-    /// free for everybody.
+    /// Gives a queue's first request priority for the assets in which it has insufficient free funds. The queue retains
+    /// any priority that it already has, and other assets are unaffected.
     pub(super) fn reserve(&mut self, id: QueueId) {
         let Some(first) = self.queues.get(&id).and_then(|queue| queue.waiting.front()) else { return };
         let short: Vec<AssetType> = {
@@ -200,14 +203,14 @@ impl Engine {
             first.needs.iter().filter(is_short).map(|(asset, _)| *asset).collect()
         };
         for asset in short {
-            // this request did not have to yield, so the queue that had the reservation has a younger one
+            // this request did not have to yield, so the previous holder's first request is newer
             if let Some(holder) = self.reservations.insert(asset, id).filter(|holder| *holder != id) {
                 self.dirty.insert(holder);
             }
         }
     }
 
-    /// Ends all reservations of a queue.
+    /// Releases a queue's priority for all assets.
     pub(super) fn release_reservations(&mut self, id: QueueId) {
         let reserved = self.reservations.iter().filter(|(_, holder)| **holder == id);
         let reserved: Vec<AssetType> = reserved.map(|(asset, _)| *asset).collect();
@@ -224,9 +227,9 @@ impl Engine {
         }
     }
 
-    /// Fails the first request, but only once the ledger has been read after everything that may have made the request payable:
-    /// others may have paid this party. Expired allocations that are being returned are waited for, too. If it is too early to
-    /// fail, returns when to check again.
+    /// Fails a queue's first request once a sufficiently recent refresh confirms that it cannot be paid, because the
+    /// party may have received funds. Also waits for refunds that are in flight. If it is too early to fail the
+    /// request, returns when to check again.
     pub(super) fn fail_first_after_refresh(&mut self, id: QueueId, now: Instant, fault: Unsettled) -> Option<Instant> {
         let arrived = self.queues.get(&id)?.waiting.front()?.arrived;
         let needs = self.first_needs(id);
@@ -254,7 +257,7 @@ impl Engine {
         Some(if now < until { until.min(self.next_refresh_at) } else { self.next_refresh_at })
     }
 
-    /// Until when the first request of a queue waits for funds. The time it waited for requests ahead of it does not count.
+    /// Returns when a queue's first request stops waiting for funds. Time spent behind earlier requests does not count.
     pub(super) fn funds_deadline(&self, id: QueueId) -> Option<Instant> {
         Some(self.waiting_since(id)? + self.options.funds_timeout)
     }
@@ -264,8 +267,8 @@ impl Engine {
         queue.last_progress_at.max(Some(queue.waiting.front()?.arrived))
     }
 
-    /// Moves requests that have the parties of the first one up behind it, in their order. They overtake only as far as the free
-    /// funds pay for all, so that no older request fails because of them.
+    /// Moves requests with the same parties as the first request directly behind it, preserving their order. They
+    /// overtake other requests only if the free funds cover all of them, so that no older request fails as a result.
     fn gather(&mut self, id: QueueId) {
         let batch_max = self.batch_max(id);
         let Some(RequestQueue { waiting, .. }) = self.queues.get_mut(&id) else { return };
@@ -314,7 +317,7 @@ impl Engine {
         }
         let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
         let together = items.iter().take(selection.items);
-        // after a lost race, claim nothing that is not needed; nor show it to a counterparty
+        // do not add unneeded inputs after a lost race, or reveal them to a counterparty
         let may_merge = |item: &&Item| {
             // the proceeds are added to the merged positions, and the sum must not overflow
             item.retries == 0
@@ -341,7 +344,8 @@ impl Engine {
         self.launch(Purpose::Requests(id), items, selection);
     }
 
-    /// Lets the first request wait for claimed positions, and fails it at its deadline. Returns when that will be.
+    /// Lets the first request wait for claimed positions, or fails it if its deadline has passed. Returns when to check
+    /// again.
     pub(super) fn wait_or_time_out(&mut self, id: QueueId, now: Instant) -> Option<Instant> {
         if let Some(at) = self.adoption_time(id) {
             return (now < at || !self.adopt(id)).then_some(at);
@@ -353,7 +357,7 @@ impl Engine {
         }
         let mut upkeep = first.needs.iter().filter_map(|(asset, _)| self.upkeep.get(asset));
         if upkeep.any(|needed_by| needed_by.is_some() || self.pays_exactly(id)) {
-            // it waits for the ledger's response to a merge or a split, and not for funds
+            // the request is waiting for a merge or split to finish, not for funds
             return Some(self.next_refresh_at);
         }
         let shortage = {
@@ -371,8 +375,8 @@ impl Engine {
         None
     }
 
-    /// Fails the next requests whose proposals have expired, and returns whether there were any. The ledger would reject only
-    /// one of them at a time, and each time the whole transaction with it.
+    /// Fails the requests in the next batch whose proposals have expired, and returns whether there were any. Otherwise
+    /// the ledger would reject the whole transaction once for each expired proposal.
     pub(super) fn fail_expired(&mut self, id: QueueId) -> bool {
         let (time_lower_bound, together) = (self.sender.client.time_lower_bound(), self.batch_max(id));
         let Some(queue) = self.queues.get_mut(&id) else { return false };
@@ -397,7 +401,7 @@ impl Engine {
     }
 
     pub(super) fn fail(&self, item: Item, fault: Unsettled) {
-        // a borrower counts its swaps itself
+        // the holder of a reservation updates the metrics for its own swaps
         self.sender.metrics.lock().failed += u64::from(item.loan().is_none());
         item.respond(fault);
     }

@@ -1,5 +1,6 @@
-//! Makes repeats cheap. The ledger reports one repeated reference per transaction, but after a crash an application repeats
-//! thousands. So after the first, the references of the other waiting requests are looked up instead of submitted.
+//! Detects duplicate requests in bulk. The ledger reports only one repeated reference per transaction, but an
+//! application may repeat thousands of requests after a crash. After the first duplicate, the references of all waiting
+//! requests are looked up before they are submitted.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::super::request::{Item, Unsettled};
 use super::{Engine, QueueId, count};
 
 impl Engine {
-    /// Retries the other requests of a transaction that contained a repeat, and those behind them, unless they are repeats too.
+    /// Retries the remaining requests of a transaction that contained a duplicate, after checking them and the rest of
+    /// the queue for further duplicates.
     pub(super) fn retry_after_screening(&mut self, id: QueueId, mut items: Vec<Item>) {
         self.sender.metrics.lock().retries += count(items.len());
         // another process may have used these references since their last lookup
@@ -22,7 +24,7 @@ impl Engine {
     }
 }
 
-/// Fails the repeats, and returns the other requests.
+/// Fails the requests whose references are already used, and returns the other requests.
 async fn screen(sender: Arc<TransactionSender>, items: Vec<Item>) -> Vec<Item> {
     let party = sender.party();
     let unscreened = items.iter().filter(|item| !item.is_screened);

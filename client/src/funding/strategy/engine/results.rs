@@ -1,4 +1,4 @@
-//! The end of a transaction: its requests are answered, or retried in another one.
+//! Handles a transaction's result by responding to its requests or retrying them in a new transaction.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl Engine {
         }
         if let AttemptResult::Failed(Unsettled::Rejected(rejection)) = &result {
             if lost_input(rejection).is_some() {
-                // another process has returned an allocation, to a position that is not known here
+                // another process has refunded an allocation, creating a position that this engine does not know
                 draft.expired.iter().for_each(|allocation| self.doubt(allocation.contract.asset()));
             }
             let others = returnable(&draft.expired, rejection);
@@ -112,7 +112,7 @@ impl Engine {
 
     pub(super) fn count_committed(&self, purpose: Purpose) {
         if purpose == Purpose::Loan {
-            // whoever has sent it counts it
+            // the task that sent the transaction updates the metrics
             return;
         }
         let mut metrics = self.sender.metrics.lock();
@@ -126,7 +126,8 @@ impl Engine {
         }
     }
 
-    /// Somebody else consumed a position of this party. Forgets it, and retries the requests with other positions.
+    /// Handles a position that another transaction spent first: removes it from the funds, and retries the requests
+    /// with other positions.
     pub(super) fn handle_lost_race(&mut self, draft: Draft, lost: OutputId, rejection: &Rejection) {
         self.sender.metrics.lock().lost_races += 1;
         let (gone, kept): (Vec<LiveOutput>, Vec<LiveOutput>) =
@@ -159,8 +160,8 @@ impl Engine {
         self.retry_now(others);
     }
 
-    /// A whole transaction failed. If it expired, retries its requests. If no node accepted it, fails them. Otherwise one of
-    /// them is at fault: retries them in smaller transactions, until that one is alone and fails.
+    /// Handles the failure of a whole transaction. Its requests are retried if it expired, and fail if no node accepted
+    /// it. Otherwise they are retried in ever smaller transactions, until the faulty request is isolated and fails.
     pub(super) fn handle_failure(&mut self, mut items: Vec<Item>, fault: Unsettled) {
         if may_succeed_later(&fault) {
             self.retry(items, &fault);
@@ -173,7 +174,8 @@ impl Engine {
         }
     }
 
-    /// Retries requests without a pause: the one that stopped them is gone, or fewer of them share a transaction.
+    /// Retries requests without a delay, after the request that caused the failure was removed or the batch size was
+    /// reduced.
     pub(super) fn retry_now(&mut self, items: Vec<Item>) {
         self.sender.metrics.lock().retries += count(items.len());
         self.requeue(items);

@@ -6,7 +6,8 @@
 //! * After a lost race, it parks all positions of the asset that it does not create itself.
 //! * While it is busy, it parks one position of its own as a spare, so that another process can start.
 //!
-//! A request that the other positions cannot pay adopts parked ones. It never fails for lack of an asset that has any.
+//! If the free positions cannot pay a request, the engine unparks positions. A request never fails with insufficient
+//! funds while positions of its asset are parked.
 
 use std::time::Duration;
 
@@ -20,15 +21,18 @@ use super::super::request::Item;
 use super::super::selection::{Selection, Selector, even_pieces, total_of};
 use super::{Engine, QueueId};
 
-/// An asset is busy once it has been spent for this long without a pause of this length.
+/// An asset counts as busy after being spent continuously for this long. A pause of the same length resets it.
 const BUSY_AFTER: Duration = Duration::from_secs(1);
-/// An asset counts as shared for this long after a lost race. Finding out that it still is costs another lost race.
+/// How long an asset is assumed to be shared with another process after a lost race. Detecting the sharing again costs
+/// another lost race.
 const SHARED_FOR: Duration = Duration::from_secs(60);
-/// How long a request waits for claimed positions before it adopts parked ones. A swap offer may keep its claim much longer.
+/// How long a request waits for claimed positions before parked positions are released for it. A swap offer may hold
+/// its claim much longer.
 const ADOPT_AFTER: Duration = Duration::from_secs(1);
-/// Larger pools keep no spare. They have idle positions unless they are saturated, when a spare would cost throughput.
+/// The largest pool that sets aside a spare position for other processes. Larger pools have idle positions unless they
+/// are saturated, when a spare would cost throughput.
 const SPARE_POOL_MAX: usize = 16;
-/// A random adoption chooses among this many of the largest positions.
+/// The number of largest parked positions among which one is chosen at random for unparking.
 const CANDIDATES_MAX: usize = 16;
 
 /// The recent use of an asset that a request has paid or received.
@@ -37,7 +41,7 @@ pub(super) struct AssetUse {
     /// When the latest uninterrupted series of transactions began and ended.
     spending: Option<(Instant, Instant)>,
     lost_race_at: Option<Instant>,
-    /// Whether a race has ever been lost.
+    /// Whether another process has ever won a race for a position of this asset.
     pub(super) was_shared: bool,
 }
 
@@ -67,7 +71,8 @@ impl Engine {
         }
     }
 
-    /// A sized pool needs no spare, because its remainder is rarely in use.
+    /// Whether the engine should set aside a spare position of this asset for other processes. A sized pool needs none,
+    /// because its remainder is rarely in use.
     fn lacks_spare(&self, asset: &AssetType) -> bool {
         matches!(self.selector, Selector::Everything | Selector::Shards { target: ..=SPARE_POOL_MAX })
             && self.used.get(asset).is_some_and(AssetUse::is_busy)
@@ -85,7 +90,8 @@ impl Engine {
         }
     }
 
-    /// When the first request of a queue stops waiting for claimed positions, if there are parked ones for it.
+    /// Returns when a queue's first request should stop waiting for claimed positions and use parked positions, if
+    /// there are any.
     pub(super) fn adoption_time(&self, id: QueueId) -> Option<Instant> {
         self.adoptable_need(id)?;
         Some(self.waiting_since(id)? + ADOPT_AFTER.min(self.options.funds_timeout))
@@ -97,13 +103,15 @@ impl Engine {
         needs.find(|(asset, wanted)| funds.parked(asset).len() > 0 && funds.stock(asset).free < *wanted)
     }
 
-    /// Frees one parked position that pays the first request of a queue, or else all of them. Returns whether there were any.
+    /// Unparks one position that covers a queue's first request, or all parked positions if none is large enough.
+    /// Returns whether any were unparked.
     pub(super) fn adopt(&mut self, id: QueueId) -> bool {
         let Some((asset, wanted)) = self.adoptable_need(id) else { return false };
         let mut funds = self.funds.lock();
         let sufficient: Vec<_> =
             funds.parked(&asset).rev().take_while(|it| quantity_of(it) >= wanted).copied().collect();
-        // The oldest position is the least likely to be in use. A random one keeps the waiting processes apart.
+        // The oldest position is the least likely to be in use. A random choice keeps waiting processes from selecting
+        // the same position.
         let random = usize::from(next_u64(self.sender.client.entropy()).to_le_bytes()[0]);
         let chosen = match random % 2 {
             0 => sufficient.iter().min_by_key(|position| position.place.sequence),

@@ -1,4 +1,5 @@
-//! Upkeep: reading the ledger for changes by others, merging and rebalancing positions, returning expired allocations.
+//! Background maintenance: refreshes holdings from the ledger, merges and rebalances positions, and refunds expired
+//! allocations.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
@@ -16,16 +17,18 @@ use super::super::selection::{Selection, Selector};
 use super::{Engine, HoldingsTask, Merging, Purpose, QueueId, Refresh};
 use crate::connection::holdings::summable;
 
-/// Parked positions are not merged, up to the pools of this many other processes.
+/// The number of other processes for which a full pool of parked positions is left unmerged.
 const OTHER_POOLS: usize = 8;
-/// Parked positions beyond those pools are merged from this number on. It exceeds what a process prepares to conceal its balance.
+/// The number of parked positions, beyond the allowance for other processes' pools, at which merging starts. It exceeds
+/// the number of positions that a process prepares to conceal its balance.
 const PARKED_SURPLUS_MAX: usize = 512;
 
 impl Engine {
-    /// Sends a transaction without requests. The first request of the queue `needed_by` cannot be paid without it.
+    /// Sends a merge or split transaction that carries no requests. `needed_by` is the queue whose first request is
+    /// waiting for it, if any.
     pub(super) fn launch_upkeep(&mut self, selection: Selection, needed_by: Option<QueueId>) {
         let Some(asset) = selection.claim.first().map(|output| output.contract.asset()) else { return };
-        // a single position needs no merging, and upkeep that failed would fail again until the ledger has been read
+        // a single position needs no merging, and failed maintenance would fail again before the next refresh
         if (selection.claim.len() > 1 || !selection.pieces.is_empty())
             && !self.upkeep_suspended.contains(&asset)
             && let Entry::Vacant(upkeep) = self.upkeep.entry(asset)
@@ -35,7 +38,8 @@ impl Engine {
         }
     }
 
-    /// If a request has waited for this upkeep, restarts its timeout, retries soon, or fails it with the cause.
+    /// Handles the result of a maintenance transaction. If a request was waiting for it, restarts the request's
+    /// timeout, schedules a retry, or fails the request with the cause.
     pub(super) fn finish_upkeep(&mut self, asset: AssetType, result: &AttemptResult) {
         let needs_asset = |id: &QueueId| self.first_needs(*id).iter().any(|(needed, _)| *needed == asset);
         let needed_by = self.upkeep.get(&asset).copied().flatten().filter(needs_asset);
@@ -63,7 +67,8 @@ impl Engine {
         self.next_refresh_at = self.next_refresh_at.min(Instant::now() + self.sender.client.jittered_pause(1));
     }
 
-    /// No request fails for lack of this asset until a new refresh has completed.
+    /// Marks an asset's positions as possibly out of date, so that no request fails with insufficient funds until a new
+    /// refresh completes.
     pub(super) fn doubt(&mut self, asset: AssetType) {
         self.uncertain.insert(asset, self.refreshes + 1);
     }
@@ -101,7 +106,8 @@ impl Engine {
         })
     }
 
-    /// Whether a request needs more than half of the asset. It merges for itself, which does not count towards its timeout.
+    /// Whether a queue's first request needs more than half of the party's balance of the asset. Such a request
+    /// triggers its own merges, which do not count towards its timeout.
     fn is_awaited(&self, asset: &AssetType, stock: &Stock) -> bool {
         let mut needs = self.queues.keys().flat_map(|id| self.first_needs(*id));
         !matches!(self.selector, Selector::Bookkeeping)
@@ -117,7 +123,7 @@ impl Engine {
             let count = stock.free_positions.saturating_sub(keep).min(self.limits.inputs_max);
             let claim = funds.smallest(asset, count);
             if claim.len() <= count / 2 {
-                // most are too large to merge, so the number of positions would stay above the threshold
+                // most positions are too large to merge, so their number would stay above the threshold
                 return None;
             }
             let total = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum);
@@ -165,7 +171,7 @@ impl Engine {
         self.funds.lock().begin_refresh();
         let sender = Arc::clone(&self.sender);
         self.refreshes += 1;
-        // the read shows the allocations so far
+        // the refresh recomputes the next expiry from all existing allocations
         (self.has_skipped_refresh, self.next_expiry) = (false, None);
         self.refresh_started_at = Instant::now();
         self.refresh = Some(seams::tasks::spawn(async move { sender.read_ledger().await }));
@@ -199,7 +205,7 @@ impl Engine {
         self.spawn_attempt(Purpose::Return, Draft { expired, ..Draft::default() });
     }
 
-    /// Applies the holdings that were read from the ledger, and returns expired allocations.
+    /// Applies the holdings that were read from the ledger, and refunds expired allocations.
     pub(super) fn apply_holdings(&mut self, live: &[LiveOutput]) {
         self.funds.lock().end_refresh(live);
         self.end_parking();

@@ -1,4 +1,5 @@
-//! One transaction of joint swaps: built from the parties' loans, signed by all, sent, and its outcome told to each swap.
+//! Executes one transaction of joint swaps: builds it from the parties' reserved funds, collects all signatures, sends
+//! it, and reports the outcome to each swap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +25,12 @@ pub(super) struct SwapBatch {
     pub(super) swaps: Vec<JointSwap>,
 }
 
-/// What the queue learns of a transaction.
+/// The result of a swap transaction, as reported to the queue.
 pub(super) struct BatchEnd {
-    /// How many swaps it had.
+    /// The number of swaps in the transaction.
     pub(super) swaps: usize,
     pub(super) latency: Duration,
-    /// The swaps that go into another one.
+    /// The swaps to retry in another transaction.
     pub(super) again: Vec<JointSwap>,
 }
 
@@ -40,7 +41,7 @@ enum Sent {
 }
 
 impl SwapBatch {
-    /// Sends the swaps, which these loans pay for: one of each party, in their order.
+    /// Sends the swaps, funded by one reservation per party in ascending order of party.
     #[compiled_once]
     pub(super) async fn execute(self, loans: Vec<Loan>) -> BatchEnd {
         let (started, swaps) = (Instant::now(), self.swaps.len());
@@ -57,7 +58,8 @@ impl SwapBatch {
         BatchEnd { swaps, latency, again }
     }
 
-    /// Returns once the loans have ended. Rebuilds the transaction if its validity or its head is outdated.
+    /// Sends the transaction, rebuilding it if its validity or head is outdated. Returns after all reservations have
+    /// ended.
     async fn send(&self, loans: Vec<Loan>) -> Result<Sent, JointFault> {
         let signers: Vec<_> = self.parties.swappers.iter().map(|it| Arc::clone(&it.sender.owner.signer)).collect();
         let mut rebuilds = Rebuilds::default();
@@ -130,8 +132,8 @@ impl SwapBatch {
         }
     }
 
-    /// Returns the swaps for new transactions, so that those of the other parties settle now. Terms settle at most once, so this
-    /// is safe even if the unauthorised transaction is signed again.
+    /// Returns the swaps for an immediate retry, so that the swaps of unaffected parties can settle. Terms settle at
+    /// most once, so this is safe even if the unauthorised transaction is signed again.
     fn retry_without_waiting(self, token: Unresolved) -> Vec<JointSwap> {
         let Self { parties, mut swaps } = self;
         let sender = Arc::clone(&parties.sending.sender);
@@ -147,7 +149,7 @@ impl SwapBatch {
         swaps
     }
 
-    /// Fails the swaps that cannot happen, and returns the others.
+    /// Fails the swaps that cannot succeed, and returns the swaps to retry.
     async fn handle_failure(mut self, JointFault { party, reason }: JointFault) -> Vec<JointSwap> {
         let rejection = if let Unsettled::Rejected(rejection) = &reason { Some(rejection) } else { None };
         let is_final = reason.is_node_failure() || matches!(reason, Unsettled::Unknown { .. });
@@ -172,7 +174,8 @@ impl SwapBatch {
         self.swaps
     }
 
-    /// The place of the swap whose terms have settled, or whose reference is used, with the party of the reference.
+    /// Returns the index of the swap whose terms have already settled or whose reference is already used, and the party
+    /// that owns that reference.
     fn swap_at_fault(&self, rejection: &Rejection) -> Option<(usize, Option<Party>)> {
         if let Rejection::TermsSettled { terms, .. } = rejection {
             return Some((self.swaps.iter().position(|swap| swap.terms.id() == *terms)?, None));

@@ -1,4 +1,4 @@
-//! The seam between an outbox and its folder, so that a simulator can keep the files in memory.
+//! The storage interface of an outbox, which lets a simulator hold the files in memory.
 
 use std::fmt::Debug;
 use std::fs::{self, File, TryLockError};
@@ -7,19 +7,21 @@ use std::path::{Path, PathBuf};
 
 use tokio::runtime::Handle;
 
-/// The file that is locked while the folder is in use. The lock ends with the process, however that ends.
+/// The file that is locked while the directory is in use. The lock is released when the process exits, even after a
+/// crash.
 pub(super) const LOCK_FILE: &str = "in-use";
 
 /// The files of one outbox. Every call but [`Self::execute`] may block.
 #[expect(clippy::missing_errors_doc, reason = "each call fails if the disk does")]
 pub trait OutboxDisk: Send + Sync + Debug + 'static {
-    /// Runs a job that makes the other calls: on a thread that may block, or at once in a simulation.
+    /// Runs a job that calls this trait's blocking methods, either on a thread that may block or inline in a
+    /// simulation.
     fn execute(&self, runtime: &Handle, job: Box<dyn FnOnce() + Send>);
 
-    /// The paths of the files in a folder.
+    /// Lists the paths of the files in a directory.
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
 
-    /// Whether there is such a file.
+    /// Returns whether a file exists at `path`.
     fn exists(&self, path: &Path) -> bool;
 
     /// The content of a file.
@@ -28,17 +30,17 @@ pub trait OutboxDisk: Send + Sync + Debug + 'static {
     /// Replaces or creates a file, atomically and durably.
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()>;
 
-    /// Removes a file if it exists. After a crash it may be there again, unless [`Self::sync`] has followed.
+    /// Removes a file if it exists. The file may reappear after a crash unless [`Self::sync`] is called afterwards.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the removals in a folder durable.
+    /// Makes the removals in a directory durable.
     fn sync(&self, folder: &Path) -> io::Result<()>;
 }
 
-/// A folder of the machine that no other outbox uses.
+/// A local directory that is locked for the exclusive use of one outbox.
 #[derive(Debug)]
 pub(super) struct LockedFolder {
-    /// Holds the lock for as long as it is open.
+    /// The lock file, which holds the lock while it is open.
     _lock: File,
 }
 
@@ -90,7 +92,7 @@ impl OutboxDisk for LockedFolder {
     fn sync(&self, folder: &Path) -> io::Result<()> {
         match File::open(folder) {
             Ok(folder) => folder.sync_all(),
-            // if the folder is gone, so are its files
+            // a deleted directory has no files left to sync
             Err(gone) if gone.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         }
