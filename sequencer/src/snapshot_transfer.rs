@@ -1,11 +1,11 @@
 //! Sends snapshots in pieces from the leader's store to a follower's.
 //!
 //! The sender offers the manifest, sends the files several pieces at a time, and then requests the installation. The
-//! receiver writes the pieces in order, and each
-//! answer contains the receiver's position. A transfer is identified by the digest of its manifest, so an interrupted
-//! one resumes where it stopped, even from another sender with the same snapshot. The receiver accepts one transfer
-//! at a time, and its present state stays in use. It verifies the snapshot before Raft sees it, so a corrupt
-//! snapshot is rejected without stopping the receiver. The sender then discards it and makes a new one.
+//! receiver writes the pieces in order, and each response contains the receiver's position. A transfer is identified by
+//! the digest of its manifest, so an interrupted transfer resumes where it stopped, even from another sender with the
+//! same snapshot. The receiver accepts one transfer at a time, and its current state stays in use. It verifies the
+//! snapshot before Raft sees it, so a corrupt snapshot is rejected without stopping the receiver. The sender then
+//! discards that snapshot and takes a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,13 +30,14 @@ use crate::options::SequencerOptions;
 use crate::state_machine::{self, Raft, RaftSnapshot, SnapshotData, StateMachine};
 use crate::transfer_window::{PIECES_MAX, TransferWindow};
 
-/// [`CallError::Refused`]: the receiver does not know this transfer, or no longer does. Start it again.
+/// [`CallError::Refused`] code: the receiver has no record of this transfer. The sender must restart the transfer.
 const UNKNOWN_TRANSFER: u16 = 16;
-/// [`CallError::Refused`]: the receiver's disk failed.
+/// [`CallError::Refused`] code: the receiver's disk failed.
 const NOT_STORED: u16 = 17;
-/// [`CallError::Refused`]: the receiver gets its state elsewhere ([`crate::offer`]). Offer the same snapshot again.
+/// [`CallError::Refused`] code: the receiver is fetching its state elsewhere ([`crate::offer`]). The sender must offer
+/// the same snapshot again.
 pub(crate) const DEFERRED: u16 = 18;
-/// [`CallError::Refused`]: the snapshot failed verification.
+/// [`CallError::Refused`] code: the snapshot failed verification.
 const CORRUPT: u16 = 19;
 /// Pause before a deferred snapshot is offered again.
 const DEFERRED_PAUSE: Duration = Duration::from_millis(250);
@@ -97,12 +98,13 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
             }
             TransferAnswer::At { file, offset } => send_from(peer, source, (file, offset), is_pipelined).await?,
         };
-        // a receiver that stops early is of an older release, which discards pieces that arrive out of order
+        // a receiver that stops early runs an older release, which discards pieces that arrive out of order
         is_pipelined = false;
     }
 }
 
-/// Sends pieces until the receiver has all of them, or skips one. Returns its last answer.
+/// Sends snapshot pieces, starting at `next`, until the receiver has all of them or skips one. Returns the receiver's
+/// last response.
 async fn send_from(
     peer: &PeerConnection,
     source: &Arc<dyn SnapshotSource>,
@@ -151,7 +153,7 @@ async fn piece(
 ) -> Result<Bytes, CallError> {
     let (source, name, length) = (Arc::clone(source), name.to_owned(), peer.options.snapshot_piece_bytes);
     let read = seams::offload(peer.state_machine.compute(), move || source.read(&name, offset, length)).await;
-    // not `Lost`, which openraft retries without a pause
+    // report `Unreachable`, because openraft would retry `Lost` without a pause
     read.map_err(|fault| CallError::Unreachable(format!("this node's snapshot cannot be read: {fault}")))
 }
 
@@ -173,9 +175,10 @@ pub(crate) struct Receiver {
     state_machine: StateMachine,
     /// The running transfer. Locked during each step, including the installation.
     incoming: Arc<Mutex<Option<Incoming>>>,
-    /// Notified after each step.
+    /// Wakes waiting pieces each time a transfer request has been handled.
     advanced: Arc<Notify>,
-    /// Limits the pieces that wait for earlier ones: one window, and one of an abandoned attempt.
+    /// Limits how many out-of-order pieces may wait for earlier pieces: one window for the current attempt and one for
+    /// an abandoned attempt.
     early_pieces: Arc<Semaphore>,
     piece_timeout: Duration,
 }
@@ -208,7 +211,8 @@ impl Receiver {
         }
     }
 
-    /// Runs one step of a transfer, in its own task, so that a caller that disconnects does not interrupt it.
+    /// Handles one snapshot transfer request. The work runs in its own task, so a caller that disconnects does not
+    /// interrupt it.
     pub(crate) async fn step(&self, body: Bytes) -> Result<Bytes, CallError> {
         let request = encoding::decode_transfer(body).map_err(|error| refused(UNREADABLE, error))?;
         let receiver = self.clone();
@@ -224,7 +228,8 @@ impl Receiver {
             answer
         });
         let answer = step.await.map_err(|error| refused(STOPPED, error))??;
-        // the leader counts the snapshot's entries as stored here, also if it was not needed because the log has them
+        // sync the log first: the leader counts the snapshot's entries as stored on this node, even if the snapshot was
+        // skipped because the log already has them
         if matches!(answer, TransferAnswer::Done { .. }) {
             self.state_machine.log_synced().await.map_err(|fault| refused(NOT_STORED, fault))?;
         }
@@ -330,7 +335,8 @@ impl Receiver {
         Ok(TransferAnswer::Done { vote: answer.vote })
     }
 
-    /// Stops the node if its own disk has failed: nothing else writes to it until the snapshot is installed.
+    /// Converts a storage fault into a refusal for the sender. Stops the node if its disk has failed, because nothing
+    /// else writes to the disk until the snapshot is installed.
     fn not_stored(&self, fault: &StorageFault) -> CallError {
         if matches!(fault, StorageFault::SnapshotMismatch { .. }) {
             tracing::warn!(%fault, "rejected a corrupt snapshot; waiting for another one");
@@ -343,7 +349,8 @@ impl Receiver {
     }
 }
 
-/// The largest message: a piece, some entries or one entry, with space for the header.
+/// Returns the size limit of a Raft message: the largest snapshot piece, append request or single entry, plus space for
+/// the header.
 pub(crate) fn message_bytes_max(options: &SequencerOptions) -> usize {
     options.snapshot_piece_bytes.max(options.append_bytes_max).max(options.entry_bytes_max).saturating_add(1024 * 1024)
 }

@@ -1,8 +1,9 @@
 //! openraft's state machine: passes committed entries to the [`Machine`], and provides and installs its snapshots.
 //!
-//! Invariants: entries reach the machine in order, in bounded batches, and off the runtime unless it can apply one at once. A snapshot offered to others
-//! includes at least everything that was purged from the log. A snapshot older than the machine's state is never
-//! installed. An installed snapshot must contain the position that was announced for it.
+//! Invariants: entries reach the machine in order and in bounded batches. They are applied off the async runtime,
+//! unless the machine can apply a single entry immediately. A snapshot offered to other nodes includes at least
+//! everything that was purged from the log. A snapshot older than the machine's state is never installed. An installed
+//! snapshot must contain the position that was announced for it.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,14 +28,14 @@ use crate::options::SequencerOptions;
 pub(crate) type RaftSnapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// The content of a snapshot: a stored one of this node, or one received from another.
+/// The content of a snapshot, either stored on this node or received from another node.
 pub(crate) enum SnapshotData {
     Stored(Arc<dyn SnapshotSource>),
     Received(Box<dyn SnapshotSink>),
 }
 
-/// The wrapper around the machine. Its clones share it: openraft's worker, its snapshot builders, and callers that wait
-/// for entries to be applied.
+/// Adapts a [`Machine`] to openraft. Clones share the machine, and are held by openraft's worker, its snapshot
+/// builders, and callers that wait for entries to be applied.
 #[derive(Clone)]
 pub(crate) struct StateMachine(Arc<StateMachineInner>);
 
@@ -98,7 +99,7 @@ impl StateMachine {
         &self.0.snapshots
     }
 
-    /// Calls the machine off the runtime.
+    /// Runs `call` against the state machine on the compute pool, off the async runtime.
     pub(crate) async fn machine<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Machine) -> Result<T, MachineFault> + Send + 'static,
@@ -122,7 +123,7 @@ impl StateMachine {
         &*self.0.compute
     }
 
-    /// Like [`Self::machine`], but a fault stops the node.
+    /// Calls the state machine like [`Self::call_machine`], and stops the node if the call fails.
     pub(crate) async fn call_or_stop<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Machine) -> Result<T, MachineFault> + Send + 'static,
@@ -130,11 +131,11 @@ impl StateMachine {
         self.machine(call).await.map_err(|fault| self.stop(fault))
     }
 
-    /// Runs a call off the runtime while no snapshot is made or installed. Once started it runs to its end, even if
-    /// the caller stops waiting.
+    /// Runs `call` off the async runtime while no snapshot is being taken or installed. Once started, the call runs to
+    /// completion, even if the caller stops waiting.
     ///
     /// # Errors
-    /// The node's tasks were ended in the meantime.
+    /// The node's tasks were cancelled before the call completed.
     pub(crate) async fn undisturbed<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> T + Send + 'static,
@@ -183,7 +184,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Makes a snapshot of the present state. It becomes the newest, unless a newer one exists by then.
+    /// Takes a snapshot of the current state and records it as the newest snapshot, unless a newer one exists by then.
     async fn make_snapshot(&self) -> io::Result<Arc<dyn SnapshotSource>> {
         let _whole_state = self.0.whole_state.lock().await;
         let machine = Arc::clone(&self.0.machine);
@@ -204,7 +205,8 @@ impl StateMachine {
         Ok(made)
     }
 
-    /// The newest snapshot, which includes all that was purged. `None` if there is none, and nothing was purged.
+    /// Returns the newest snapshot, first taking a new one if needed to cover all purged log entries. Returns `None` if
+    /// there is no snapshot and nothing was purged.
     async fn usable_snapshot(&self) -> io::Result<Option<Arc<dyn SnapshotSource>>> {
         let installed = *self.0.installed.lock().unwrap_or_else(PoisonError::into_inner);
         let needed = self.0.log.purged().map(|id| id.index).max(installed);
@@ -213,14 +215,14 @@ impl StateMachine {
             None => needed.is_none(),
         };
         if !usable {
-            // the newest snapshot may be from before a restore, and then it lacks entries that are purged from the
+            // the newest snapshot may predate a restore, in which case it is missing entries that were purged from the
             // log
             self.make_snapshot().await?;
         }
         Ok(self.newest())
     }
 
-    /// The same, or else a new one. An entry must have been applied.
+    /// Returns the newest usable snapshot, or takes one if none exists. At least one entry must have been applied.
     pub(crate) async fn offered(&self) -> io::Result<Arc<dyn SnapshotSource>> {
         match self.usable_snapshot().await? {
             Some(newest) => Ok(newest),
@@ -316,7 +318,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.apply_batch(batch).await
     }
 
-    /// Makes no snapshot before the first entry is applied, unless forced.
+    /// Declines to build a snapshot before the first entry is applied, unless `force` is set.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
         let nothing = self.0.applied.borrow().is_none();
         (force || !nothing).then(|| self.clone())

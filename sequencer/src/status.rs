@@ -1,4 +1,4 @@
-//! A node's view of the cluster and of itself at one moment.
+//! A node's point-in-time view of the cluster and of its own Raft state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,25 +20,25 @@ pub enum RaftRole {
     Follower,
     /// Requests votes to become the leader.
     Candidate,
-    /// Decides the order.
+    /// Sequences entries and replicates them to the other members.
     Leader,
     /// The member takes no part in Raft any more.
     Stopped,
 }
 
-/// The leading node.
+/// The id and address of the Raft leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// The leader's node number.
+    /// The leader's node id.
     pub id: NodeId,
-    /// The address at which it listens.
+    /// The address on which the leader listens.
     pub address: Address,
 }
 
 /// The members of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
-    /// The members whose majority decides. During a change, these are the voters before and after it.
+    /// The voting members. During a joint membership change, this includes both the old and the new voters.
     pub voters: BTreeMap<NodeId, Address>,
     /// The members that only receive entries.
     pub learners: BTreeMap<NodeId, Address>,
@@ -48,30 +48,30 @@ pub struct Members {
     pub committed: bool,
 }
 
-/// A node's view of the cluster. The default is that of a node that knows nothing.
+/// A node's view of the cluster. The default value has no leader, members or log entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
     /// The id of this node.
     pub id: NodeId,
-    /// The part that this member plays in Raft now.
+    /// This node's current Raft role.
     pub role: RaftRole,
     /// The newest Raft term that this member knows.
     pub term: u64,
     /// The leader, if known.
     pub leader: Option<Leader>,
-    /// Index of the last entry in its log.
+    /// Index of the last entry in this node's log.
     pub last_log: Option<u64>,
-    /// The last entry in its own log that is known to be committed.
+    /// The last entry in this node's log that is known to be committed.
     pub committed: Option<EntryId>,
     /// Index of the last committed entry according to the leader. This node's log may not have it yet.
     pub cluster_committed: Option<u64>,
-    /// The last entry that its machine has applied.
+    /// The last entry that this node's state machine has applied.
     pub applied: Option<EntryId>,
-    /// Index of the last entry in its newest snapshot.
+    /// Index of the last entry in this node's newest snapshot.
     pub snapshot: Option<u64>,
-    /// Index of the last entry purged from its log.
+    /// Index of the last entry purged from this node's log.
     pub purged: Option<u64>,
-    /// The members according to the last membership entry in its log.
+    /// The members according to the last membership entry in this node's log.
     pub members: Arc<Members>,
     /// On the leader: the index up to which each other node's log is known to match.
     pub replicated: BTreeMap<NodeId, Option<u64>>,
@@ -79,10 +79,10 @@ pub struct Status {
     pub synced: Option<u64>,
 }
 
-/// The part of a [`Status`] that says who leads.
+/// The leadership fields of a [`Status`]: role, leader and term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leadership {
-    /// The part that this member plays.
+    /// This node's Raft role.
     pub role: RaftRole,
     /// The leader, if known.
     pub leader: Option<NodeId>,
@@ -100,7 +100,7 @@ impl Status {
 /// they are rebuilt only when they do.
 #[derive(Debug, Default)]
 pub(crate) struct StatusReader {
-    /// The members, and the entry that set them.
+    /// The cached members, with the id of the log entry that set them.
     known: Option<(Option<EntryId>, Arc<Members>)>,
 }
 

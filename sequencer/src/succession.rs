@@ -1,9 +1,11 @@
-//! Starts a new order after the end of an old one: the first node of a cluster restored from a backup.
+//! Bootstraps the first node of a cluster that is restored from a backup, so that its log continues where the old
+//! cluster's log ended.
 //!
-//! The old order reached some entry, and all of its nodes are gone. A node with an unused id becomes the only voter,
-//! by an entry that is in no log: it follows the last one, in the next term, with the new node as its leader. The
-//! state is marked as reflecting that entry, and the log as purged through it. So ids of entries and terms continue
-//! without reuse, and every node that joins gets a snapshot, because there is no earlier log.
+//! The old cluster reached some entry, and all of its nodes are gone. A node with an unused id becomes the only voter
+//! through a synthetic entry that is stored in no log. That entry follows the old cluster's last entry, in the next
+//! term, with the new node as its leader. The state is marked as reflecting that entry, and the log as purged through
+//! it. Entry ids and terms are therefore never reused, and every node that joins receives a snapshot, because there is
+//! no earlier log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +17,10 @@ use crate::config::{LeaderId, LogId, Membership, RaftNode, StoredMembership, Vot
 use crate::machine::{Applied, EntryId};
 use crate::{NodeId, encoding};
 
-/// Why a new order cannot start.
+/// An error from bootstrapping the first node of a restored cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum SuccessionFault {
-    /// The node id was used in the old order.
+    /// The node id was already used in the old cluster.
     #[error("node {0} was a member before: choose an id that was never used")]
     NumberUsed(NodeId),
     /// The log is not empty.
@@ -32,8 +34,9 @@ pub enum SuccessionFault {
     Storage(#[from] StorageFault),
 }
 
-/// Prepares an empty log for the first node of an order that continues after `reached`. Returns the position that the
-/// machine must have from then on. Log and machine must both be durable before the node starts.
+/// Prepares an empty log for the first node of a restored cluster, which continues after `restored`. Returns the
+/// applied position that the state machine must adopt. The log and the state machine must both be durable before the
+/// node starts.
 ///
 /// # Errors
 /// [`SuccessionFault`]. Nothing was written, except possibly after a fault of the disk.
@@ -70,7 +73,7 @@ fn sole_voter(id: NodeId, address: Address) -> Option<Membership> {
     Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, RaftNode { address })])).ok()
 }
 
-/// The members in the state, and the leader of its last entry.
+/// Returns the node ids that the restored state shows to be used: its members and the leader of its last entry.
 fn known_nodes(reached: &Applied) -> Result<BTreeSet<NodeId>, SuccessionFault> {
     let mut known = BTreeSet::from([reached.last.node]);
     if !reached.membership.is_empty() {

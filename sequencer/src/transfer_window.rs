@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-/// The largest window. Half of it fills the HTTP/2 window while the rest is read or written.
+/// The maximum window size. Half of these bytes fill the HTTP/2 window while the rest are being read or written.
 const BYTES_MAX: usize = 64 << 20;
 /// The queueing delay that is tolerated within one region. Across sites, it is the latency of the fastest piece.
 const QUEUEING_MAX: Duration = Duration::from_millis(10);
-/// The most pieces in flight, however small they are.
+/// The maximum number of pieces in flight, regardless of their size.
 pub(crate) const PIECES_MAX: usize = 32;
 
-/// The window of one transfer.
+/// The congestion window of one bulk transfer, which limits the bytes and pieces in flight.
 #[derive(Debug)]
 pub struct TransferWindow {
     piece_bytes: usize,
@@ -26,7 +26,7 @@ pub struct TransferWindow {
 }
 
 impl TransferWindow {
-    /// A window for pieces of about this size, each of which has this timeout.
+    /// Creates a window for pieces of about `piece_bytes`, each of which times out after `timeout`.
     #[must_use]
     pub const fn new(piece_bytes: usize, timeout: Duration) -> Self {
         Self { piece_bytes, timeout, bytes_max: piece_bytes, bytes: 0, pieces: 0, fastest: timeout }
@@ -43,11 +43,12 @@ impl TransferWindow {
         (self.bytes, self.pieces) = (self.bytes + bytes, self.pieces + 1);
     }
 
-    /// Records the answer to a piece, and how long it took.
+    /// Records the response to a piece, and resizes the window according to its latency.
     pub fn answered(&mut self, bytes: usize, latency: Duration) {
         (self.bytes, self.pieces) = (self.bytes - bytes, self.pieces - 1);
         if bytes >= self.piece_bytes / 2 {
-            // a piece that was alone in flight waited for no other, so it shows if the route has become longer
+            // the only piece in flight had no queueing delay, so its latency resets the baseline in case the route has
+            // become slower
             self.fastest = if self.bytes_max == self.piece_bytes && self.pieces == 0 {
                 latency
             } else {

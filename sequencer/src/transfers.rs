@@ -1,8 +1,8 @@
-//! Snapshots being sent to other nodes, and the part of the log that is kept for their receivers.
+//! Tracks the snapshots being sent to other nodes, and the part of the log that is retained for their receivers.
 //!
-//! After a snapshot, the receiver needs the log entries that follow it. If they were purged in the meantime, it would
-//! have to start over with a newer snapshot; if sending one takes longer than the log lasts, it would never catch up.
-//! So the log is kept from the snapshot on until its receiver has caught up.
+//! After a snapshot, the receiver needs the log entries that follow it. If they were purged in the meantime, the
+//! receiver would have to start over with a newer snapshot, and would never catch up if a transfer takes longer than
+//! the log is retained. The entries after the snapshot are therefore retained until the receiver has caught up.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use crate::NodeId;
 
-/// How long the log is kept after a transfer has ended, for the receiver to catch up or for a failed transfer to
+/// How long the log is retained after a transfer has ended, so that the receiver can catch up or a failed transfer can
 /// resume.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
-/// The newest transfer to each node.
+/// The most recent snapshot transfer to each node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Transfers(Arc<Mutex<BTreeMap<NodeId, Transfer>>>);
 
@@ -25,7 +25,7 @@ struct Transfer {
     /// Index of the last entry in the snapshot, or of the last one that the receiver has.
     index: u64,
     bytes: u64,
-    /// The end of the transfer, successful or not. `None` while it is running.
+    /// When the transfer ended, successfully or not. `None` while it is running.
     ended: Option<Instant>,
     /// When the receiver last accepted a piece, or reported that it is fetching the state elsewhere.
     advanced: Option<Instant>,
@@ -45,7 +45,7 @@ pub enum SnapshotProgress {
     Stalled,
 }
 
-/// A running transfer. Dropping this marks its end.
+/// A guard for a running snapshot transfer. Dropping the guard marks the transfer as ended.
 #[derive(Debug)]
 pub(crate) struct TransferGuard {
     transfers: Transfers,
@@ -61,7 +61,7 @@ impl Drop for TransferGuard {
 }
 
 impl Transfers {
-    /// Registers a transfer of a snapshot that ends with entry `index` and has this many bytes.
+    /// Registers the transfer to node `to` of a snapshot of size `bytes` whose last entry is `index`.
     pub(crate) fn begin(&self, to: NodeId, index: u64, bytes: u64) -> TransferGuard {
         self.lock().insert(to, Transfer { index, bytes, ended: None, advanced: None, is_installing: false });
         TransferGuard { transfers: self.clone(), to }
@@ -74,7 +74,8 @@ impl Transfers {
         }
     }
 
-    /// A transfer is stalled after `patience` without progress. The installation has its own timeout.
+    /// Returns the progress of the transfer to node `to`. A transfer counts as stalled after `stall_timeout` without
+    /// progress, except during the installation, which has its own timeout.
     pub(crate) fn progress(&self, to: NodeId, patience: Duration) -> SnapshotProgress {
         match self.lock().get(&to).filter(|transfer| transfer.ended.is_none()) {
             None => SnapshotProgress::NotNeeded,

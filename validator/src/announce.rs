@@ -1,6 +1,6 @@
-//! Announces a validator: it regularly sends its address and its key to every node.
+//! Periodically announces a validator's address and key to every node.
 //!
-//! Pools forget a validator that stops announcing itself ([`crate::pool`]), so it needs no message to leave. The
+//! Pools remove a validator that stops announcing itself ([`crate::pool`]), so there is no deregistration message. The
 //! receiving side is [`crate::ValidatorPool::handle_announcement`].
 
 use std::collections::BTreeMap;
@@ -15,11 +15,11 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::message::{AnnounceReply, Announcement};
 
-/// Interval between two announcements to one node. Pools forget a validator only after several of these
+/// Interval between two announcements to one node. Pools remove a validator only after several intervals
 /// ([`crate::PoolOptions::announcement_lease`]), so a lost message does no harm.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The last answer of each node to a validator's announcements. Clones share the same state.
+/// Each node's latest response to a validator's announcements. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct AnnounceStatus {
     answers: Arc<Mutex<BTreeMap<Address, AnnounceResult>>>,
@@ -29,8 +29,8 @@ pub struct AnnounceStatus {
 type AnnounceResult = Result<(), String>;
 
 impl AnnounceStatus {
-    /// The state before the first answer of these nodes. Empty if the validator does not announce itself, but nodes
-    /// are configured with its address.
+    /// Creates a status in which none of `nodes` has responded yet. `nodes` is empty if the validator does not announce
+    /// itself because the nodes are configured with its address.
     #[must_use]
     pub fn among(nodes: &[Address]) -> Self {
         let silent = |node: &Address| (node.clone(), Err("has not responded yet".to_owned()));
@@ -41,7 +41,7 @@ impl AnnounceStatus {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores a node's answer. Returns whether it differs from the previous one.
+    /// Stores a node's response. Returns whether it differs from that node's previous response.
     fn record(&self, node: &Address, answer: &AnnounceResult) -> bool {
         self.answers().insert(node.clone(), answer.clone()).as_ref() != Some(answer)
     }
@@ -49,7 +49,7 @@ impl AnnounceStatus {
     /// Checks that at least one node uses the validator.
     ///
     /// # Errors
-    /// The reason why no node does, as a message for the operator.
+    /// No node uses the validator. The error gives the reason, as a message for the operator.
     pub fn check_in_use(&self) -> Result<(), String> {
         let answers = self.answers();
         if answers.values().any(Result::is_ok) {
@@ -63,24 +63,24 @@ impl AnnounceStatus {
 /// Announces one validator to a number of nodes.
 #[derive(Debug, Clone)]
 pub struct Announcer {
-    /// The ledger for which it validates.
+    /// The ledger that the validator serves.
     pub identity: LedgerIdentity,
     /// The validator's key.
     pub key: SigningKey,
-    /// The address at which nodes can reach it.
+    /// The address at which nodes can reach the validator.
     pub address: Address,
     /// The nodes that receive the announcements.
     pub nodes: Vec<Address>,
-    /// The network to the nodes.
+    /// The transport used to call the nodes.
     pub transport: Arc<dyn Transport>,
     /// Provides the time by which announcements are ordered.
     pub clock: Arc<dyn Clock>,
-    /// Receives the nodes' answers.
+    /// Records the nodes' responses.
     pub announce_status: AnnounceStatus,
 }
 
 impl Announcer {
-    /// Announces the validator until the task ends. A node that does not answer does not delay the others.
+    /// Announces the validator until the task is cancelled. An unresponsive node does not delay the others.
     #[compiled_once]
     pub async fn run(self) {
         join_all(self.nodes.iter().map(|node| self.announce_to(node))).await;

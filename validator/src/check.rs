@@ -1,4 +1,4 @@
-//! Verdicts on a whole bundle, computed on all cores.
+//! Stateless validation of every transaction in a bundle, in parallel on all cores.
 //!
 //! A bundle is split into slices of whole submissions. Each slice is decoded and checked on one core, and its
 //! signatures are verified together. The split affects only the speed.
@@ -16,20 +16,20 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, Rejection};
 use seams::Compute;
 
-/// Fewest transactions for which a further slice pays off. Above about a hundred signatures, a batch is verified by
-/// Pippenger's method. Per signature, a batch of 64 takes a quarter longer than one of 128, and a batch of 1,024 a
-/// tenth less.
+/// The minimum number of transactions that justifies an additional parallel slice. Above about a hundred signatures, a
+/// batch is verified by Pippenger's method. Per signature, a batch of 64 takes 25% longer than a batch of 128, and a
+/// batch of 1,024 takes 10% less.
 const SLICE_TRANSACTIONS_MIN: usize = 128;
 
-/// Most slices of one bundle. This keeps 16 cores busy, and leaves the slices of a full bundle (4,096 transactions)
-/// large enough for efficient batch verification.
+/// The maximum number of slices per bundle. This keeps 16 cores busy, and leaves the slices of a full bundle (4,096
+/// transactions) large enough for efficient batch verification.
 const SLICES_MAX: usize = 16;
 
 /// A bundle up to this size is checked by the thread that received it: a few signatures cost no more than two wake-ups.
 /// That thread belongs to the runtime, so it must not wait for a parallel loop, however many members the bundle has.
 pub(crate) const SMALL_BUNDLE_BYTES: usize = 8 * 1024;
 
-/// Adapts [`Compute`] to the ledger's interface. The caller must already be off the runtime.
+/// Adapts [`Compute`] to the ledger's [`Parallel`] trait. The caller must already be off the async runtime.
 #[derive(Debug, Clone, Copy)]
 pub struct Cores<'a>(pub &'a dyn Compute);
 
@@ -88,7 +88,8 @@ pub fn validate_bundle(
     validate_in_slices(bytes, layout, identity, limits, &Cores(compute), transactions)
 }
 
-/// Like [`validate_bundle`], but a slice ends with the submission that brings it to `slice_transactions`.
+/// Validates a bundle like [`validate_bundle`], with an explicit slice size. Each slice takes whole submissions until
+/// it has at least `slice_transactions` transactions.
 ///
 /// # Panics
 /// If `layout` was not read from `bytes`.
@@ -138,7 +139,7 @@ fn split_into_slices(submissions: &[Submission], slice_transactions: usize) -> V
 /// The decoded members of one submission.
 enum Decoded {
     Whole(Vec<ReceivedTransaction>),
-    /// At least one member cannot be decoded. Tells for each whether it can.
+    /// At least one member cannot be decoded. Holds a flag per member, set if that member is decodable.
     Broken(Vec<bool>),
 }
 
@@ -182,7 +183,8 @@ fn check_slice(
     verdicts
 }
 
-/// A member that cannot be decoded is malformed, and the others of its group are rejected with it.
+/// Returns the verdicts for a submission with an undecodable member: that member is rejected as malformed, and the rest
+/// of its atomic group is rejected with it.
 fn broken_verdicts(decodes: &[bool]) -> impl Iterator<Item = Result<(), Rejection>> {
     let first = decodes.iter().position(|decodes| !decodes).and_then(|member| u16::try_from(member).ok());
     let member = first.expect("a broken submission has a broken member, and its members count in 16 bits");

@@ -1,4 +1,4 @@
-//! The order-free part of validation, on all cores of one machine and on many machines.
+//! Stateless validation, parallelised across CPU cores and across machines.
 //!
 //! Input: the bytes of a bundle. Output: a verdict for every transaction, with the reason of each rejection, and
 //! certificates, which are validators' signatures over the verdicts. [`check`] computes verdicts, [`service`] is a

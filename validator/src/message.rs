@@ -21,12 +21,12 @@ use ledger::signature::{SignatureClaim, SigningKey, message};
 use ledger::{ClusterId, Party, Rejection, Signature};
 use seams::Address;
 
-/// The version of all messages here.
+/// The default version byte of the messages in this module.
 const VERSION: u8 = 1;
 
-/// The version of a request that names its ledger.
+/// The version byte of a request that is prefixed with its ledger's identity.
 const VERSION_WITH_LEDGER: u8 = 2;
-/// Length of that version and the ledger's identity, in bytes.
+/// Length in bytes of a request's ledger prefix: the version byte and the ledger's identity.
 const LEDGER_BYTES: usize = 35;
 
 /// The version of a request whose bundle uses signing policies. Older validators refuse the request, whereas they would reject its
@@ -53,13 +53,13 @@ pub const REFUSED_OTHER_LEDGER: u16 = 5;
 /// Why a message cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum MessageFault {
-    /// It has no bytes.
+    /// The message is empty.
     #[error("the message is empty")]
     Empty,
-    /// It has another version.
+    /// The message has an unsupported version.
     #[error("the message has version {0}, but this binary supports version {VERSION}")]
     Version(u8),
-    /// Its content is invalid.
+    /// The message body is invalid.
     #[error("not a message of version {VERSION}: {0}")]
     Malformed(#[source] io::Error),
 }
@@ -86,8 +86,8 @@ impl ValidateRequest {
         bytes.freeze()
     }
 
-    /// Names the ledger in an encoded request. A validator of another ledger would certify transactions that are not meant for
-    /// this one, and reject all others.
+    /// Prefixes an encoded request with the ledger's identity. Without the prefix, a validator of another ledger would
+    /// certify transactions that are not meant for this ledger, and reject all others.
     #[must_use]
     pub fn for_ledger(identity: &LedgerIdentity, request: &[u8]) -> Bytes {
         [&ledger_prefix(identity), request].concat().into()
@@ -154,7 +154,8 @@ impl ValidateReply {
         VerdictBitmap::of(&passed) == self.certificate.attested.verdicts
     }
 
-    /// The certificate, and the reasons by index in the bundle.
+    /// Splits the reply into the certificate and the rejection reasons, each with its transaction's index in the
+    /// bundle.
     #[must_use]
     pub fn into_parts(self) -> (Certificate, Vec<(usize, Rejection)>) {
         let rejections = self.rejections.into_iter().map(|(index, reason)| (position(index), reason)).collect();
@@ -199,25 +200,25 @@ impl AnnounceReply {
 /// Why an announcement is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum AnnouncementFault {
-    /// It cannot be decoded.
+    /// The announcement cannot be decoded.
     #[error(transparent)]
     Message(#[from] MessageFault),
-    /// Its address is empty or too long.
+    /// The announced address is empty or too long.
     #[error("the announced address is empty or longer than {ADDRESS_BYTES_MAX} bytes")]
     Address,
-    /// It is for another ledger.
+    /// The announcement is for another ledger.
     #[error("the announcement is for another ledger")]
     OtherLedger,
-    /// Its signature was not made by the announced key.
+    /// The signature was not made by the announced key.
     #[error("the announcement from {0} has an invalid signature")]
     FalseSignature(Party),
-    /// Its key is not in the validator set, and the pool already remembers enough such keys.
+    /// The announced key is not in the validator set, and the pool already tracks the maximum number of such keys.
     #[error("{0} is not a validator, and too many other unknown keys have announced themselves")]
     TooManyUnknown(Party),
-    /// The pool already knows enough instances of this validator.
+    /// The pool already tracks the maximum number of instances of this validator.
     #[error("too many instances of validator {0} have announced themselves")]
     TooManyInstances(Party),
-    /// It is much older than announcements of other instances of this validator.
+    /// The announcement is much older than those from other instances of this validator.
     #[error("this announcement from validator {0} is too old: it was replayed, or the validator's clock is behind")]
     Overtaken(Party),
 }
@@ -247,7 +248,7 @@ impl Announcement {
     /// Decodes an announcement for this ledger and verifies its signature.
     ///
     /// # Errors
-    /// It cannot be decoded, is for another ledger, or was not signed by the announced key.
+    /// The announcement cannot be decoded, is for another ledger, or was not signed by the announced key.
     pub fn decode(body: &[u8], identity: &LedgerIdentity) -> Result<Self, AnnouncementFault> {
         let announcement = Self::try_from_slice(strip_version(body)?).map_err(MessageFault::Malformed)?;
         if !(1..=ADDRESS_BYTES_MAX).contains(&announcement.address.len()) {

@@ -10,9 +10,11 @@ use ledger::policy::PublicKey;
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{ClusterId, LogTime};
 
-/// An Ed25519 key weighs about as much as an ordinary payment, which has one signature.
+/// The validation cost of an Ed25519 key, in equivalent bytes: about the size of an ordinary payment, which has one
+/// signature.
 const ED25519_BYTES: usize = 400;
-/// P-256 signatures cannot be verified in batches.
+/// The validation cost of a P-256 key, in equivalent bytes. P-256 costs more than Ed25519 because its signatures cannot
+/// be verified in batches.
 const P256_BYTES: usize = 4 * ED25519_BYTES;
 
 /// The work that signing policies add to validation, expressed in bytes of ordinary transactions.
@@ -20,10 +22,11 @@ const P256_BYTES: usize = 4 * ED25519_BYTES;
 pub struct PolicyWork(usize);
 
 impl PolicyWork {
-    /// No transaction has format 2.
+    /// No extra work, because no transaction uses signing policies (format 2).
     pub const NONE: Self = Self(0);
 
-    /// The work for these encoded transactions. Ordinary transactions are rarely decoded.
+    /// Estimates the extra validation work for these encoded transactions. A quick filter avoids decoding most ordinary
+    /// transactions.
     #[must_use]
     pub fn of<B: AsRef<[u8]>>(transactions: &[B]) -> Self {
         let candidates = transactions.iter().map(AsRef::as_ref).filter(|bytes| may_have_extension(bytes));
@@ -47,7 +50,7 @@ impl PolicyWork {
         let new_policy = received.policy_change().and_then(|signed| signed.change.action.policy());
         let keys = received.claims().map(|(_, claim)| claim.key).chain(new_policy.into_iter().flat_map(|it| it.keys()));
         let weight = |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_BYTES } else { P256_BYTES };
-        // the completion of a recovery has no keys
+        // count at least 1, because a transaction that completes a recovery has format 2 but no keys
         Self(keys.map(weight).sum::<usize>().max(1))
     }
 }
@@ -66,10 +69,11 @@ impl Sum for PolicyWork {
     }
 }
 
-/// True for every transaction of format 2, and for few others. Either it relays a policy change and has no signers, or its empty
-/// list of signatures is followed by the tag 2 and the number of signers.
+/// A quick filter that returns true for every transaction of format 2, with few false positives. Such a transaction
+/// either relays a policy change and has no signers, or has an empty signature list followed by the tag 2 and the
+/// number of signers.
 ///
-/// The length of the signature list is no such test, because a crafted key can imitate it.
+/// Checking the length of the signature list would not be reliable, because a crafted key can imitate that length.
 fn may_have_extension(mut bytes: &[u8]) -> bool {
     let Ok((.., signers)) = <(ClusterId, u16, LogTime, u64, Option<SeenHead>, u32)>::deserialize(&mut bytes) else {
         return false;

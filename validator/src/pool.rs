@@ -1,27 +1,29 @@
 //! Obtains certificates for a gateway, by distributing bundles over the known validators.
 //!
 //! Input: a bundle and the active validator set. Output: the required number of agreeing certificates from different
-//! validators. The pool has four parts. [`roster`] keeps the validators and chooses among them, [`call`] sends one
-//! request to one validator and checks the answer, [`round`] certifies one bundle, and a background task in this file
-//! probes validators that failed or may be distant.
+//! validators. The pool has four parts. [`roster`] tracks the validators and chooses among them, [`call`] sends one
+//! request to one validator and verifies the response, [`round`] certifies one bundle, and a background task in this
+//! file probes validators that failed or may be distant.
 //!
 //! Rules:
 //! * No certificate leaves the pool before its signature, digest, epoch, key and reasons are checked.
-//! * Honest validators never disagree. If two certificates differ, this node checks the bundle itself and trusts only its
-//!   own result. A validator that signed something else is *faulty*: it is reported in the log and in
+//! * Honest validators never disagree. If two certificates differ, this node checks the bundle itself and trusts only
+//!   its own result. A validator that signed something else is *faulty*: it is reported in the log and in
 //!   [`ValidatorPool::status`], and is not used again until [`ValidatorPool::pardon`].
-//! * So lying validators are always detected if there are fewer of them than required certificates. If as many as required
-//!   sign the same lie, it is believed. A ledger that does not trust every single validator must require two certificates.
+//! * Byzantine validators are therefore always detected if there are fewer of them than required certificates. If the
+//!   required number sign the same false verdict, it is accepted. A ledger that does not trust every single validator
+//!   must require two certificates.
 //! * The node checks bundles in process, with its own key, while too few validators are usable. It waits for slow or
-//!   overloaded ones, because a node that starts to validate under load delays its own work.
-//! * If its own certificate is not enough either, it asks *standbys*: other nodes whose keys are in the validator set. Each
-//!   checks the bundle itself and signs with its own key, under the same rules as any validator.
-//! * The node also checks bundles that cost less than a call ([`PoolOptions::local_bytes_max`]), if one certificate is enough.
-//! * An instance that refuses a bundle with signing policies is *outdated*. It gets only other bundles until a probe shows that
-//!   it has been upgraded.
-//! * Processes with the same key are instances of one validator. They share its work, and if one lies, all are faulty. Each
-//!   instance gets a bundle at most once, and only one certificate of a validator counts. A late answer affects only the
-//!   instance's health and statistics.
+//!   overloaded validators, because a node that starts to validate under load delays its own work.
+//! * If the node's own certificate is not enough either, it asks *standbys*: other nodes whose keys are in the
+//!   validator set. Each checks the bundle itself and signs with its own key, under the same rules as any validator.
+//! * The node also checks bundles that cost less than a call ([`PoolOptions::local_bytes_max`]), if one certificate is
+//!   enough.
+//! * An instance that refuses a bundle with signing policies is *outdated*. It gets only other bundles until a probe
+//!   shows that it has been upgraded.
+//! * Processes with the same key are instances of one validator. They share its work, and if one instance signs a false
+//!   verdict, all are faulty. Each instance gets a bundle at most once, and only one certificate of a validator counts.
+//!   A late response affects only the instance's health and statistics.
 
 mod call;
 mod latency;
@@ -50,33 +52,35 @@ use call::{CallFault, EncodedRequest, VerifiedReply};
 use roster::{Instance, Probe, Roster, answered_by_another};
 use round::Round;
 
-/// Validators get a bundle this often even if all are small, so that their failure shows before they are needed.
+/// Validators are sent a bundle at least this often, even if every bundle is small enough to check locally, so that a
+/// failed validator is detected before it is needed.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// Options of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolOptions {
     /// Addresses of validators that do not announce themselves, one validator each. Their keys are learned from their
-    /// answers.
+    /// responses.
     pub addresses: Vec<Address>,
-    /// Most bundles in progress at one instance of a validator.
+    /// The maximum number of bundles in flight to one validator instance.
     pub in_flight_max: usize,
-    /// Time without an answer after which a call counts as failed.
+    /// Time without a response after which a call counts as failed.
     pub call_timeout: Duration,
     /// Time without the required certificates after which a bundle is returned to the gateway.
     pub certify_timeout: Duration,
-    /// Shortest wait for a late answer before another validator is asked too.
+    /// The minimum wait for a response before the bundle is also sent to another validator.
     pub hedge_delay_min: Duration,
-    /// Longest such wait, also used while no latencies are known. If all validators are slow, it is up to three times
-    /// as long.
+    /// The maximum wait for a response before the bundle is also sent to another validator. Also used while no
+    /// latencies are known. If all validators are slow, the wait can be up to three times as long.
     pub hedge_delay_max: Duration,
-    /// Time without new bundles after a validator's first failure. Doubled with each further failure.
+    /// How long a validator receives no bundles after its first failure. The period doubles with each further failure.
     pub probation_min: Duration,
-    /// Upper limit of that time.
+    /// The maximum time for which a failed validator is on probation before it is probed again.
     pub probation_max: Duration,
     /// Time after which an announcement expires.
     pub announcement_lease: Duration,
-    /// The node checks bundles up to this size itself, if a validator got one within the last 100 ms or all are distant.
+    /// The node checks bundles up to this size itself, provided that a validator was sent a bundle within the last 100
+    /// ms or all validators are distant.
     pub local_bytes_max: usize,
     /// The limits for bundles.
     pub limits: Limits,
@@ -100,7 +104,8 @@ impl Default for PoolOptions {
     }
 }
 
-/// The result for a bundle: certificates for its ordering, and reasons for its senders.
+/// The result of validating a bundle: the certificates needed to sequence it, and the rejection reasons for its
+/// senders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certified {
     /// Agreeing certificates of different validators, as many as required.
@@ -109,18 +114,18 @@ pub struct Certified {
     pub rejections: Vec<(usize, Rejection)>,
 }
 
-/// Why a bundle could not be certified. It was not ordered, so a retry is safe.
+/// Why a bundle could not be certified. The bundle was not sequenced, so a retry is safe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PoolFault {
     /// Too few validators are usable, even with this node.
     #[error("{found} of the {required} validators that a bundle needs are usable")]
     TooFewValidators {
-        /// Certificates that were obtained or could be.
+        /// The number of certificates that were obtained or are obtainable.
         found: usize,
         /// The number of certificates that a bundle needs.
         required: usize,
     },
-    /// The usable validators did not answer in time.
+    /// The usable validators did not respond in time.
     #[error("{found} of {required} certificates after {waited:?}: the validators are overloaded or too slow")]
     Late {
         /// The number of certificates that arrived in time.
@@ -136,9 +141,9 @@ pub enum PoolFault {
 /// occupies as many validators as it needs certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolCapacity {
-    /// With all usable validators.
+    /// The number of bundles that all usable validators can check concurrently.
     pub at_once: usize,
-    /// With those that have no bundle of this pool now.
+    /// The number of bundles that can be checked by the validators with no request from this pool in flight.
     pub idle: usize,
 }
 
@@ -147,7 +152,7 @@ pub struct PoolCapacity {
 pub enum CertificateSupply {
     /// The regular validators and this node are enough.
     Sufficient,
-    /// They are enough only together with standbys.
+    /// The required certificates can be obtained only with the help of standby validators.
     NeedsStandbys,
     /// No bundle can be certified.
     Insufficient {
@@ -171,55 +176,55 @@ pub struct PoolMetrics {
     pub standby_bundles: u64,
     /// Bundles sent to an additional validator because another was slow.
     pub hedges: u64,
-    /// Failed calls: the validator was unreachable, too late, or sent an invalid answer.
+    /// Failed calls: the validator was unreachable, timed out, or sent an invalid response.
     pub failures: u64,
     /// Calls refused by an overloaded validator.
     pub refusals: u64,
     /// Bundles about which validators disagreed.
     pub disagreements: u64,
-    /// Wrong certificates and replies. Each made its validator faulty.
+    /// Invalid certificates and replies, each of which caused its validator to be marked as faulty.
     pub convictions: u64,
 }
 
 /// The state of a validator in this pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ValidatorState {
-    /// It receives bundles.
+    /// The validator receives bundles.
     Healthy,
-    /// It failed and receives no bundles until a probe succeeds.
+    /// The validator failed, and receives no bundles until a probe succeeds.
     Probation {
-        /// Number of failures since its last answer.
+        /// Number of failures since the validator's last successful response.
         failures: u32,
-        /// The latest reason.
+        /// The reason for the latest failure.
         reason: String,
     },
-    /// It returned a wrong certificate and is not used again.
+    /// The validator returned a wrong certificate and is not used again.
     Faulty {
         /// The error in the certificate.
         reason: String,
     },
-    /// Its key is unknown or not in the validator set.
+    /// The validator's key is unknown or not in the validator set.
     UnknownKey,
 }
 
 /// The status of one instance of a validator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidatorStatus {
-    /// The address at which the pool calls it.
+    /// The address at which the pool calls the instance.
     pub address: Address,
-    /// Its key. `None` for a configured address that has not answered.
+    /// The validator's key. `None` for a configured address that has not responded.
     pub key: Option<Party>,
-    /// Whether the pool can use it now.
+    /// Whether the pool can currently use the instance.
     pub state: ValidatorState,
-    /// Bundles in progress there.
+    /// Number of bundles in flight to the instance.
     pub in_flight: usize,
-    /// The time within which it answered 95 % of its recent bundles. `None` before the first answer.
+    /// The 95th percentile of the instance's recent latencies. `None` before the first response.
     pub latency_p95: Option<Duration>,
-    /// Number of answered bundles.
+    /// Number of bundles that the instance has certified.
     pub served: u64,
     /// Number of failed calls.
     pub failed: u64,
-    /// Number of calls that it refused as overloaded.
+    /// Number of calls that the instance refused because it was overloaded.
     pub refused: u64,
 }
 
@@ -275,13 +280,13 @@ impl ValidatorPool {
             changed,
             last_round: Mutex::default(),
         });
-        // ends by itself when the pool is dropped
+        // the task exits by itself when the pool is dropped
         drop(tasks::spawn(maintain(Arc::downgrade(&inner))));
         Self { inner }
     }
 
-    /// Obtains the certificates that `set` requires for a bundle with this layout. The bundle may be packed. `work` must be that
-    /// of its transactions.
+    /// Obtains the certificates that `set` requires for a bundle with this layout. The bundle may be packed. `work`
+    /// must be the [`PolicyWork`] of the bundle's transactions.
     ///
     /// Dropping the future loses only the result: running calls complete and release their capacity.
     ///
@@ -397,7 +402,7 @@ impl ValidatorPool {
         self.inner.roster().status(&self.inner.options)
     }
 
-    /// The present counters.
+    /// Returns the pool's current counters.
     #[must_use]
     pub fn metrics(&self) -> PoolMetrics {
         self.inner.roster().metrics
@@ -409,7 +414,8 @@ impl PoolInner {
         self.roster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this node checks the bundle by choice. If not, notes that a round begins.
+    /// Returns whether this node should validate the bundle itself instead of calling validators. If not, records the
+    /// start of a certification round.
     fn is_local(&self, weight: usize, set: &ValidatorSet) -> bool {
         let mut last_round = self.last_round.lock().unwrap_or_else(PoisonError::into_inner);
         let is_local = weight <= self.options.local_bytes_max
@@ -477,7 +483,7 @@ impl From<AnnouncementFault> for CallError {
 /// Interval at which the pool checks for due probes and expired announcements.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Probes validators that are due and forgets those whose announcements expired, until the pool is dropped.
+/// Probes validators that are due and removes those whose announcements expired, until the pool is dropped.
 async fn maintain(pool: Weak<PoolInner>) {
     let mut ticks = interval(MAINTENANCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -486,7 +492,7 @@ async fn maintain(pool: Weak<PoolInner>) {
         let Some(inner) = pool.upgrade() else { return };
         let probes = inner.roster().due_probes(Instant::now());
         for probe in probes {
-            // not awaited, because it reports to the roster
+            // the probe task is not awaited, because it records its own result in the roster
             drop(tasks::spawn(run_probe(Arc::clone(&inner), probe)));
         }
         let instances = inner.roster().due_measurements(Instant::now());
@@ -500,7 +506,8 @@ async fn maintain(pool: Weak<PoolInner>) {
     }
 }
 
-/// Times an empty bundle. This also detects the failure of an idle or distant instance, which gets no other bundles.
+/// Measures an instance's round-trip time with an empty bundle. This also detects the failure of an idle or distant
+/// instance, which gets no other bundles.
 async fn measure(inner: Arc<PoolInner>, instance: Instance) {
     let (epoch, began) = (inner.roster().epoch(), Instant::now());
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));

@@ -1,4 +1,4 @@
-//! A validator as a server: it takes a bundle and returns signed verdicts. It keeps nothing between requests.
+//! The validator server, which takes a bundle and returns signed verdicts. It holds no state between requests.
 
 use std::fmt::{self, Debug};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,13 +25,13 @@ use crate::message::{
 /// Limits of a validator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceOptions {
-    /// Most bundles checked at the same time. Each may need memory for the largest bundle, and more of them than keep
-    /// the cores busy only wait for each other.
+    /// The maximum number of bundles checked concurrently. Each may need as much memory as the largest bundle, and
+    /// bundles beyond those needed to keep the cores busy only add queueing.
     pub concurrent_max: usize,
     /// Time after which a refused pool may retry.
     pub retry_after: Duration,
-    /// For benchmarks of how work is distributed: delays each answer by this time per transaction, one bundle after
-    /// another, as if a single core needed it. Zero in production.
+    /// An artificial delay per transaction, for benchmarks of work distribution. Responses are delayed one bundle at a
+    /// time, to simulate a single core. Zero in production.
     pub wait_per_transaction: Duration,
 }
 
@@ -46,13 +46,13 @@ impl Default for ServiceOptions {
 pub struct ValidatorServiceMetrics {
     /// Bundles for which a certificate was returned.
     pub bundles: u64,
-    /// Transactions in them.
+    /// Number of transactions in the certified bundles.
     pub transactions: u64,
-    /// Rejected transactions in them.
+    /// Number of rejected transactions in the certified bundles.
     pub rejected: u64,
     /// Bundles being checked now.
     pub busy: u64,
-    /// Requests refused because of the limit.
+    /// Requests refused because the concurrency limit was reached.
     pub refused: u64,
     /// Requests refused because they could not be decoded.
     pub malformed: u64,
@@ -71,7 +71,7 @@ struct ServiceInner {
     key: SigningKey,
     compute: Arc<dyn Compute>,
     permits: Arc<Semaphore>,
-    /// Locked by the answer that is being delayed.
+    /// Held while a response is artificially delayed, so that the delays do not overlap.
     delay_lock: tokio::sync::Mutex<()>,
     metrics: Mutex<ValidatorServiceMetrics>,
     check_times: Durations,
@@ -101,7 +101,7 @@ impl ValidatorService {
         Self { shared: Arc::new(shared) }
     }
 
-    /// The present counters.
+    /// Returns the validator's current counters.
     #[must_use]
     pub fn metrics(&self) -> ValidatorServiceMetrics {
         let permits_taken = self.shared.options.concurrent_max.saturating_sub(self.shared.permits.available_permits());
@@ -114,7 +114,7 @@ impl ValidatorService {
         self.shared.check_times.distribution()
     }
 
-    /// Answers a [`ValidateRequest`] with a [`ValidateReply`].
+    /// Handles a [`ValidateRequest`] and returns an encoded [`ValidateReply`].
     ///
     /// # Errors
     /// Refuses requests that cannot be decoded, and all requests while too many bundles are being checked.
@@ -168,7 +168,7 @@ impl ServiceInner {
         }
     }
 
-    /// The answer, and the number of transactions in the bundle.
+    /// Validates the request's bundle. Returns the encoded response and the number of transactions in the bundle.
     fn answer(&self, request: &ValidateRequest, compute: &dyn Compute) -> Result<(Bytes, u32), CallError> {
         let unreadable = |fault: BundleFault| self.malformed(&format!("the bundle cannot be read: {fault}"));
         let bundle = bundle::unpack(&request.bundle, &self.limits).map_err(unreadable)?;
@@ -217,7 +217,7 @@ impl Service for ValidatorService {
     }
 
     fn accept(&self, _method: Method, duplex: Duplex) {
-        // validators serve no streams; dropping it ends the stream for the caller
+        // validators serve no streams; dropping the stream closes it for the caller
         drop(duplex);
     }
 }

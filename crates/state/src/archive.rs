@@ -1,4 +1,4 @@
-//! A replay's archive on disk: each fact is a row of a [`ScratchTable`].
+//! On-disk storage for the checker's replay archive. Each fact is a row of a [`ScratchTable`].
 
 use std::io;
 use std::path::Path;
@@ -22,10 +22,11 @@ struct DiskArchive {
     adding: RwLock<()>,
 }
 
-/// A [`checker::archive::OpenArchive`]. Both directories have to be on one file system.
+/// Opens an on-disk archive under `parent`, starting from the archive in `saved` if given. Both directories must be on
+/// the same file system. This function is a [`checker::archive::OpenArchive`].
 ///
 /// # Errors
-/// If the saved archive is missing or damaged.
+/// The saved archive is missing or corrupt.
 pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn Archive>> {
     let horizon = Arc::<Mutex<HistoryHorizon>>::default();
     let shared = Arc::clone(&horizon);
@@ -41,7 +42,7 @@ pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn A
     }))
 }
 
-/// A row is a fact's encoding, cut in two after its key.
+/// Decodes a fact from a row, whose key and value together form the fact's encoding.
 fn decode(key: &[u8], value: &[u8]) -> io::Result<Fact> {
     borsh::from_reader(&mut io::Read::chain(key, value))
 }
@@ -61,7 +62,7 @@ impl Archive for DiskArchive {
             let absent = lock(&self.absent);
             keys.iter().filter(|key| !absent.contains(key)).copied().collect()
         };
-        // a failed read is repeated and reported in order
+        // ignore read errors: the replay repeats the read and reports the error in log order
         unknown.retain(|key| matches!(self.table.get(&canonical_bytes(key)), Ok(None)));
         lock(&self.absent).extend(unknown);
     }

@@ -1,10 +1,11 @@
-//! Descriptions of assets. They outlast the history that contains them, so they have rows of their own.
+//! Stores asset descriptions in their own rows, so that they survive the pruning of the batches that contain them.
 //!
 //! | Key in `Meta` | Value |
 //! |---|---|
-//! | `asset`, issuer, padded symbol, place in the order | the description |
+//! | `asset`, issuer, padded symbol, log position | the description |
 //!
-//! The ledger rejects a second description only while it remembers the first. A later one gets a row too, and is never read.
+//! The ledger rejects a second description of an asset only while it retains the reference to the first. A description
+//! accepted after that also gets a row, which is never read.
 
 use borsh::BorshDeserialize;
 use ledger::note::AssetDescription;
@@ -16,13 +17,13 @@ use super::{LedgerState, StateFault, first_use};
 
 const ASSET: &[u8] = b"asset";
 
-/// What the ledger knows about an asset at one moment.
+/// An asset's description, and whether the asset was used before it was described.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssetRecord {
-    /// Its first description, with the place of that transaction.
+    /// The asset's first description, with the log position of the transaction that carried it.
     pub description: Option<(Sequence, AssetDescription)>,
-    /// Whether an output of it was created before it had a description, or in the same transaction. `None` if the description is so old
-    /// that an older program had pruned it.
+    /// Whether an output of the asset was created before the asset had a description, or in the same transaction.
+    /// `None` if unknown, because an older release had already pruned the history at the description's position.
     pub used_undescribed: Option<bool>,
 }
 
@@ -34,24 +35,18 @@ pub(super) fn key(asset: &AssetType, sequence: Sequence) -> Vec<u8> {
     [prefix(asset).as_slice(), &sequence.get().to_be_bytes()].concat()
 }
 
-/// If a key of `Meta` is that of a description: the beginning that it shares with the others of its asset.
+/// If `key` is the `Meta` key of a description, returns the prefix shared by all descriptions of that asset.
 pub(super) fn prefix_of(key: &[u8]) -> Option<&[u8]> {
     key.split_last_chunk::<8>().map(|(prefix, _place)| prefix).filter(|prefix| prefix.starts_with(ASSET))
 }
 
 impl LedgerState {
     /// The first description of an asset, if its issuer has given one.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, StateFault> {
         Ok(self.query(|view| view.description(asset))?.map(|(_, description)| description))
     }
 
-    /// The first description of an asset, and whether the asset was used before.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns an asset's first description, and whether the asset was used before it was described.
     pub fn asset(&self, asset: &AssetType) -> Result<AssetRecord, StateFault> {
         self.query(|view| {
             let (description, first_use) = (view.description(asset)?, view.first_use(asset)?);

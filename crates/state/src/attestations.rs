@@ -1,8 +1,8 @@
-//! Attestations: signed statements of provers, kept in log order.
+//! Stores attestations, which are the signed statements of provers, in log order.
 //!
-//! Every replica decides alike which ones to keep: a configured prover signed it, it continues that prover's last
-//! one, and it covers existing batches. Verifying the statement itself is left to clients. But an alarm is raised if
-//! a prover reports an error, or if its proof contradicts this ledger or another prover.
+//! Every replica accepts an attestation under the same conditions: a configured prover signed it, it continues that
+//! prover's chain, and it covers existing batches. Verifying the statement itself is left to clients. However, an alarm
+//! is raised if a prover reports an error, or if its proof contradicts this ledger or another prover.
 //!
 //! From protocol 12 on, a key's chain may skip batches, and the key may attest skipped batches later. Such a *backfill* has no
 //! predecessor and is not part of the chain, so the chain stays intact when old batches are pruned.
@@ -26,23 +26,24 @@ use super::query::{ReadKey, read_all};
 use super::tables::View;
 use super::{CoreRow, LedgerState, ProofGap, StateFault};
 
-/// Longest attestation that is kept, in bytes. An attestation names at most one pattern per transaction, and a
-/// pattern's hash is shorter than a transaction.
+/// The maximum size of an accepted attestation, in bytes. The bundle size limit suffices, because an attestation names
+/// at most one pattern per transaction, and a pattern's hash is shorter than a transaction.
 pub const ATTESTATION_BYTES_MAX: usize = Limits::V1.bundle_bytes_max;
-/// Most attestations in one response.
+/// The maximum number of attestations in one response.
 pub const PAGE_MAX: usize = 1_000;
-/// Most bytes of attestations in one response. In hexadecimal it stays below the response size that clients accept
-/// (32 MiB).
+/// The maximum total size of the attestations in one response. Even hex-encoded, this stays below the response size
+/// that clients accept (32 MiB).
 const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Attestations read at a time. Each may be as long as a bundle.
+/// Number of attestations read per store scan. The number is small because each attestation may be as large as a
+/// bundle.
 const ATTESTATIONS_PER_SCAN: usize = 16;
 const _: () = assert!(ATTESTATION_BYTES_MAX <= PAGE_BYTES_MAX);
-/// Rows read at a time.
+/// Number of index rows read per store scan.
 const ROWS_PER_SCAN: usize = 1_024;
 
-/// First byte of the keys that lead from a number to the attestation.
+/// Key prefix of the rows that map an attestation's number to the attestation.
 const BY_NUMBER: u8 = 0;
-/// First byte of the keys that lead from last batch and prover to the number.
+/// Key prefix of the index rows that map an attestation's last batch and prover to its number.
 const BY_BATCH: u8 = 1;
 
 /// Why an attestation is refused.
@@ -51,34 +52,34 @@ pub enum AttestationRefusal {
     /// The bytes are not an attestation.
     #[error("the bytes are not an attestation")]
     Unreadable,
-    /// It belongs to another ledger.
+    /// The attestation belongs to another ledger.
     #[error("the attestation is for another ledger")]
     OtherLedger,
-    /// Its signature or form is invalid, or its prover is not configured.
+    /// The attestation has an invalid signature or form, or its prover is not configured.
     #[error(transparent)]
     Fault(#[from] AttestationFault),
-    /// It does not continue the prover's last one.
+    /// The attestation does not follow the prover's previous attestation.
     #[error(
         "the attestation begins with batch {first}, but this prover's next attestation must begin with {expected} and \
          have the predecessor {predecessor}"
     )]
     NotNext {
-        /// The first batch that it covers.
+        /// The first batch that the attestation covers.
         first: u64,
         /// The batch after the prover's last attestation.
         expected: u64,
         /// The hash of the prover's last attestation.
         predecessor: Hash,
     },
-    /// Its key has skipped batches too often.
+    /// The prover's key has skipped batches so often that it has reached the limit of separate proved ranges.
     #[error(
         "this prover's key has proved {KEY_RANGES_MAX} separate ranges of batches, which is the limit: replace the key"
     )]
     TooManyRanges,
-    /// It covers batches that do not exist yet.
+    /// The attestation covers batches that do not exist yet.
     #[error("the attestation covers batches up to {last}, but the ledger ends with {newest}")]
     Ahead {
-        /// The last batch that it covers.
+        /// The last batch that the attestation covers.
         last: u64,
         /// The ledger's newest batch.
         newest: u64,
@@ -88,20 +89,20 @@ pub enum AttestationRefusal {
 /// The state of one prover's attestations.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ProverProgress {
-    /// The hash of its last attestation, which the next one must name.
+    /// The hash of the prover's last attestation, which the next attestation must name as its predecessor.
     pub last: Hash,
-    /// The number of its last attestation.
+    /// The number of the prover's last attestation.
     pub number: u64,
-    /// The last batch that it covers.
+    /// The last batch that the prover has attested.
     pub last_batch: u64,
-    /// Equal to `last_batch` while every verdict is a proof, and from then on the batch before the first other verdict. 0 if that
-    /// was the prover's first verdict.
+    /// The last batch of the prover's unbroken run of proofs. Equal to `last_batch` until a verdict is not a proof, and
+    /// then fixed at the batch before that verdict, or at 0 if that was the prover's first verdict.
     pub proved_batch: u64,
-    /// Number of batches that it reported as proved.
+    /// Number of batches that the prover reported as proved.
     pub proved: u64,
-    /// Number of batches that it could not decide.
+    /// Number of batches that the prover could not decide.
     pub inconclusive: u64,
-    /// The first error that it reported, or that was found in its attestations.
+    /// The first error that the prover reported, or that was found in its attestations.
     pub alarm: Option<Alarm>,
 }
 
@@ -129,7 +130,8 @@ impl ProverProgress {
         })
     }
 
-    /// The first batch that the prover attested, plus the number of batches that it refuted, which is not stored.
+    /// Returns an upper bound on the first batch that the prover attested. The bound is too high by the number of
+    /// refuted batches, which is not stored.
     pub(super) const fn first_batch_at_most(&self) -> u64 {
         (self.last_batch + 1).saturating_sub(self.proved + self.inconclusive)
     }
@@ -138,7 +140,7 @@ impl ProverProgress {
 /// An error in the ledger or in a prover.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Alarm {
-    /// The first batch concerned.
+    /// The first batch affected by the error.
     pub batch: u64,
     /// A description of the error.
     pub words: String,
@@ -174,7 +176,7 @@ pub(super) struct Admitted {
     pub(super) progress: ProverProgress,
     pub(super) first_batch: u64,
     pub(super) last_batch: u64,
-    /// Whether it proves its batches of this ledger.
+    /// Whether the attestation proves its batches and matches this ledger's head.
     pub(super) is_proof: bool,
     /// The alarm raised by this attestation, if any.
     pub(super) raised: Option<Alarm>,
@@ -220,7 +222,7 @@ pub(super) fn reached_by(required: u16, batches: impl Iterator<Item = u64>) -> O
     batches.get(usize::from(required).checked_sub(1)?).copied()
 }
 
-/// Decides whether to keep an attestation.
+/// Validates an attestation and, if it is accepted, computes the prover's new progress and the rows to store.
 pub(super) fn admit(
     view: &View<'_>,
     identity: &LedgerIdentity,
@@ -242,7 +244,7 @@ pub(super) fn admit(
         Verdict::Refuted(counterexample) => (0, 0, Some(counterexample.to_string())),
     };
     let head_mismatch = head_mismatch(view, &attestation)?;
-    // a proof of another history proves nothing about this one
+    // a proof that ends at a different head proves nothing about this ledger
     let is_proof = refuted.is_none() && inconclusive == 0 && head_mismatch.is_none();
     let alarm = match refuted.or(head_mismatch) {
         Some(words) => Some(words),
@@ -265,7 +267,7 @@ pub(super) fn admit(
         proved_batch,
         proved: before.map_or(0, |before| before.proved) + proved,
         inconclusive: before.map_or(0, |before| before.inconclusive) + inconclusive,
-        // the first alarm is kept, because it shows the original error
+        // retain the first alarm, because it shows the original error
         alarm: before.and_then(|before| before.alarm.clone()).or_else(|| alarm.clone()),
     };
     let rows =
@@ -361,7 +363,7 @@ fn read_number(value: &[u8]) -> Result<u64, StateFault> {
     Ok(u64::from_be_bytes(value.try_into().map_err(|_reason| StateFault::Row("attestations (number)"))?))
 }
 
-/// Reads the rows with keys in `from..end` that lead from last batch and prover to the number: about `limit` at most.
+/// Reads the rows of the batch index with keys in `from..end`, stopping after about `limit` rows.
 fn rows_by_batch(
     kv: &dyn storage::KvStore,
     from: Vec<u8>,
@@ -391,13 +393,13 @@ pub(super) struct AttestationRetention {
 }
 
 impl AttestationRetention {
-    /// Whether a row of either kind is retained.
+    /// Returns whether an attestation row or batch index row is retained.
     pub(super) fn retains(self, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
         let number = read_number(key.strip_prefix(&[BY_NUMBER]).unwrap_or(value))?;
         Ok(last_batch_of(key, value)? >= self.first_batch || number > self.last_released)
     }
 
-    /// The keys of the rows that are not retained: about `limit` at most.
+    /// Returns up to about `limit` keys of rows that are no longer retained.
     pub(super) fn pruned_keys(self, kv: &dyn storage::KvStore, limit: usize) -> Result<Vec<Bytes>, StateFault> {
         let mut keys = Vec::new();
         for (key, value) in rows_by_batch(kv, batch_key(0, None), &batch_key(self.first_batch, None), limit / 2)? {
@@ -410,7 +412,7 @@ impl AttestationRetention {
 }
 
 impl View<'_> {
-    /// The log root after a batch that left the log at this size.
+    /// Returns the Merkle root of the log after `batch`, where `size` is the size of the log at that point.
     fn root_of_batch(&self, size: ledger::Sequence, batch: u64) -> Result<Option<[u8; 32]>, StateFault> {
         if let Some(root) = self.overlays().find_map(|overlay| overlay.heads.get(&(size, batch))) {
             return Ok(Some(*root));
@@ -436,7 +438,7 @@ impl View<'_> {
         // an attestation covers at most `BATCHES_MAX` batches, so one that ends later begins after `last`
         let end = batch_key(last.saturating_add(u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX)), None);
         if from >= end {
-            // the batches were pruned so long ago that no kept attestation covers them
+            // the batches were pruned so long ago that no retained attestation covers them
             return Ok(Vec::new());
         }
         // all rows of every layer are read: with a limit, the result would depend on when this replica flushed
@@ -449,7 +451,8 @@ impl View<'_> {
                 overlay.attestations.range(from.clone()..end.clone()).map(|(key, row)| (key.clone(), row.clone())),
             );
         }
-        // a prover's attestations do not overlap: after its first one that reaches `last`, all begin too late
+        // a prover's attestations do not overlap, so once one reaches `last`, that prover's later attestations are out
+        // of range
         let (mut covering, mut beyond) = (Vec::new(), BTreeSet::new());
         for (key, row) in rows {
             let (last_batch, prover) = read_batch_key(&key).ok_or(StateFault::Row("attestations (key)"))?;
@@ -462,10 +465,7 @@ impl View<'_> {
 }
 
 impl LedgerState {
-    /// Whether an attestation would be kept now.
-    ///
-    /// # Errors
-    /// The reason why the attestation would be refused.
+    /// Checks whether an attestation would be accepted in the current state.
     pub fn judge_attestation(&self, bytes: &[u8]) -> Result<(), AttestationRefusal> {
         let core = self.read().core.clone();
         decide(&core, &self.identity, bytes).map(drop)
@@ -509,11 +509,8 @@ impl LedgerState {
         Ok(covering.map(|(number, it)| (number, Arc::unwrap_or_clone(it))).collect())
     }
 
-    /// Attestations from a number on (the first is 1), as bytes with their numbers: up to `limit`, and up to 8 MiB.
-    /// Pruned ones are left out.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns the encoded attestations and their numbers, starting at number `from` (the first is 1). The result has
+    /// at most `limit` attestations and 8 MiB. Pruned attestations are omitted.
     pub fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, StateFault> {
         let limit = limit.min(PAGE_MAX);
         self.query(|view| {

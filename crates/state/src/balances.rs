@@ -10,18 +10,19 @@ use ledger::{AssetType, Head, LogTime, Party};
 use super::codec::{self, OwnerKey};
 use super::{LedgerState, StateFault};
 
-/// A sum in progress.
+/// A paged scan that sums a holder's outputs into balances.
 #[derive(Debug)]
 pub struct BalanceScan {
     prefix: Vec<u8>,
     now: LogTime,
     sums: AssetBalances,
-    /// The batch at which each page but the last was read, and its last key.
+    /// For each page except the last, the batch at which it was read and its last key.
     pages: Vec<(u64, OwnerKey)>,
 }
 
 impl BalanceScan {
-    /// Begins to sum one asset or all. Allocations that have expired by `now` count as free.
+    /// Starts a scan of the holder's balance in `asset`, or in all assets if `None`. Allocations that have expired by
+    /// `now` count as free funds.
     #[must_use]
     pub fn new(holder: &Party, asset: Option<&AssetType>, now: LogTime) -> Self {
         let prefix = asset.map_or_else(
@@ -34,7 +35,7 @@ impl BalanceScan {
         Self { prefix, now, sums: AssetBalances::new(), pages: Vec::new() }
     }
 
-    /// The sums so far.
+    /// Returns the balances accumulated so far.
     #[must_use]
     pub const fn sums(&self) -> &AssetBalances {
         &self.sums

@@ -17,8 +17,8 @@ const _: () = assert!(ledger::asset::SYMBOL_BYTES_MAX == 16, "keys on disk have 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OwnerKey([u8; OWNER_KEY_BYTES]);
 
-/// The order of the bytes. Holders nearly always differ in their first eight bytes, which are compared without a
-/// call.
+/// Orders keys lexicographically. Holders nearly always differ in their first eight bytes, so those are compared first
+/// as one integer, which avoids a function call.
 impl Ord for OwnerKey {
     fn cmp(&self, other: &Self) -> Ordering {
         let word = |key: &Self| key.0.first_chunk::<8>().map(|bytes| u64::from_be_bytes(*bytes));
@@ -36,8 +36,8 @@ impl PartialOrd for OwnerKey {
 const POSITION: u8 = 0;
 const GRANT: u8 = 1;
 const ALLOCATION: u8 = 2;
-/// A position of zero or less. Its own kind lets commands choose among positive positions without reading any number
-/// of these.
+/// The contract kind of a position with a quantity of zero or less. A separate kind lets commands select positive
+/// positions without scanning an unbounded number of debts.
 const DEBT: u8 = 3;
 
 impl OwnerKey {
@@ -64,7 +64,7 @@ impl OwnerKey {
         Party::from_bytes(*self.0.first_chunk().expect("the key begins with it"))
     }
 
-    /// The whole key except the output.
+    /// Returns the key without its trailing output id.
     pub(super) fn prefix(&self) -> &OwnerPrefix {
         self.0.first_chunk().expect("the key begins with it")
     }
@@ -111,7 +111,7 @@ pub(super) fn positions_prefix(owner: &Party, asset: &AssetType) -> OwnerPrefix 
     prefix(owner, asset, POSITION)
 }
 
-/// Value of `Live`.
+/// The stored form of an unspent output: a value of the `Live` table.
 #[derive(BorshSerialize, BorshDeserialize)]
 struct LiveRow {
     origin: Origin,
@@ -130,8 +130,9 @@ pub(super) fn read_live(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
     Some(LiveOutput { id, origin: row.origin, place, contract: row.contract })
 }
 
-/// Key of `Spent`: the places of the transaction that created outputs and of one that consumed some of them. Outputs
-/// are grouped by 256, so finding the spender of one reads at most 256 rows, however many spenders the creator has.
+/// A key of the `Spent` table: the log positions of a transaction that created outputs and of a transaction that
+/// consumed some of them. Outputs are grouped by 256, so finding an output's spender reads at most 256 rows, however
+/// many spenders the creator has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SpentKey {
     creator: Sequence,
@@ -142,13 +143,15 @@ pub(super) struct SpentKey {
 const SPENT_PREFIX_BYTES: usize = 8 + 1;
 
 impl SpentKey {
-    /// The key for outputs that `spender` consumed, from the group to which output `index` of `creator` belongs.
+    /// Creates the key under which `spender` is recorded as having consumed output `index` of `creator`. Outputs in the
+    /// same group of 256 share the key.
     pub(super) const fn new(creator: Sequence, index: u16, spender: Sequence) -> Self {
         let [group, _] = index.to_be_bytes();
         Self { creator, group, spender }
     }
 
-    /// The lowest key of this creator. Those of later creators follow.
+    /// Returns the lowest key for outputs of the transaction at `creator`. The keys of later transactions sort after
+    /// it.
     pub(super) const fn first_of(creator: Sequence) -> Self {
         Self::new(creator, 0, Sequence::new(0))
     }
@@ -170,8 +173,8 @@ impl SpentKey {
     }
 }
 
-/// An output in a value of `Spent`: its index, and the first bytes of its id, which distinguish it from forged outputs with the same
-/// origin.
+/// Identifies a consumed output within a row of the `Spent` table by its index and a prefix of its id. The prefix
+/// distinguishes it from forged outputs with the same origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct SpentMark {
     pub(super) index: u16,
@@ -200,7 +203,7 @@ pub(super) fn append_spent(value: &mut Vec<u8>, winner: &TransactionId, outputs:
     outputs.for_each(|output| value.extend_from_slice(&output.encode()));
 }
 
-/// The spending transaction of such a value, and whether it consumed this output.
+/// Decodes a value of the `Spent` table. Returns the spending transaction, and whether it consumed `output`.
 pub(super) fn read_spent(value: &[u8], output: SpentMark) -> Option<(TransactionId, bool)> {
     let (winner, rest) = value.split_first_chunk::<32>()?;
     let (outputs, left_over) = rest.as_chunks::<SPENT_MARK_BYTES>();
@@ -213,8 +216,8 @@ pub(super) const fn settlement(terms: &TermsId) -> TransactionId {
     TransactionId::from_bytes(*terms.as_bytes())
 }
 
-/// Value of `Transactions`: place, batch and outcome. With the outcome in it, a transaction that is submitted again
-/// can be answered without reading the batch.
+/// Appends a value of the `Transactions` table: log position, batch number and outcome. Storing the outcome lets a node
+/// respond to a resubmitted transaction without reading the batch.
 pub(super) fn append_transaction(value: &mut Vec<u8>, sequence: Sequence, batch: u64, outcome: &RecordedOutcome) {
     value.extend_from_slice(&places(sequence, batch));
     ledger::identifier::append_canonical_bytes(value, outcome);
@@ -222,7 +225,7 @@ pub(super) fn append_transaction(value: &mut Vec<u8>, sequence: Sequence, batch:
 
 pub(super) const PLACES_BYTES: usize = 16;
 
-/// The beginning of such a value.
+/// Encodes the log position and batch number that start a value of the `Transactions` table.
 pub(super) fn places(sequence: Sequence, batch: u64) -> [u8; PLACES_BYTES] {
     pair(sequence.get(), batch)
 }
@@ -258,8 +261,8 @@ fn read_places(bytes: &[u8]) -> Option<(Sequence, u64)> {
     Some((Sequence::new(u64::from_be_bytes(*sequence)), u64::from_be_bytes(batch.try_into().ok()?)))
 }
 
-/// Key of `Transactions` for the last refund of these terms. It is longer than an id, so no transaction can name it, and
-/// replicas whose program does not write such rows compute the same outcomes.
+/// Returns the key in the `Transactions` table for the last refund of these terms. The key is longer than an id, so no
+/// transaction can refer to it, and replicas whose binary does not write such rows compute the same outcomes.
 pub(super) fn refund_key(terms: &TermsId) -> Vec<u8> {
     [terms.as_bytes().as_slice(), b"r"].concat()
 }

@@ -21,13 +21,14 @@ use super::{AppliedEntry, CoreRow, EntryResult, LedgerState};
 
 /// The limit of separate ranges that one key may prove, so that a stolen key cannot inflate the state.
 pub(super) const KEY_RANGES_MAX: usize = 256;
-/// The first bytes of a confirmation: the protocol version, no log time, and a tag of its own.
+/// The prefix of a log entry that holds an [`ArchiveConfirmation`]: the protocol version, a zero log time, and a unique
+/// tag.
 const ENTRY_PREFIX: [u8; 10] = [Protocol::COVERAGE.number(), 0, 0, 0, 0, 0, 0, 0, 0, 6];
 
 /// The progress of the provers and the archive.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct CoverageRow {
-    /// The batches that each key proved before its first other verdict.
+    /// The batches that each prover key proved before its first verdict that was not a proof.
     proved_by: BTreeMap<Party, BatchSet>,
     pub(super) proved: BatchSet,
     pub(super) archived_batch: u64,
@@ -35,19 +36,21 @@ pub(super) struct CoverageRow {
     pub(super) released_attestations: u64,
 }
 
-/// The settings of protocol 12. Unlike [`CoverageRow`], they follow from the batches alone.
+/// The archive and gap settings introduced by protocol 12. Unlike [`CoverageRow`], they can be derived from the batches
+/// alone.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct CoverageSettings {
     pub(super) waits_for_archive: bool,
     pub(super) acknowledged_gaps: BatchSet,
 }
 
-/// A log entry that says what the archive has stored. It makes no batch, and repeating it has no further effect.
+/// A log entry that records which batches and attestations the archive has stored. The entry creates no batch and is
+/// idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ArchiveConfirmation {
     /// The first of the consecutive batches that the archive has.
     pub first_batch: u64,
-    /// The last of these batches.
+    /// The last of the consecutive batches that the archive has.
     pub last_batch: u64,
     /// The number of the last attestation that the archive has.
     pub last_attestation: u64,
@@ -62,7 +65,7 @@ impl ArchiveConfirmation {
         bytes.into()
     }
 
-    /// `None` if the entry is of another kind.
+    /// Decodes a log entry as an archive confirmation. Returns `None` if the entry is of another kind.
     pub(super) fn decode(entry: &[u8]) -> Option<std::io::Result<Self>> {
         entry.strip_prefix(&ENTRY_PREFIX).map(Self::try_from_slice)
     }
@@ -109,7 +112,7 @@ impl CoreRow {
         }
     }
 
-    /// The first batch from this one on that is neither proved nor acknowledged.
+    /// Returns the first batch at or after `from` that is neither proved nor part of an acknowledged gap.
     pub(super) fn first_needed(&self, from: u64) -> u64 {
         let acknowledged = &self.coverage_settings.acknowledged_gaps;
         self.coverage.as_ref().map_or(from, |coverage| coverage.proved.union(acknowledged).first_missing(from))
@@ -152,7 +155,7 @@ impl LedgerState {
         let CoverageRow { proved_by, proved, .. } = core.coverage.clone().unwrap_or_default();
         let (is_tracked, earliest_evidence_batch) = (core.coverage.is_some(), core.evidence_boundary().batch);
         let acknowledged = core.coverage_settings.acknowledged_gaps.without(&proved);
-        // a ledger without provers prunes unproved batches as a matter of course
+        // on a ledger without provers, pruning unproved batches is normal and leaves no gap
         let last_pruned = (is_tracked && core.expects_proofs()).then(|| earliest_evidence_batch - 1);
         let passed = BatchSet::from(1..=proved.last().max(last_pruned).unwrap_or(0));
         Coverage {

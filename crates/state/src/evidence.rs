@@ -1,4 +1,4 @@
-//! Retains evidence for provers after it has left the history, from protocol 10 on.
+//! Retains batches as evidence for provers after they have been pruned from the ledger's history, from protocol 10 on.
 //!
 //! The beginning of history decides outcomes, so it must follow from the batches alone and cannot wait for attestations. Evidence
 //! (batch records, their heads and Merkle tiles, and attestations) therefore has a second replicated boundary. That boundary is where
@@ -19,14 +19,16 @@ use super::attestations::{Admitted, ProverProgress};
 use super::remnants::FirstWhole;
 use super::{CoreRow, LedgerState};
 
-/// The limit of deferred steps, which covers eight retention periods. In a longer outage, neighbouring steps are merged.
+/// The maximum number of deferred pruning steps, which covers eight retention periods. In a longer outage, neighbouring
+/// steps are merged.
 const DEFERRED_MAX: usize = 256;
 
-/// The evidence boundary and the reasons why it waits.
+/// The boundary before which evidence is pruned, and the state that holds that boundary back.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) struct EvidenceRetention {
     boundary: FirstWhole,
-    /// Later beginnings of history, oldest first, each with the batch that moved history there.
+    /// Deferred pruning steps, oldest first. Each pairs the batch that advanced the start of history with the new
+    /// start.
     deferred: VecDeque<(u64, FirstWhole)>,
     /// Ranges of batches (first and last) that are pruned only as a whole. Each ends with the batch that was newest when the range
     /// was added, so its batches get one more retention period.
@@ -49,17 +51,18 @@ pub struct ProofGap {
     pub last_batch: u64,
     /// Whether the prover reported an error, and not only inconclusive verdicts.
     pub is_refuted: bool,
-    /// Only a key's first gap earns a grace period, so that a faulty spare prover cannot postpone pruning for ever.
+    /// Whether this is the key's first gap. Only the first gap gets a grace period, so that a faulty spare prover
+    /// cannot postpone pruning for ever.
     is_first: bool,
 }
 
 impl EvidenceRetention {
-    /// Whether the boundary and the deferred steps ascend towards this beginning of history.
+    /// Returns whether the evidence boundary, the deferred steps and `history` are in ascending order.
     pub(super) fn leads_to(&self, history: FirstWhole) -> bool {
         [self.boundary].into_iter().chain(self.deferred.iter().map(|(_, step)| *step)).chain([history]).is_sorted()
     }
 
-    /// The one range that each key can have proved before protocol 12.
+    /// Returns the batches that each key has proved, which before protocol 12 always form a single range.
     pub(super) fn proved_ranges(&self, provers: &BTreeMap<Party, ProverProgress>) -> BTreeMap<Party, BatchSet> {
         let range = |(key, first): (&Party, &u64)| Some((*key, (*first..=provers.get(key)?.proved_batch).into()));
         self.first_batches.iter().filter_map(range).collect()
@@ -206,7 +209,8 @@ impl CoreRow {
         (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_planted(Flaw::UnattestedPruned)
     }
 
-    /// An open gap counts even without provers, because the operator may be replacing the only key.
+    /// Returns whether the ledger has provers or an open proof gap. An open gap counts even without provers, because
+    /// the operator may be replacing the only key.
     pub(super) fn expects_proofs(&self) -> bool {
         !self.configuration.provers.keys.is_empty() || self.proof_gaps().next().is_some()
     }

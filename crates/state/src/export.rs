@@ -1,7 +1,8 @@
-//! A copy of the state as chunks of rows, which are byte for byte the same on every honest replica.
+//! Exports the state as chunks of rows, which are byte for byte the same on every honest replica.
 //!
-//! A chunk is the borsh of a table's name, and of the keys and values of some of its rows, in order. A part's hash covers the lengths
-//! and hashes of its chunks. This is a format: governors sign the hash of [`StatePart::Ledger`], and nodes compare all of them.
+//! A chunk is the Borsh encoding of a table's name and of a run of its rows, in key order. A part's hash covers the
+//! lengths and hashes of its chunks. This format must stay stable: governors sign the hash of [`StatePart::Ledger`],
+//! and nodes compare the hashes of all parts.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock};
@@ -18,7 +19,7 @@ use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, lock, parts, 
 
 /// A chunk ends with the row that brings its keys and values to this many bytes. Part of the format.
 const CHUNK_BYTES: usize = 2 << 20;
-/// A chunk whose rows lie among more bytes than this is kept, so that serving one is always quick.
+/// A chunk is cached if building it required scanning more than this many bytes, so that serving any chunk is quick.
 const SCANNED_BYTES_MAX: usize = 16 * CHUNK_BYTES;
 
 /// The hash of each part.
@@ -26,16 +27,16 @@ pub type StateHashes = BTreeMap<StatePart, Hash>;
 /// The chunks of one part, in order.
 pub type ChunkList = Vec<ChunkEntry>;
 
-/// What identifies a chunk.
+/// The length and hash that identify a chunk of exported state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ChunkEntry {
-    /// Its length in bytes.
+    /// The chunk's length in bytes.
     pub length: u64,
     hash: Hash,
 }
 
 impl ChunkEntry {
-    /// The entry of these bytes.
+    /// Computes the length and hash of an encoded chunk.
     #[must_use]
     pub fn of(chunk: &[u8]) -> Self {
         let hash = Hash::from_bytes(tagged_hash(b"seriatim chunk 1", &[chunk]));
@@ -55,7 +56,7 @@ pub(super) struct RowChunk {
     pub(super) rows: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// The state at one position. It is hashed in short steps, and can be read once that is done.
+/// An export of the state at one log position. The export is hashed in short steps, after which its chunks can be read.
 #[derive(Debug)]
 pub struct StateCopy {
     tables: Box<dyn DetachedTables>,
@@ -74,9 +75,9 @@ struct ChunkStart {
 
 #[derive(Debug, Default)]
 struct ExportProgress {
-    /// Whether the rows are in their logical form.
+    /// Whether the rows have been rewritten into the canonical form that is identical on every replica.
     is_normalized: bool,
-    /// Where the remaining tables begin, the next one last.
+    /// A stack with the start of the next chunk in each table that remains to be hashed.
     due: Vec<ChunkStart>,
     done: Vec<(ChunkStart, ChunkEntry)>,
 }
@@ -107,22 +108,19 @@ impl StateCopy {
         Ok(Self { tables, core, limits, progress, chunks: OnceLock::new() })
     }
 
-    /// The caller's marker of the last entry in it.
+    /// Returns the caller's opaque position of the last log entry included in the export.
     #[must_use]
     pub fn position(&self) -> Option<Bytes> {
         self.core.position.clone().map(Bytes::from)
     }
 
-    /// The head at which it ends.
+    /// Returns the ledger head of the exported state.
     #[must_use]
     pub const fn head(&self) -> Head {
         *self.core.commitments.head()
     }
 
-    /// Takes the next step towards [`Self::hashes`]. Returns the bytes that it has hashed.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Performs the next step of computing [`Self::hashes`]. Returns the number of bytes hashed in this step.
     pub fn advance(&self) -> Result<u64, StateFault> {
         let mut progress = lock(&self.progress);
         if !progress.is_normalized {
@@ -144,22 +142,19 @@ impl StateCopy {
         Ok(entry.length)
     }
 
-    /// The hash of every part, once enough steps are taken.
+    /// Returns the hash of every part, or `None` until [`Self::advance`] has finished hashing.
     #[must_use]
     pub fn hashes(&self) -> Option<StateHashes> {
         StatePart::ALL.into_iter().map(|part| Some((part, part_hash(part, &self.chunks(part)?)))).collect()
     }
 
-    /// The chunks of a part, likewise.
+    /// Returns the chunk list of `part`, or `None` until [`Self::advance`] has finished hashing.
     #[must_use]
     pub fn chunks(&self, part: StatePart) -> Option<ChunkList> {
         Some(self.chunks.get()?.iter().filter(|(start, _)| start.part == part).map(|(_, entry)| *entry).collect())
     }
 
-    /// The bytes of one of those chunks.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns the encoded chunk with index `number` in `part`, or `None` if there is no such chunk.
     pub fn chunk(&self, part: StatePart, number: usize) -> Result<Option<Bytes>, StateFault> {
         let all = self.chunks.get().into_iter().flatten().enumerate();
         let Some((place, (start, _))) = all.filter(|(_, (start, _))| start.part == part).nth(number) else {
@@ -169,7 +164,8 @@ impl StateCopy {
         kept.map_or_else(|| Ok(self.scan(start)?.bytes.into()), Ok).map(Some)
     }
 
-    /// Writes the next remnants that the store still owed. After the last ones it splits the core, and returns true.
+    /// Writes the next retained references that had not yet been extracted from pruned batches. When none remain, moves
+    /// the log position and prover progress out of the core row, and returns true.
     fn normalize(&self) -> Result<bool, StateFault> {
         let get = |table, key: &[u8]| parts::get(&*self.tables, table, key);
         let claimed_at = |terms: &TermsId| {
@@ -228,7 +224,7 @@ impl StateCopy {
 
     fn is_read(&self, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
         match assets::prefix_of(key).filter(|_| table == Table::Meta) {
-            // whether a later description has a row depends on the flushes
+            // export only an asset's first description, because whether later ones have rows depends on flush timing
             Some(asset) => Ok(self.tables.scan(table, asset, &[], 1)?.first().is_some_and(|(first, _)| first == key)),
             None => parts::is_kept(&self.core, table, key, value),
         }

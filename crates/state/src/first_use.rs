@@ -1,13 +1,15 @@
-//! The first use of each asset: the place of the first transaction that created an output of it. It outlasts history and the outputs.
+//! Indexes the first use of each asset: the log position of the first transaction that created an output of the asset.
+//! The index entry remains after that history is pruned and the outputs are spent.
 //!
 //! | Key in `Meta` | Value |
 //! |---|---|
-//! | `used`, issuer, padded symbol | the earliest place that is known |
+//! | `used`, issuer, padded symbol | the earliest known log position |
 //! | `uses-reflected` | the batch that these rows reflect, and the size of the log after it |
-//! | `uses-gap` | the places that were pruned before they were read, if there are any |
+//! | `uses-gap` | the log positions that were pruned before they were indexed, if any |
 //!
-//! These rows are derived, and decide no outcome, so they are written under every protocol version. If they lag behind the state, an
-//! older program wrote it, and they are completed from the kept history. Of a gap, only the outputs that outlived it are known.
+//! These rows are derived and decide no outcome, so they are written under every protocol version. If they lag behind
+//! the state, an older release wrote the state, and they are completed from the retained history. For a pruned range,
+//! only the outputs that were still unspent at its end are known.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,7 +30,7 @@ const USED: &[u8] = b"used";
 const REFLECTED: &[u8] = b"uses-reflected";
 const GAP: &[u8] = b"uses-gap";
 
-/// The earliest place of each asset among some outputs.
+/// The earliest log position at which each asset occurs in a set of outputs.
 #[derive(Debug, Default)]
 pub(super) struct FirstUses(HashMap<AssetType, Sequence>);
 
@@ -43,7 +45,7 @@ impl FirstUses {
         *first = output.place.sequence.min(*first);
     }
 
-    /// The rows of the assets for which the store has no earlier place.
+    /// Returns the rows to write, omitting assets for which the store already has the same or an earlier log position.
     pub(super) fn new_rows(&self, kv: &dyn KvStore) -> Result<FirstUseRows, StateFault> {
         let mut rows = BTreeMap::from_iter(self.0.iter().map(|(asset, first)| (key(asset), *first)));
         let keys: Vec<Vec<u8>> = rows.keys().cloned().collect();
@@ -63,7 +65,7 @@ impl FirstUses {
 pub(super) struct FirstUseRows(BTreeMap<Vec<u8>, Sequence>);
 
 impl FirstUseRows {
-    /// Passes on the rows, with which the store reflects this head.
+    /// Adds the rows to `changes`, and records that the index is up to date as of `head`.
     pub(super) fn emit(&self, head: &Head, changes: &mut dyn KvChanges) {
         for (key, first) in &self.0 {
             changes.put(Table::Meta, key, &canonical_bytes(first));
@@ -76,7 +78,7 @@ fn key(asset: &AssetType) -> Vec<u8> {
     [USED, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
 }
 
-/// Whether a key of `Meta` is one of this module's.
+/// Returns whether a key of the `Meta` table belongs to the first-use index.
 pub(super) fn owns(key: &[u8]) -> bool {
     key.starts_with(USED) || key == REFLECTED || key == GAP
 }
@@ -89,12 +91,13 @@ fn read<T: BorshDeserialize>(store: StoreReader<'_>, key: &[u8]) -> Result<Optio
     store.get(Table::Meta, key)?.as_deref().map(decode).transpose()
 }
 
-/// The places at which assets may have been used without a row.
+/// Returns the range of log positions that were pruned before they were indexed, in which first uses may be missing.
 pub(super) fn gap(store: StoreReader<'_>) -> Result<Option<Range<Sequence>>, StateFault> {
     Ok(read::<(Sequence, Sequence)>(store, GAP)?.map(|(start, end)| start..end))
 }
 
-/// Completes the rows from the batches that they do not reflect. `core` must be the store's.
+/// Brings the first-use index up to date with the batches that it does not reflect yet. `core` must be the core row
+/// stored in `kv`.
 pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Result<(), StateFault> {
     let (head, beginning) = (core.commitments.head(), core.history.beginning());
     let (reflected, size): (u64, Sequence) = read(StoreReader::direct(kv), REFLECTED)?.unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Flushes: the overlay's net changes go to disk in one atomic write, at a pace that leaves the processor to others. Snapshots are
-//! taken between two of them.
+//! Flushes the overlay's net changes to disk in one atomic write, paced so that other work gets CPU time. Snapshots are
+//! taken between flushes.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -17,11 +17,12 @@ use super::{
     tables,
 };
 
-/// Pace of a background flush: it should end when the new overlay reaches this percentage of the next flush's size.
+/// A background flush is paced to finish when the new overlay has reached this percentage of the flush threshold.
 const TARGET_FILL_PERCENT: usize = 50;
-/// After each part, a background flush pauses at most this many times, each time for as long as the part took,
+/// The maximum number of pauses after each part of a background flush. Each pause lasts as long as the part took to
+/// write.
 const PAUSES_MAX: u32 = 8;
-/// but never for longer than this, so that it soon notices when somebody waits for it.
+/// The longest single pause of a background flush, so that the flush soon notices a waiting caller.
 const PAUSE_DURATION_MAX: Duration = Duration::from_millis(50);
 
 impl LedgerState {
@@ -32,7 +33,8 @@ impl LedgerState {
         self.memory_percent().max(percent(entries, self.flush_size.entries))
     }
 
-    /// The same, but only for limits on memory, which the number of entries is not.
+    /// Returns the overlay's fill level in percent of its row and byte limits. Unlike [`Self::fill_percent`], this
+    /// ignores the number of log entries.
     #[must_use]
     pub fn memory_percent(&self) -> usize {
         let memory = self.read();
@@ -51,9 +53,6 @@ impl LedgerState {
 
     /// Writes the overlay's net changes and the position that they reflect, atomically and durably. Applying and
     /// reading continue in the meantime.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn flush(&self) -> Result<(), StateFault> {
         self.flush_locked(self.lock_flushing_urgently(), false, &|| {})
     }
@@ -72,20 +71,14 @@ impl LedgerState {
         flushing
     }
 
-    /// Like [`Self::flush`], but for when nobody waits: it pauses between parts, and takes only as much processor
-    /// time as it needs to keep pace with new changes.
-    ///
-    /// # Errors
-    /// As [`Self::flush`].
+    /// Flushes in the background, pausing between parts so as to use only the CPU time needed to keep up with new
+    /// changes. Use [`Self::flush`] if a caller is waiting.
     pub fn flush_paced(&self) -> Result<(), StateFault> {
         self.flush_locked(lock(&self.flushing), true, &|| {})
     }
 
-    /// Like [`Self::flush_paced`], but for when somebody waits for room in memory: a running flush is hurried, and `made_room` is
-    /// called as soon as a new overlay has begun, before the full one is written.
-    ///
-    /// # Errors
-    /// As [`Self::flush`].
+    /// Flushes like [`Self::flush_paced`] for a caller that is waiting for free memory. A running flush stops pausing,
+    /// and `on_room_available` is called as soon as a new overlay is started, before the full overlay is written.
     pub fn flush_for_room(&self, made_room: &dyn Fn()) -> Result<(), StateFault> {
         self.flush_locked(self.lock_flushing_urgently(), true, made_room)
     }
@@ -104,7 +97,8 @@ impl LedgerState {
         Ok(())
     }
 
-    /// Writes the sealed changes and copies the store, or else the current ones. Returns whether they were sealed.
+    /// Writes the changes frozen at a snapshot point and exports the store, or writes the current changes if none are
+    /// frozen. Returns whether frozen changes were written.
     fn flush_oldest(&self, paced: bool, made_room: &dyn Fn()) -> Result<bool, StateFault> {
         if let Some(fault) = self.read().flushed.as_ref().and_then(|flushed| flushed.read_fault.clone()) {
             return Err(fault.into());
@@ -142,9 +136,9 @@ impl LedgerState {
             overlay.batches.keys().copied().eq(batches),
             "a flush writes exactly the batches between the durable head and its own"
         );
-        // they were found in a view that is ahead of sealed changes
+        // postpone the retained references, because they were computed from a state newer than the frozen changes
         let remnants = if is_sealed { remnants.postponed() } else { remnants };
-        // dropped outside the lock, because it is large
+        // drop the previous overlay outside the lock, because it is large
         drop(before);
         let indexes = proposals::ProposalChanges::of(&*self.kv, &overlay, &self.limits)
             .and_then(|proposals| Ok((proposals, overlay.first_uses.new_rows(&*self.kv)?)));
@@ -213,17 +207,11 @@ impl LedgerState {
     }
 
     /// Flushes, then makes a durable copy of the state, labelled with its log position.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, StateFault> {
         Ok(self.snapshot_with_head()?.0)
     }
 
-    /// The same, with the head at which the copy ends.
-    ///
-    /// # Errors
-    /// As [`Self::snapshot`].
+    /// Takes a snapshot like [`Self::snapshot`], and also returns the snapshot's ledger head.
     pub fn snapshot_with_head(&self) -> Result<(Arc<dyn SnapshotSource>, Head), StateFault> {
         self.flush()?;
         let no_flush = self.lock_flushing_urgently();
@@ -231,8 +219,8 @@ impl LedgerState {
             let durable = lock(&self.durable);
             (durable.position.clone().unwrap_or_default(), durable.head)
         };
-        // the lock is released once the copy is taken: hashing its files is slow, and a flush that waits would stop
-        // the order
+        // release the lock once the checkpoint exists: hashing its files is slow, and a blocked flush would stall the
+        // log
         Ok((Stage::Snapshot.measure(|| self.kv.checkpoint(label, Box::new(move || drop(no_flush))))?, head))
     }
 }

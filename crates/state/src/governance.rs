@@ -1,4 +1,5 @@
-//! Which changes of the configuration take effect, with and without governors, and the signed changes so far.
+//! Decides which configuration changes take effect, with and without governors, and stores the changes that governors
+//! have signed.
 //!
 //! | Key in `Meta` | Value |
 //! |---|---|
@@ -9,7 +10,8 @@
 //! | `restored` | the head and the hash of the state that was restored last |
 //! | `change`, its number from 1 | a signed change. These outlast history, because trust files follow them |
 //!
-//! Invariant: under governors, configuration and memory of references are those of the signed settings.
+//! Invariant: on a governed ledger, the configuration and the reference retention period always match the signed
+//! settings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
@@ -24,31 +26,31 @@ use storage::Table;
 use super::query::{ReadKey, read_all};
 use super::{CoreRow, CoverageSettings, LedgerState, StateFault};
 
-/// Most signed changes in one answer.
+/// The maximum number of signed changes in one response.
 pub const PAGE_MAX: usize = 64;
 
-/// What the governors have signed last.
+/// The settings that the governors signed most recently, and the number of signed changes so far.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) struct Governance {
     settings: GovernedSettings,
     changes: u64,
 }
 
-/// Where a change comes from.
+/// The origin of a configuration change that is being applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChangeSource {
     /// This cluster's log.
     Log,
-    /// The record of a batch, which a cluster of any incarnation may have made.
+    /// A replayed batch record, which may come from any incarnation of the cluster.
     Record,
 }
 
 /// A change that takes effect.
 #[derive(Debug)]
 pub(super) struct AcceptedChange {
-    /// The configuration after it.
+    /// The configuration after the change.
     pub(super) next: Configuration,
-    /// The period of references after it.
+    /// The reference retention period after the change.
     keep_references_ms: Option<u64>,
     is_private: bool,
     prunes_unattested: bool,
@@ -75,7 +77,8 @@ impl CoreRow {
             && !is_planted(Flaw::RestoreUnapproved)
     }
 
-    /// The state does not know who votes until governors say so. Until then, the caller does.
+    /// Returns the active settings and governance state. `voters` is used only on a ledger without governors, whose
+    /// state does not record the Raft voters.
     fn governance_status(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
         let (head, incarnation) = (*self.commitments.head(), self.incarnation());
         let Some(Governance { settings, changes }) = self.governance.clone() else {
@@ -122,7 +125,8 @@ impl CoreRow {
         signed.verify()
     }
 
-    /// `None` if the change has no effect or is not allowed.
+    /// Validates a configuration change and computes the resulting settings. Returns `None` if the change has no effect
+    /// or is not allowed.
     pub(super) fn accept(&self, change: &ConfigurationChange, source: ChangeSource) -> Option<AcceptedChange> {
         let decoded = DecodedChange::under(self.configuration.protocol, change);
         let governance = self.governance.as_ref().filter(|_| !is_planted(Flaw::UnsignedChangeApplied));
@@ -141,9 +145,9 @@ impl CoreRow {
                 (coverage.waits_for_archive, coverage.acknowledged_gaps) =
                     (after.waits_for_archive, after.acknowledged_gaps);
             }
-            // a voter whom the governors have admitted reports that it has taken part
+            // a voter that the governors have admitted registers its node key
             (DecodedChange::Plain(_), Some(governance), ConfigurationChange::RegisterNode { node, key }) => {
-                // governors approve a restore at the head at which it ended
+                // governors approve a restore at the restored head, so the head must not advance before their approval
                 let is_early = source == ChangeSource::Log && self.awaits_governors();
                 if is_early
                     || governance.settings.voters.get(node) != Some(key)
@@ -187,7 +191,7 @@ impl CoreRow {
         })
     }
 
-    /// Activates a change. Returns the row of a signed one.
+    /// Applies an accepted change. If governors signed it, returns its number and the signed change, for storage.
     pub(super) fn activate(&mut self, accepted: AcceptedChange) -> Option<(u64, SignedChange)> {
         let AcceptedChange { next, keep_references_ms, is_private, prunes_unattested, coverage, signed } = accepted;
         self.proofs.clear_removed(&next);
@@ -228,7 +232,7 @@ impl LedgerState {
         self.read().core.governance.as_ref().map(|governance| governance.settings.clone())
     }
 
-    /// Whether a party reads only what concerns it.
+    /// Whether the ledger is private, so that each party can read only its own data.
     #[must_use]
     pub fn is_private(&self) -> bool {
         self.read().core.is_private
@@ -241,17 +245,11 @@ impl LedgerState {
     }
 
     /// Checks that a signed change would take effect now.
-    ///
-    /// # Errors
-    /// Why it would not.
     pub fn check_change(&self, signed: &SignedChange) -> Result<(), ChangeFault> {
         self.read().core.check_signed(signed, ChangeSource::Log)
     }
 
-    /// The signed changes from this number on, in order: at most `count` of them. The first has number 1.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns up to `count` signed changes in order, starting at number `first`. Changes are numbered from 1.
     pub fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, StateFault> {
         self.query(|view| {
             let last = view.memory.core.governance.as_ref().map_or(0, |governance| governance.changes);

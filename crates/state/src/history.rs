@@ -21,7 +21,7 @@ use super::{BatchRecord, LedgerState, StateFault};
 /// A page of an owner's holdings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoldingsPage {
-    /// The live outputs.
+    /// The unspent outputs in this page.
     pub outputs: Vec<LiveOutput>,
     /// The head that the page reflects.
     pub head: Head,
@@ -67,7 +67,8 @@ impl LedgerState {
         self.query(|view| view.evidence_kept(number).and_then(|()| view.unpruned_batch(number)))
     }
 
-    /// [`Self::evidence`] as it is stored ([`BatchRecord::encode`]). A record on disk is returned without decoding it.
+    /// Returns the record that [`Self::evidence`] would, in its stored encoding ([`BatchRecord::encode`]). A record on
+    /// disk is returned without being decoded.
     ///
     /// # Errors
     /// The batch was pruned, or the store fails.
@@ -75,43 +76,38 @@ impl LedgerState {
         let recent = self.query(|view| view.evidence_kept(number).map(|()| view.recent_batch(number)))?;
         match recent {
             Some(record) => Ok(Some(record.encode().into())),
-            // checked again, because the batch may have been pruned since the first look
+            // check again, because the batch may have been pruned since the first query
             None => self.query(|view| view.evidence_kept(number).and_then(|()| view.batch_bytes(number))),
         }
     }
 
-    /// The first batch that is kept. Earlier ones were pruned.
+    /// Returns the first retained batch. Earlier batches were pruned.
     #[must_use]
     pub fn earliest_batch(&self) -> u64 {
         self.read().core.history.beginning().batch
     }
 
-    /// All pruned transactions had expired by this time. Zero if nothing was pruned.
+    /// Returns the log time by which all pruned transactions had expired, or zero if nothing was pruned.
     #[must_use]
     pub fn forgotten_until(&self) -> LogTime {
         self.read().core.history.beginning().expired_by
     }
 
     /// The batch of a sequenced transaction, and its position among that batch's records.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn transaction(&self, id: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
         let found = self.locate(id)?;
-        // the table also has the ids of terms
+        // the table also indexes terms ids, so confirm that `id` is a transaction id
         Ok(found
             .filter(|(batch, position)| batch.records.get(*position).is_some_and(|record| record.transaction == *id)))
     }
 
-    /// The terms with this id, and the transaction that settled them, within the kept history.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns the terms with this id and the transaction that settled them, if that transaction is in the retained
+    /// history.
     pub fn settlement(&self, terms: &TermsId) -> Result<Option<(Terms, TransactionId)>, StateFault> {
         let Some((batch, position)) = self.locate(&codec::settlement(terms))? else { return Ok(None) };
         let received = self.decoded(&batch, position)?;
         let settled_by = received.id();
-        // the table also has the ids of transactions and of notes
+        // the table also indexes transaction ids and note ids, which must not be mistaken for terms
         let is_note = received.transaction().body.notes.iter().any(|note| note.id().index_key() == *terms);
         if settled_by == codec::settlement(terms) || is_note {
             return Ok(None);
@@ -142,10 +138,8 @@ impl LedgerState {
         })
     }
 
-    /// The batch that contains a place of the order.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns the number of the batch that contains log position `sequence`, or `None` if that position is pruned or
+    /// not yet reached.
     pub fn batch_of(&self, sequence: Sequence) -> Result<Option<u64>, StateFault> {
         self.query(|view| {
             if sequence < view.beginning().sequence {
@@ -156,25 +150,19 @@ impl LedgerState {
     }
 
     /// The changes that a batch made to the unspent set.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn update(&self, number: u64) -> Result<Option<BatchUpdate>, StateFault> {
         self.batch(number)?.map(|batch| self.update_of(&batch)).transpose()
     }
 
-    /// As [`Self::update`], for a batch that has been read.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns the changes to the unspent set made by a batch whose record is already loaded.
     pub fn update_of(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
         let mut update = batch.update(&self.limits)?;
-        // a transaction that takes an allocation back does not contain the terms
+        // a refund transaction does not contain the terms, so look them up where the allocation was created
         let unnamed = update.consumed.iter().map(|(output, _)| *output);
         let unnamed = unnamed.filter(|output| !update.revealed.contains_key(&output.id));
         let named = terms_of(unnamed, |place| self.query(|view| view.batch_at(place)), &self.limits)?;
         update.revealed.extend(named.into_iter().map(|(output, terms)| (output.id, terms.parties())));
-        // on an open ledger, a reader asks for everybody's unattributed refunds instead
+        // needed only on a private ledger; on other ledgers a reader requests all unattributed refunds instead
         if self.is_private() {
             for (output, _) in &update.consumed {
                 if !update.revealed.contains_key(&output.id)
@@ -189,33 +177,21 @@ impl LedgerState {
 
     /// Up to `limit` open proposals that name a party, after the one with terms `after`. A proposal is open while
     /// allocations are locked to it, even if it has expired.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn proposals(&self, party: &Party, after: Option<&TermsId>, limit: usize) -> Result<OpenProposals, StateFault> {
         self.query(|view| view.open_proposals(party, after, limit, &self.limits))
     }
 
     /// The open proposal with these terms.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn proposal(&self, terms: &TermsId) -> Result<Option<OpenProposal>, StateFault> {
         self.query(|view| view.open_proposal(terms, &self.limits))
     }
 
-    /// A live output.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns the output with this id if it is unspent.
     pub fn live_output(&self, id: &OutputId) -> Result<Option<LiveOutput>, StateFault> {
         self.query(|view| view.live_output(id))
     }
 
-    /// Up to `limit` of a holder's live outputs, after the page that ended at the cursor.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns up to `limit` of a holder's unspent outputs, starting after the cursor `after`.
     pub fn holdings(
         &self,
         holder: &Party,
@@ -244,9 +220,6 @@ impl LedgerState {
 
     /// The receipt of a sequenced transaction against a signed head. `None` if the transaction is not sequenced, or
     /// the head is older than it.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn receipt(&self, id: &TransactionId, head: &SignedHead) -> Result<Option<Receipt>, StateFault> {
         let Some((batch, position)) = self.transaction(id)? else { return Ok(None) };
         let Some(record) = batch.records.get(position) else { return Ok(None) };
@@ -280,9 +253,6 @@ impl LedgerState {
 
     /// The roots of complete subtrees of the Merkle log, or `None` for those that are pruned or not complete yet. Only the lowest
     /// level of tiles is ever pruned.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn subtrees(&self, subtrees: &[Subtree]) -> Result<Vec<Option<ledger::Hash>>, StateFault> {
         self.query(|view| {
             let log = view.memory.core.commitments.log();

@@ -1,4 +1,5 @@
-//! The restore hold, which keeps keys that a restore may have revived from being used.
+//! The restore hold, which blocks the use of revoked signing keys that restoring an older backup may have made valid
+//! again.
 //!
 //! The hold is replicated beside the ledger, like the registry: an update makes no batch. Gateways and the leader enforce it.
 //!
@@ -19,13 +20,13 @@ use ledger::{Hash, Party, Sequence};
 
 use super::{AppliedEntry, CoreRow, EntryResult, LedgerState, StateFault};
 
-/// The key in `Meta`. Only a ledger that has been held has this row.
+/// The key of the restore hold in the `Meta` table. The row exists only if the ledger has ever had a hold.
 pub(super) const HOLD: &[u8] = b"restore-hold";
-/// The first bytes of an update: the protocol version that a binary must support, no log time, and a tag of its own. The version
-/// need not be active, because the backup may be older.
+/// The prefix of a log entry that holds a [`HoldUpdate`]: the protocol version that a binary must support, a zero log
+/// time, and a unique tag. The version need not be active, because the backup may be older.
 const ENTRY_PREFIX: [u8; 10] = [Protocol::POLICIES.number(), 0, 0, 0, 0, 0, 0, 0, 0, 5];
 
-/// What a restored cluster refuses.
+/// The restrictions that a cluster imposes on parties after it is restored from a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct RestoreHold {
@@ -33,7 +34,7 @@ pub struct RestoreHold {
     pub is_closed: bool,
     /// The last restored batch.
     pub batch: u64,
-    /// The size of the log after that batch.
+    /// The size of the log after the last restored batch.
     pub size: Sequence,
     /// The parties that stay blocked when the cluster opens, each until the changes with these hashes have committed.
     pub blocked: BTreeMap<Party, BTreeSet<Hash>>,
@@ -58,7 +59,7 @@ impl RestoreHold {
 pub enum HoldUpdate {
     /// Keeps the change's party blocked until the change has committed. It has no effect on a party that already has access.
     Await(Box<PolicyChange>),
-    /// Opens the cluster.
+    /// Opens the cluster to all parties that are not individually blocked.
     Resume {
         /// Blocked parties that no longer wait for their lost changes.
         unblock: Vec<Party>,
@@ -74,7 +75,7 @@ impl HoldUpdate {
         bytes.into()
     }
 
-    /// `None` if the entry is of another kind.
+    /// Decodes a log entry as a hold update. Returns `None` if the entry is of another kind.
     pub(super) fn decode(entry: &[u8]) -> Option<std::io::Result<Self>> {
         entry.strip_prefix(&ENTRY_PREFIX).map(Self::try_from_slice)
     }
@@ -107,14 +108,12 @@ impl LedgerState {
 
     /// Closes a restored state, and blocks the party of each of these changes until that change has committed again. The hold is
     /// stored by [`Self::reincarnate`].
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn begin_hold<'a>(&self, lost: impl IntoIterator<Item = &'a PolicyChange>) -> Result<(), StateFault> {
         if is_planted(Flaw::RestoreNotHeld) {
             return Ok(());
         }
-        // a backup of a held cluster still lacks what the earlier restore has lost
+        // extend an existing hold, because a backup of a held cluster is still missing the changes that the earlier
+        // restore lost
         let (head, earlier) = (self.head(), self.restore_hold().map(Arc::unwrap_or_clone));
         let hold = earlier.unwrap_or(RestoreHold { batch: head.batch, size: head.size, ..RestoreHold::default() });
         self.write().core.hold = Some(Arc::new(RestoreHold { is_closed: true, ..hold }));
@@ -131,9 +130,6 @@ impl LedgerState {
     }
 
     /// The hashes of all the party's committed changes.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn policy_change_hashes(&self, party: &Party) -> Result<BTreeSet<Hash>, StateFault> {
         let (mut hashes, mut revision) = (BTreeSet::new(), 0);
         while let Some(record) = self.policy_changes(party, revision, 1)?.pop() {

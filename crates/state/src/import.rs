@@ -1,7 +1,7 @@
-//! Builds a state from the chunks of another node's copy.
+//! Builds a state from the chunks of another node's state export.
 //!
-//! The rows go into new tables, so that this node holds what was hashed and nothing else: another node's files could hide a row from
-//! look-ups by a false filter.
+//! The rows go into new tables, so that this node holds exactly the rows that were hashed. Reusing another node's files
+//! would let that node hide a row from look-ups with a forged filter.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,7 +15,7 @@ use super::export::RowChunk;
 use super::remnants::{FIRST_WHOLE, FirstWhole};
 use super::{LedgerState, StateFault, StatePart, codec, lock, parts, policies, tables};
 
-/// A state that is being received. Dropping it leaves the present one untouched.
+/// A state that is being received from another node. Dropping the import leaves the current state untouched.
 #[derive(Debug)]
 pub struct StateImport {
     tables: Box<dyn DetachedTables>,
@@ -26,7 +26,8 @@ pub struct StateImport {
 #[derive(Debug, Default)]
 struct ImportedEvidence {
     last_keys: BTreeMap<Table, Vec<u8>>,
-    /// Heads are sorted by log size, so their last key does not limit their batch numbers.
+    /// The highest batch number among the imported heads. Heads are sorted by log size, so their last key does not
+    /// bound their batch numbers.
     last_head_batch: u64,
 }
 
@@ -52,7 +53,7 @@ impl StateImport {
     /// Adds the rows of a chunk, whose hash the caller has checked.
     ///
     /// # Errors
-    /// It is no chunk of this part, or the store fails.
+    /// The bytes are not a chunk of `part`, or the store fails.
     pub fn add(&self, part: StatePart, chunk: &[u8]) -> Result<(), StateFault> {
         let foreign = || StateFault::ImportRefused("a chunk does not belong to its part");
         let RowChunk { table, rows } = RowChunk::try_from_slice(chunk).map_err(|_reason| foreign())?;
@@ -87,19 +88,16 @@ impl SnapshotSink for StateImport {
 }
 
 impl LedgerState {
-    /// Starts to receive another node's copy. The present state stays in use.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Starts to import another node's state export. The current state stays in use.
     pub fn begin_import(&self) -> Result<StateImport, StateFault> {
         Ok(StateImport { tables: self.kv.detach(DetachedContent::Empty)?, evidence: Mutex::default() })
     }
 
-    /// Makes the rows ready for [`Self::finish_restore`], which rebuilds what it can of an index that was left out. Returns their
-    /// position.
+    /// Validates the imported rows and prepares them for [`Self::finish_restore`], which rebuilds omitted indexes as
+    /// far as possible. Returns the log position of the imported state.
     ///
     /// # Errors
-    /// They are no state from which this node can continue, or the store fails.
+    /// This node cannot continue from the imported state, or the store fails.
     pub fn complete_import(&self, import: &StateImport) -> Result<Bytes, StateFault> {
         let mut core = tables::read_core_from(&|key| parts::get(&*import.tables, Table::Meta, key), &self.identity)?;
         core.check_protocol(self.protocol_newest)?;
@@ -112,7 +110,7 @@ impl LedgerState {
             return Err(StateFault::ImportRefused("its evidence for provers does not fit its history"));
         }
         match policies::load(&|prefix, from, limit| import.tables.scan(Table::Meta, prefix, from, limit), &core) {
-            // this node's own tables need no repair
+            // report a refused import instead of corruption, because this node's own tables are intact
             Err(StateFault::PoliciesCorrupt(_)) => {
                 return Err(StateFault::ImportRefused("its signing policies are corrupt"));
             }

@@ -1,4 +1,4 @@
-//! A view for a thread that must not wait for the disk: it answers from memory, or fails.
+//! A ledger view for threads that must not block on the disk. A read fails if it cannot be served from memory.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Applies small bundles on a thread that must not wait, which saves two thread switches per commit.
+//! Applies small bundles directly on the calling thread without blocking, which saves two thread switches per commit.
 //!
 //! The effects of a bundle can be computed while its entry is still being replicated. They depend only on the entry and on the state
 //! before it, so they remain valid until another entry is applied.
@@ -16,7 +16,8 @@ use super::query::StoreReader;
 use super::tables::View;
 use super::{AppliedEntry, LedgerState, Memory, lock};
 
-/// The largest bundle that is applied inline, unpacked: about thirty transactions, and 200 µs.
+/// The maximum unpacked size of a bundle that is applied inline. Such a bundle has about thirty transactions and takes
+/// about 200 µs.
 const BUNDLE_BYTES_MAX: usize = 24 * 1024;
 
 /// The effects of an entry that may not be committed yet.
@@ -25,7 +26,7 @@ pub(super) struct Precomputed {
     entry: Bytes,
     /// The log position of the state that the effects were computed from.
     position: Option<Vec<u8>>,
-    /// `None` if the bundle cannot be applied inline.
+    /// The bundle's effects, or `None` if the bundle cannot be applied inline.
     computed: Option<ComputedBundle>,
 }
 
@@ -38,8 +39,8 @@ struct ComputedBundle {
 }
 
 impl LedgerState {
-    /// As [`Self::apply`], for a thread that must not wait. It takes only a small bundle that needs nothing from the disk, while
-    /// nobody else holds the state. Otherwise it changes nothing, and returns `None`.
+    /// A non-blocking version of [`Self::apply`]. Applies the entry only if it is a small bundle that needs no disk
+    /// read and the state lock is free. Otherwise changes nothing and returns `None`.
     #[must_use]
     pub fn try_apply(&self, entry: &[u8], position: Bytes) -> Option<AppliedEntry> {
         let precomputed = lock(&self.precomputed).take();
@@ -59,8 +60,8 @@ impl LedgerState {
         Some(AppliedEntry { bundle: Some(digest), result, head })
     }
 
-    /// Computes the effects of the entry that is expected next, for [`Self::try_apply`]. It changes no state and never waits. Only
-    /// this node's own bundles are computed, because no client waits here for the others.
+    /// Computes the effects of the entry that is expected next, for [`Self::try_apply`], without changing the state or
+    /// blocking. Only this node's own bundles are precomputed, because no client of this node waits for other bundles.
     pub fn precompute(&self, entry: Bytes) {
         let Some((certified, stamped)) = self.small_bundle(&entry) else { return };
         let Ok(memory) = self.memory.try_read() else { return };

@@ -5,8 +5,8 @@
 //! shards at a time: if the [`journal`] could not supply a shard at startup, and whenever a shard has become too full, which also
 //! drops the ids that were pruned.
 //!
-//! Invariant: a shard that is built has every id of its range that the store has. One that is not built answers "maybe". So the filter
-//! changes no answer, and may differ between replicas.
+//! Invariant: a built shard contains every stored id in its range, and an unbuilt shard reports "maybe" for every id.
+//! The filter therefore never changes a query result, and may differ between replicas.
 
 mod journal;
 
@@ -25,22 +25,25 @@ type Id = [u8; 32];
 
 const SHARD_BITS: u32 = 10;
 const SHARDS: u16 = 1 << SHARD_BITS;
-/// A shard is built with 32 bits for each id, and again when it has four times as many ids. In that time, the share of absent ids
-/// that it lets through rises from 0.1 % to 3 %.
+/// A shard is built with 32 bits per id, and rebuilt when it holds four times as many ids. In between, its false
+/// positive rate rises from 0.1% to 3%.
 const IDS_PER_WORD: usize = 2;
 const GROWTH: usize = 4;
-/// The smallest shard is made for this many ids, and the others for up to [`GROWTH`] times as many. They all fill at the same rate,
-/// and would otherwise be due at the same time.
+/// The minimum capacity of the first shard, in ids. The minimums of the other shards are staggered up to
+/// [`GROWTH_FACTOR`] times this value, because all shards fill at the same rate and would otherwise need rebuilding at
+/// the same time.
 const IDS_MIN: usize = 64;
 /// The bits of an id that select a word within its shard.
 const WORD_BITS: u32 = 24;
 /// The memory limit of the filter, unless one is configured.
 pub const FILTER_BYTES_DEFAULT: usize = 256 << 20;
-/// Rows that a flush may read to build shards, besides twice as many as it has written.
+/// The base number of rows that a flush may read to build shards. The flush may also read two rows for each row that it
+/// wrote.
 const ROWS_PER_FLUSH: usize = 1 << 16;
-/// Missing shards are built this many times faster, because each question to one goes to all files.
+/// Missing shards are built this many times faster than full shards are rebuilt, because each lookup in a missing shard
+/// has to search all table files.
 const MISSING_FASTER: usize = 4;
-/// Rows read at a time.
+/// Number of rows read per store scan.
 const ROWS_PER_SCAN: usize = 4_096;
 
 pub(super) struct KeyFilter {
@@ -48,17 +51,17 @@ pub(super) struct KeyFilter {
     journal: Mutex<Journal>,
 }
 
-/// Each id sets five bits of one word.
+/// One shard of the Bloom filter. Each id sets five bits within one word.
 struct Shard {
     words: Vec<AtomicU64>,
-    /// Ids that may be added before it is built again.
+    /// Number of ids that may still be added before the shard is rebuilt.
     room: AtomicUsize,
     /// Whether the journal has this shard.
     is_saved: AtomicBool,
 }
 
 impl KeyFilter {
-    /// The filter of a store, with the shards that its journal has.
+    /// Opens the filter of a store, loading the shards that are saved in its journal.
     pub(super) fn of(kv: &dyn KvStore) -> Result<Self, StateFault> {
         let (journal, mut shards) = Journal::open(kv)?;
         if kv.scan(Table::Transactions, &[], &[], 1)?.is_empty() || is_planted(Flaw::KeyFilterStartsEmpty) {
@@ -90,14 +93,14 @@ impl KeyFilter {
         lock(&self.journal).append(kv, self, added);
     }
 
-    /// The memory of the shards, and the percentage of them that is built.
+    /// Returns the memory used by the shards, in bytes, and the percentage of shards that are built.
     pub(super) fn size(&self) -> (usize, usize) {
         let words: Vec<_> = (0..SHARDS).filter_map(|number| Some(self.shard(number).as_ref()?.words.len())).collect();
         (words.iter().sum::<usize>() * size_of::<u64>(), super::percent(words.len(), SHARDS.into()))
     }
 
-    /// Builds some of the shards that are missing or too full. Nothing may be written to the store or added meanwhile, so it
-    /// stops after any shard at which the next flush `is_awaited`.
+    /// Builds some of the shards that are missing or too full. Nothing may be written to the store or added to the
+    /// filter meanwhile, so the work stops after the current shard once `is_flush_waiting` returns true.
     pub(super) fn build_some(
         &self,
         kv: &dyn KvStore,
@@ -143,7 +146,8 @@ impl Shard {
         shard
     }
 
-    /// Only the running flush adds, so no bit is lost between the load and the store.
+    /// Adds an id to the shard. A separate atomic load and store lose no bits, because the running flush is the only
+    /// writer.
     fn add(&self, id: Fingerprint) {
         let (word, bits) = self.bits(id);
         word.store(word.load(Ordering::Relaxed) | bits, Ordering::Relaxed);
@@ -172,12 +176,13 @@ impl Fingerprint {
     }
 }
 
-/// The ids of a shard, and the number of its rows. Those with other keys are passed over.
+/// Returns the stored ids in a shard's key range, and the number of rows in that range. Keys that are not ids are
+/// skipped.
 fn stored_ids(kv: &dyn KvStore, number: u16) -> Result<(Vec<Fingerprint>, usize), StateFault> {
     let first = number << (u16::BITS - SHARD_BITS);
     let mut ids = Vec::new();
     let ([prefix, _], [_, last]) = (first.to_be_bytes(), (first | u16::MAX >> SHARD_BITS).to_be_bytes());
-    // most shards are small, and a page may reach into the next ones
+    // start with a small page, because most shards are small and a page may extend into the following shards
     let (mut from, mut page, mut read) = (first.to_be_bytes().to_vec(), 16, 0);
     loop {
         let rows = kv.scan(Table::Transactions, &[prefix], &from, page)?;
@@ -210,7 +215,7 @@ mod tests {
 
     use super::*;
 
-    /// Ids of the first shard, the last, and two neighbours.
+    /// Generates ids that fall into four shards: the first, the last, and two adjacent ones.
     fn ids(numbers: Range<u32>) -> Vec<Id> {
         let id = |number: u32| {
             let mut id = tagged_hash(b"ids of this test", &[&number.to_be_bytes()]);

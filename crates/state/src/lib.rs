@@ -1,13 +1,13 @@
 //! The ledger's state: recent changes in memory, their net effect on disk.
 //!
 //! [`LedgerState::apply`] takes the entries of the log; outcomes, heads and history are read from the state. Recent
-//! changes live in an overlay, which can be rebuilt from the log. From time to time a flush writes the overlay's
+//! changes are held in an overlay, which can be rebuilt from the log. From time to time a flush writes the overlay's
 //! *net* changes to the [`KvStore`] in one atomic write, with the commitments and the log position that they reflect.
-//! So an output that lives for milliseconds never costs a row among the live outputs, and the disk always holds the
-//! state of exactly one log position.
+//! An output that is spent within milliseconds therefore never costs a row among the unspent outputs, and the disk
+//! always holds the state of exactly one log position.
 //!
-//! Invariants: a row on disk, overlaid by the flushed and then by the current overlay, is the state after the last
-//! applied entry. `durable` is never ahead of what is synced. The digest equals the sum over all live rows.
+//! Invariants: the rows on disk, overlaid by the flushed and then by the current overlay, are the state after the last
+//! applied entry. `durable` is never ahead of the synced data. The digest equals the sum over all unspent outputs.
 //!
 //! Deliberately absent: Raft, and the rules of the ledger (see crate `ledger`).
 
@@ -135,7 +135,7 @@ pub enum StateFault {
     /// A log entry cannot be decoded.
     #[error("log entry {index} cannot be read: {source}. All nodes must run a version that supports its format")]
     Entry {
-        /// Its position in the log.
+        /// The entry's index in the log.
         index: u64,
         /// The error of the decoder.
         source: std::io::Error,
@@ -146,13 +146,13 @@ pub enum StateFault {
     /// A proof was requested for a log size that does not exist.
     #[error("the log never had this size")]
     OutOfRange,
-    /// The requested item is older than the kept history.
+    /// The requested item is older than the retained history.
     #[error("the retained history begins with batch {earliest_batch}")]
     Pruned {
-        /// The first batch that is kept.
+        /// The first retained batch.
         earliest_batch: u64,
     },
-    /// The live outputs on disk differ from those that the head commits to.
+    /// The unspent outputs on disk differ from those that the head commits to.
     #[error(
         "the {rows} unspent outputs on disk do not add up to the head of batch {batch}, which commits to {expected}. \
          This replica cannot be trusted: keep the node stopped, set its data directory aside, and add it to the \
@@ -161,9 +161,9 @@ pub enum StateFault {
     Inconsistent {
         /// The batch of the head.
         batch: u64,
-        /// Live outputs found.
+        /// The number of unspent outputs found on disk.
         rows: u64,
-        /// Live outputs that should be there.
+        /// The expected number of unspent outputs.
         expected: u64,
     },
     /// A row of the signing policies is missing or altered.
@@ -172,7 +172,7 @@ pub enum StateFault {
          is a backup, use another one"
     )]
     PoliciesCorrupt(&'static str),
-    /// The ledger's protocol version is newer than this program knows.
+    /// The ledger's protocol version is newer than this binary supports.
     #[error(
         "the ledger uses protocol version {active}, but this binary supports versions up to {newest}: start a newer \
          binary"
@@ -180,13 +180,13 @@ pub enum StateFault {
     NewerProtocol {
         /// The active version.
         active: Protocol,
-        /// The newest version that this program knows.
+        /// The newest version that this binary supports.
         newest: Protocol,
     },
-    /// Applying a recorded batch again has another result than its record.
+    /// Replaying a recorded batch produced a result that differs from its record.
     #[error("the record of batch {batch} is inconsistent with the preceding ledger state")]
     NotRedone {
-        /// The number that the record claims.
+        /// The batch number stated in the record.
         batch: u64,
     },
     /// The snapshot belongs to another ledger.
@@ -195,7 +195,8 @@ pub enum StateFault {
     /// Rows that another node has sent cannot become this node's state.
     #[error("the received state was refused: {0}")]
     ImportRefused(&'static str),
-    /// Ends a round of a query that needs a read outside the state lock. No public method returns it.
+    /// An internal signal that a query must be retried after a disk read outside the state lock. No public method
+    /// returns it.
     #[error("a query was not resumed after a read. This is a bug: please report it")]
     Deferred,
 }
@@ -247,12 +248,12 @@ pub enum EntryResult {
         /// False if the change had no effect.
         changed: bool,
     },
-    /// An attestation was kept, perhaps with an alarm, or refused.
+    /// An attestation was either stored, possibly raising an alarm, or refused.
     Attested(Result<Option<Alarm>, AttestationRefusal>),
     /// The registry was updated.
     RegistryUpdated,
-    /// The entry was empty, [`SEAL_ENTRY`], a [`HoldUpdate`], an [`ArchiveConfirmation`], or a bundle
-    /// ordered while a restore waits for the governors.
+    /// The entry was empty, [`SNAPSHOT_POINT_ENTRY`], a [`HoldUpdate`], an [`ArchiveConfirmation`], or a bundle
+    /// sequenced while a restore awaits the governors' approval.
     Nothing,
 }
 
@@ -267,7 +268,7 @@ pub struct LedgerState {
     computing: Mutex<()>,
     /// Locked while a flush writes, so that only one runs at a time.
     flushing: Mutex<()>,
-    /// Number of callers that wait for that lock. While there are any, flushes do not pause.
+    /// Number of callers waiting for the flush lock. While there are any, flushes do not pause.
     flush_waiters: AtomicUsize,
     durable: Mutex<DurableState>,
     filter_bytes_max: usize,
@@ -276,7 +277,7 @@ pub struct LedgerState {
     flush_times: Durations,
     verified: VerifiedCertificates,
     precomputed: Mutex<Option<inline::Precomputed>>,
-    /// Copies for other nodes, oldest first.
+    /// State exports that are available to other nodes, oldest first.
     copies: Mutex<VecDeque<Arc<StateCopy>>>,
 }
 
@@ -285,7 +286,7 @@ pub struct LedgerState {
 pub struct OverlayMetrics {
     /// Approximate number of rows changed since the last flush began.
     pub rows: usize,
-    /// Bytes of batches since then.
+    /// Total size of the batches applied since the last flush began.
     pub bytes: usize,
     /// Fill level of the overlay's memory, in percent of the size at which a flush is due.
     pub memory_percent: usize,
@@ -293,7 +294,7 @@ pub struct OverlayMetrics {
     pub flush_times: Distribution,
 }
 
-/// The state that survives a power cut without the log.
+/// The log position and head of the state that is synced to disk, which survives a crash without replaying the log.
 #[derive(Debug)]
 struct DurableState {
     position: Option<Bytes>,
@@ -312,20 +313,21 @@ struct Memory {
     core: CoreRow,
     /// Changes since the last flush began.
     current: Overlay,
-    /// Changes before those, after which a copy is due. The next flush writes them alone.
+    /// Changes frozen at a snapshot point, which precede `current`. The next flush writes only these changes and then
+    /// exports the state.
     sealed: Option<Sealed>,
     /// Changes that the last flush wrote, or is writing. They stay in memory until the next flush begins: the newest
     /// rows are read most often, and would otherwise be read from disk.
     flushed: Option<Flushed>,
-    /// The ids that the store has in `Transactions`.
+    /// A Bloom filter of the ids in the store's `Transactions` table.
     stored_ids: Arc<KeyFilter>,
     policy_index: PolicyIndex,
-    /// Replaced whenever changes leave memory. Only its identity matters.
+    /// A token, compared by pointer, that is replaced whenever an overlay leaves memory.
     generation: Arc<()>,
 }
 
 impl Memory {
-    /// The memory over a store that has this core, and nothing newer.
+    /// Builds the in-memory state for a store whose core row is `core`, with no unflushed changes.
     fn over(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
         let stored_ids = Arc::new(KeyFilter::of(kv)?);
         Ok(Self {
@@ -351,11 +353,12 @@ struct Flushed {
     changes: Arc<Overlay>,
     /// Whether all changes are in the store.
     stored: bool,
-    /// The failed read that kept them from being written. The store remembers only failed writes.
+    /// The read error that prevented the changes from being written. It is recorded here because the store records only
+    /// failed writes.
     read_fault: Option<StorageFault>,
 }
 
-/// The values that every flush writes besides rows.
+/// The ledger-wide metadata that every flush writes along with the changed rows.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 struct CoreRow {
     commitments: Commitments,
@@ -365,43 +368,44 @@ struct CoreRow {
     proofs: Proofs,
     /// The caller's opaque marker of its log position.
     position: Option<Vec<u8>>,
-    /// Has a row of its own, so that older programs can read this one and name the version that they lack.
+    /// The cluster registry. Stored in a separate row, so that older binaries can still decode the core row and report
+    /// which protocol version they are missing.
     #[borsh(skip)]
     registry: Option<Registry>,
-    /// From protocol 7 on. Has a row of its own too.
+    /// The reference retention state, from protocol 7 on. Stored in a separate row.
     #[borsh(skip)]
     references: Option<ReferenceMemory>,
-    /// Once there are governors. Has a row of its own too.
+    /// The settings signed by the governors, if the ledger has any. Stored in a separate row.
     #[borsh(skip)]
     governance: Option<Governance>,
-    /// The last restore under governors. Has a row of its own too.
+    /// The last restore of a governed ledger. Stored in a separate row.
     #[borsh(skip)]
     restored: Option<RestorePoint>,
-    /// Has a row of its own too, once it is true.
+    /// Whether the ledger is private. Stored in a separate row once true.
     #[borsh(skip)]
     is_private: bool,
-    /// From protocol 10 on. Has a row of its own too.
+    /// The retention state of evidence for provers, from protocol 10 on. Stored in a separate row.
     #[borsh(skip)]
     evidence: Option<EvidenceRetention>,
-    /// Whether pruning ignores the provers. Has a row of its own from protocol 10 on.
+    /// Whether pruning ignores the provers. Stored in a separate row from protocol 10 on.
     #[borsh(skip)]
     prunes_unattested: bool,
-    /// From protocol 11 on. Has a row of its own too.
+    /// The summary of all signing policies, from protocol 11 on. Stored in a separate row.
     #[borsh(skip)]
     policies: Option<PolicySummary>,
-    /// Has a row of its own too, once a restore has been held.
+    /// The restore hold, if the ledger has ever had one. Stored in a separate row.
     #[borsh(skip)]
     hold: Option<Arc<RestoreHold>>,
-    /// From protocol 12 on. Has a row of its own too.
+    /// Which batches are proved and archived, from protocol 12 on. Stored in a separate row.
     #[borsh(skip)]
     coverage: Option<CoverageRow>,
-    /// Has a row of its own from protocol 12 on.
+    /// The archive and gap settings. Stored in a separate row from protocol 12 on.
     #[borsh(skip)]
     coverage_settings: CoverageSettings,
 }
 
 impl CoreRow {
-    /// The core of an empty ledger.
+    /// Returns the core row of an empty ledger.
     fn genesis(identity: &LedgerIdentity) -> Self {
         let commitments = Commitments::genesis(identity.cluster, identity.group);
         Self {
@@ -425,7 +429,7 @@ impl CoreRow {
         }
     }
 
-    /// Checks that a program that knows versions up to `newest` can continue from this state.
+    /// Checks that a binary that supports protocol versions up to `newest` can continue from this state.
     fn check_protocol(&self, newest: Protocol) -> Result<(), StateFault> {
         match self.configuration.protocol {
             active if active > newest => Err(StateFault::NewerProtocol { active, newest }),
@@ -433,7 +437,8 @@ impl CoreRow {
         }
     }
 
-    /// Appends the encoding. The first protocol version has no version byte; later versions end with theirs.
+    /// Appends the encoded core row to `row`. The encoding ends with the protocol version byte, except under the first
+    /// version.
     fn append(&self, row: &mut Vec<u8>) {
         let start = row.len();
         append_canonical_bytes(row, self);
@@ -457,7 +462,7 @@ impl CoreRow {
         Some(core)
     }
 
-    /// Advances the start of the kept history, as every batch does.
+    /// Advances the start of the retained history. Called for every batch.
     fn advance_history(&mut self, log_time: LogTime, expired_by: LogTime) {
         let head = self.commitments.head();
         let next = (head.batch + 1, head.size, log_time);
@@ -474,15 +479,15 @@ impl CoreRow {
         }
     }
 
-    /// Where the ledger's memory of references begins.
+    /// Returns the point in history from which references are retained.
     fn remembered_from(&self) -> Mark {
         self.references.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning)
     }
 }
 
 impl LedgerState {
-    /// Opens the state in `kv`, or starts an empty ledger if there is none. Checks all live outputs against the head,
-    /// which takes about a second per million, and the signing policies against their digest.
+    /// Opens the state in `kv`, or starts an empty ledger if there is none. Checks all unspent outputs against the
+    /// head, which takes about a second per million, and the signing policies against their digest.
     ///
     /// # Errors
     /// The store fails, holds another ledger, or does not match its head.
@@ -525,14 +530,14 @@ impl LedgerState {
         Self { filter_bytes_max, ..self }
     }
 
-    /// The memory of the history filter, and the percentage of the filter that is built.
+    /// Returns the memory used by the history filter, in bytes, and the percentage of the filter that is built.
     #[must_use]
     pub fn filter_size(&self) -> (usize, usize) {
         let filter = Arc::clone(&self.read().stored_ids);
         filter.size()
     }
 
-    /// Limits the protocol versions that this program accepts.
+    /// Limits the protocol versions that this binary accepts.
     ///
     /// # Errors
     /// A newer version is already active.
@@ -541,7 +546,7 @@ impl LedgerState {
         Ok(Self { protocol_newest: newest, ..self })
     }
 
-    /// The newest protocol version that this program knows. [`Self::configuration`] has the active one.
+    /// The newest protocol version that this binary supports. [`Self::configuration`] has the active version.
     #[must_use]
     pub const fn protocol_newest(&self) -> Protocol {
         self.protocol_newest
@@ -577,26 +582,26 @@ impl LedgerState {
         &self.limits
     }
 
-    /// Number of live outputs.
+    /// Returns the number of unspent outputs.
     #[must_use]
     pub fn live_outputs(&self) -> u64 {
         self.read().core.live_outputs
     }
 
-    /// The caller's marker of the last applied entry.
+    /// Returns the opaque log position that the caller supplied with the last applied entry.
     #[must_use]
     pub fn position(&self) -> Option<Bytes> {
         self.read().core.position.clone().map(Bytes::from)
     }
 
-    /// [`Self::position`] and [`Self::head`] at one moment.
+    /// Reads [`Self::position`] and [`Self::head`] atomically.
     #[must_use]
     pub fn position_and_head(&self) -> (Option<Bytes>, Head) {
         let core = &self.read().core;
         (core.position.clone().map(Bytes::from), *core.commitments.head())
     }
 
-    /// The caller's marker of the last entry whose effects survive a power cut without the log.
+    /// Returns the opaque log position of the last entry whose effects are synced to disk.
     #[must_use]
     pub fn durable_position(&self) -> Option<Bytes> {
         lock(&self.durable).position.clone()
@@ -673,7 +678,8 @@ impl LedgerState {
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
         let accepted = self.read().core.accept(change, source);
-        // a signed change does not say in its first byte which version it activates
+        // check the version here, because the first byte of a signed change does not show which protocol version it
+        // activates
         if let Some(active) = accepted.as_ref().map(|it| it.next.protocol).filter(|it| *it > self.protocol_newest) {
             return Err(StateFault::NewerProtocol { active, newest: self.protocol_newest });
         }
@@ -704,25 +710,16 @@ impl LedgerState {
     }
 
     /// Bytes that each table occupies on disk.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StateFault> {
         Ok(self.kv.table_bytes()?)
     }
 
     /// The newest stored snapshot.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StateFault> {
         Ok(self.kv.newest_checkpoint()?)
     }
 
-    /// Starts to receive another node's snapshot. The present state stays in use.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Starts to receive another node's snapshot. The current state stays in use.
     pub fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StateFault> {
         Ok(self.kv.begin_restore(manifest)?)
     }
@@ -733,7 +730,7 @@ impl LedgerState {
     /// The snapshot differs from its manifest, does not match its own head, belongs to another ledger, or the store
     /// fails.
     pub fn finish_restore(&self, mut sink: Box<dyn SnapshotSink>) -> Result<Option<Bytes>, StateFault> {
-        // this can take minutes, in which the node has to answer its probes
+        // prepare before taking the locks: this can take minutes, during which the node must respond to health probes
         sink.prepare()?;
         let _no_flush = self.lock_flushing_urgently();
         let mut memory = self.write();

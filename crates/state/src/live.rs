@@ -1,11 +1,11 @@
-//! The change of one row among the live outputs.
+//! A change to one row of the unspent output set.
 
 use ledger::Contract;
 use ledger::view::LiveOutput;
 
 use super::codec::OwnerKey;
 
-/// An output as the overlay changed it.
+/// The creation or consumption of an output, as recorded in an overlay.
 #[derive(Debug, Clone)]
 pub(super) enum LiveChange {
     Created(Box<LiveOutput>),
@@ -14,7 +14,7 @@ pub(super) enum LiveChange {
 }
 
 impl LiveChange {
-    /// The output's key in the table of owners, and whether the output is live.
+    /// Returns the output's key in the `Owners` table, and whether the output is unspent.
     pub(super) fn owner(&self) -> (OwnerKey, bool) {
         match self {
             Self::Created(output) => (OwnerKey::of(output), true),

@@ -1,5 +1,5 @@
-//! Recent changes in memory until a flush. They are net changes: an output that is created and consumed leaves no
-//! live row.
+//! Holds recent changes in memory until a flush. They are net changes: an output that is both created and consumed
+//! leaves no row in the unspent set.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,33 +26,34 @@ use super::query::{ReadKey, StoreReader};
 use super::spent::Spent;
 use super::{BatchRecord, StateFault};
 
-/// Planted bugs that let a batch consume an output twice. Finding them is left to the simulator's checks.
+/// Injected bugs that let a batch consume an output twice. Detecting them is left to the simulator's checks.
 const DOUBLE_SPEND_FLAWS: [Flaw; 3] = [Flaw::StaleInputs, Flaw::ConflictsUnlinked, Flaw::NoDeduplication];
 
 /// The changes since the last flush began, by table.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
     pub(super) live: HashMap<OutputId, LiveChange>,
-    /// An index of `live` by owner, built at the first query.
+    /// An index of `unspent` by owner, built at the first query.
     owners: OnceLock<Owners>,
     owners_queried: AtomicBool,
     /// An index of new allocations by terms and by party, built at the first query.
     proposed: OnceLock<Arc<Mutex<Proposed>>>,
     pub(super) spent: Spent,
-    /// By the ids of transactions, of the terms that they settled, and of their notes.
+    /// The log position and batch number of each transaction, keyed by its id and by the ids of its settled terms and
+    /// its notes.
     pub(super) transactions: HashMap<TransactionId, (Sequence, u64)>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
-    /// The first description of each asset here, and its place in the order.
+    /// The first description of each asset in this overlay, with its log position.
     pub(super) descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
     pub(super) first_uses: FirstUses,
     pub(super) policies: RecentPolicies,
     /// The governors' changes by their numbers.
     pub(super) signed_changes: BTreeMap<u64, SignedChange>,
     pub(super) batches: BTreeMap<u64, Arc<BatchRecord>>,
-    /// Log roots by log size after the batch and batch number.
+    /// The Merkle root after each batch, keyed by log size and batch number.
     pub(super) heads: BTreeMap<(Sequence, u64), [u8; 32]>,
     pub(super) tiles: BTreeMap<TileId, Vec<u8>>,
-    /// Rows by their keys.
+    /// New rows of the `Attestations` table, by key.
     pub(super) attestations: BTreeMap<Vec<u8>, Bytes>,
     /// Number of log entries applied.
     pub(super) entries: usize,
@@ -67,8 +68,8 @@ impl Overlay {
         Self { older_expired_by: history.expired_by(), ..Self::default() }
     }
 
-    /// The overlay that replaces this one. An index that was used here is kept from the start, because it will be
-    /// used again.
+    /// Creates the empty overlay that replaces this one. An index that was queried in this overlay is maintained from
+    /// the start in the new one, because it is likely to be queried again.
     pub(super) fn successor(&self, history: &KeptHistory) -> Self {
         let owners = if self.owners_queried.load(Ordering::Relaxed) {
             OnceLock::from(Owners::default())
@@ -80,7 +81,8 @@ impl Overlay {
             true => OnceLock::from(Arc::default()),
             false => OnceLock::new(),
         };
-        // about as many rows will follow, and growing a table moves it several times
+        // preallocate, because the next overlay will have about as many rows and growing a hash table rehashes it
+        // several times
         let live = HashMap::with_capacity(self.live.len());
         let transactions = HashMap::with_capacity(self.transactions.len());
         Self { owners, proposed, live, transactions, spent: self.spent.successor(), ..Self::after(history) }
@@ -113,7 +115,7 @@ impl Overlay {
         Ok(lock(shared))
     }
 
-    /// The batch of this overlay that contains a place of the order.
+    /// Returns the batch of this overlay that contains log position `sequence`.
     pub(super) fn batch_at(&self, sequence: Sequence) -> Option<Arc<BatchRecord>> {
         let ((_, number), _) = self.heads.range((sequence.plus(1), 0)..).next()?;
         self.batches.get(number).cloned()
@@ -130,8 +132,8 @@ impl Overlay {
         owners.of(holder, &self.live)
     }
 
-    /// Passes on the changed rows of owners in key order. `live` has the entries of [`Self::live`] sorted by output.
-    /// Each owner's outputs are therefore already in order, and only the owners have to be sorted.
+    /// Emits the changed rows of the `Owners` table in key order. `unspent` must hold the entries of [`Self::unspent`]
+    /// sorted by output id. Each owner's outputs are then already in order, and only the owners have to be sorted.
     pub(super) fn emit_owners(live: &[(&OutputId, &LiveChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
         let mut by_owner: HashMap<OwnerPrefix, Vec<(&OutputId, bool)>> = HashMap::new();
         for (id, change) in live {

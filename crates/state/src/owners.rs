@@ -1,5 +1,5 @@
-//! The changes of an overlay, by holder. Keeping all of them sorted would cost as much as the rest of the overlay. So
-//! a holder's outputs are sorted only when they are queried, and those consumed before that never are.
+//! Indexes an overlay's changes by holder. Keeping all changes sorted would cost as much as the rest of the overlay, so
+//! a holder's outputs are sorted only when they are queried. Outputs consumed before a query are never sorted.
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
@@ -10,7 +10,7 @@ use ledger::{OutputId, Party};
 use super::codec::OwnerKey;
 use super::live::LiveChange;
 
-/// Changed rows of one holder: true if the output is live, false if it is in an older layer and was consumed.
+/// The changed rows of one holder: true if the output is unspent, false if it is in an older layer and was consumed.
 type OwnerRows = BTreeMap<OwnerKey, bool>;
 
 /// The holders whose outputs changed.
@@ -19,9 +19,9 @@ pub(super) struct Owners(HashMap<Party, RwLock<OwnerChanges>>);
 
 #[derive(Debug, Default)]
 pub(super) struct OwnerChanges {
-    /// Sorted by key.
+    /// The holder's changes up to the last query, sorted by key.
     rows: OwnerRows,
-    /// Changed since the last query. The overlay has their present state.
+    /// Outputs that changed since the last query and are not yet in `rows`. The overlay has their current state.
     recent: HashSet<OutputId>,
 }
 
@@ -38,8 +38,8 @@ impl Owners {
         self.0.entry(*holder).or_default().get_mut().unwrap_or_else(PoisonError::into_inner).recent.insert(*output);
     }
 
-    /// Removes an output that was created and consumed in this overlay. Nothing may remain, because no limit would
-    /// count it.
+    /// Removes an output that was both created and consumed in this overlay. No entry may be left behind, because it
+    /// would not count towards any memory limit.
     pub(super) fn forget(&mut self, key: &OwnerKey) {
         let Some(changed) = self.0.get_mut(&key.holder()) else { return };
         let OwnerChanges { rows, recent } = changed.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -51,7 +51,7 @@ impl Owners {
         }
     }
 
-    /// The changes to one holder's outputs. `live` are the outputs of this overlay.
+    /// Returns the sorted changes to one holder's outputs. `unspent` holds this overlay's changes to the unspent set.
     pub(super) fn of(
         &self,
         holder: &Party,

@@ -1,4 +1,5 @@
-//! The logical state: the rows that all honest replicas have at one position, whenever each has flushed and pruned.
+//! Defines the logical state: the rows that all honest replicas share at a given log position, regardless of when each
+//! replica flushed and pruned.
 //!
 //! Invariant: a row is left out only if no read can see it. A row that this module does not know is part of the ledger.
 
@@ -10,16 +11,17 @@ use storage::{DetachedTables, StorageFault, Table};
 use super::remnants::FirstWhole;
 use super::{CoreRow, StateFault, codec, first_use, hold, proposals, prune, remnants, tables};
 
-/// Keys in `Meta` of two fields of the core, which travel apart from it.
+/// The `Meta` keys of the log position and the prover progress, two fields that an export separates from the core row.
 pub(super) const POSITION: &[u8] = b"position";
 pub(super) const PROOFS: &[u8] = b"proofs";
-/// Prefix in `Meta` of what a copy keeps for itself.
+/// The prefix of the `Meta` keys under which an export caches its own data.
 pub(super) const SCRATCH: &[u8] = b"scratch";
 
 /// A part of the state, with a hash of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum StatePart {
-    /// All that decides outcomes, the settings, and the history. It follows from the batches alone.
+    /// Everything that decides outcomes, plus the settings and the history. This part is determined by the batches
+    /// alone.
     Ledger,
     /// The position in the log, the members, the registry, and the restore hold.
     Cluster,
@@ -38,14 +40,14 @@ impl StatePart {
     pub const ALL: [Self; 6] =
         [Self::Ledger, Self::Cluster, Self::Proofs, Self::Proposals, Self::FirstUses, Self::Refunds];
 
-    /// Whether it only serves look-ups. Older programs did not write such rows, so honest replicas may differ in them, and a
-    /// replica works without them.
+    /// Returns whether the part is only a lookup index. Older releases did not write such rows, so honest replicas may
+    /// differ in them, and a replica works without them.
     #[must_use]
     pub const fn is_index(self) -> bool {
         matches!(self, Self::Proposals | Self::FirstUses | Self::Refunds)
     }
 
-    /// The tables that have rows of it.
+    /// Returns the tables that contain rows of this part.
     pub(super) const fn tables(self) -> &'static [Table] {
         match self {
             Self::Ledger => &[
@@ -64,13 +66,14 @@ impl StatePart {
         }
     }
 
-    /// Whether its rows in this table are evidence from before the history. Attestations decide how much of that is retained, so it
-    /// cannot be in [`Self::Ledger`].
+    /// Returns whether this part's rows in `table` are prover evidence that predates the retained history. Attestations
+    /// decide how much evidence is retained, so it cannot be in [`Self::Ledger`].
     pub(super) fn holds_evidence_in(self, table: Table) -> bool {
         self == Self::Proofs && prune::EVIDENCE_TABLES.contains(&table)
     }
 
-    /// The part of any other row. `None` if it only says how one store is arranged.
+    /// Returns the part that a row belongs to, or `None` if the row is one store's local bookkeeping. Does not apply to
+    /// evidence that predates the retained history.
     pub(super) fn of(table: Table, key: &[u8]) -> Option<Self> {
         Some(match table {
             Table::Meta => match key {
@@ -101,7 +104,8 @@ pub(super) fn first_key(boundary: FirstWhole, table: Table) -> Vec<u8> {
     first_keys.find(|(of, _)| *of == table).map(|(_, key)| key).unwrap_or_default()
 }
 
-/// Whether a row from [`first_key`] on can be read, in a store that has the remnants of all batches before its history.
+/// Returns whether a row at or after [`first_key`] is still visible to reads. The store must already hold the retained
+/// references of all pruned batches.
 pub(super) fn is_kept(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
     let (beginning, remembered) = (core.history.beginning(), core.remembered_from());
     if table == Table::Attestations {

@@ -32,7 +32,7 @@ pub(super) use index::PolicyIndex;
 
 pub(super) const SUMMARY: &[u8] = b"policies";
 const PREFIX: &[u8] = b"policy/";
-/// Takes the place of the revision in the key of a current state, which therefore follows the party's records.
+/// The sentinel revision in the key of a party's current state, which therefore sorts after the party's change records.
 const CURRENT: u64 = u64::MAX;
 const ROWS_PER_SCAN: usize = 1_024;
 
@@ -50,7 +50,7 @@ pub struct PolicySummary {
     pub unchanged_from: Sequence,
     /// The XOR of the hashes of all records. It detects corruption and divergence, but not a deliberate collision.
     pub digest: Hash,
-    /// The clock as of the last batch.
+    /// The recovery clock as of the last batch.
     pub clock: RecoveryClock,
 }
 
@@ -137,13 +137,13 @@ pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, S
     Ok(index)
 }
 
-/// The changes in one overlay.
+/// The signing policy changes in one overlay.
 #[derive(Debug, Default)]
 pub(super) struct RecentPolicies {
     states: BTreeMap<Party, Arc<PolicyState>>,
     /// Encoded records, by party and revision.
     records: BTreeMap<(Party, u64), Vec<u8>>,
-    /// The approximate size of both.
+    /// The approximate size of `states` and `records`, in bytes.
     pub(super) bytes: usize,
 }
 
@@ -185,7 +185,8 @@ impl Memory {
 }
 
 impl View<'_> {
-    /// The party's state or its absence, if memory has the answer.
+    /// Looks up a party's policy state without reading the disk. Returns `Some(None)` if the party has no policy, and
+    /// `None` if a disk read is needed.
     pub(super) fn policy_in_memory(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
         let index = &self.memory.policy_index;
         if !index.may_have(party) {
@@ -248,9 +249,6 @@ type PolicyStates = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
 
 impl LedgerState {
     /// The current states of these parties, from one consistent view. A party without a policy costs one lookup in memory.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn policies(&self, parties: &[Party]) -> Result<PolicyStates, StateFault> {
         self.query(|view| {
             let states = read_all(parties.iter().map(|party| view.policy_state(party)))?;
@@ -259,9 +257,6 @@ impl LedgerState {
     }
 
     /// At most `limit` of the party's changes after this revision, oldest first.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn policy_changes(
         &self,
         party: &Party,
@@ -274,7 +269,8 @@ impl LedgerState {
         })
     }
 
-    /// The last state of the policy that applied at this log position, and the first position at which that policy is not known to apply.
+    /// Returns the final state of the policy that was in force at log position `sequence`, and the exclusive end of the
+    /// positions at which that policy is known to apply.
     ///
     /// # Errors
     /// The position is not applied yet, or the store fails.
@@ -295,9 +291,6 @@ impl LedgerState {
     }
 
     /// Visits every record in the tables, by party and revision. It omits changes that are not flushed yet.
-    ///
-    /// # Errors
-    /// The store or the visitor fails.
     pub fn visit_stored_policy_records<E: From<StateFault>>(
         &self,
         mut visit: impl FnMut(PolicyRecord) -> Result<(), E>,
@@ -331,7 +324,8 @@ pub struct PolicyCheckpoint {
 }
 
 impl PolicyCheckpoint {
-    /// How two replicas differ. They need not be at the same batch, as long as each has passed the other's last change.
+    /// Describes how the signing policies of two replicas differ, if they do. The replicas need not be at the same
+    /// batch, as long as each has passed the other's last change.
     #[must_use]
     pub fn contradiction(&self, other: &Self) -> Option<String> {
         let (own, theirs) = (&self.summary, &other.summary);

@@ -1,6 +1,7 @@
-//! Prepares a bundle before its turn: verifies its certificates, decodes it, and reads its inputs from disk.
+//! Prepares a bundle before it is applied: verifies its certificates, decodes it, and reads its inputs from disk.
 //!
-//! Invariant: an entry has the same effect with and without preparation. Whatever was taken from the state is checked again in order.
+//! Invariant: an entry has the same effect with and without preparation. Everything that was read from the state is
+//! revalidated when the entry is applied.
 
 use std::sync::Arc;
 
@@ -24,21 +25,22 @@ use super::{AppliedEntry, LedgerState, StateFault, codec};
 pub struct PreparedBundle {
     bundle: Vec<u8>,
     stamped: LogTime,
-    /// The configuration under which it was admitted and decoded.
+    /// The configuration under which the bundle was admitted and decoded.
     configuration: Configuration,
     decoded: DecodedBundle,
     stored: Prefetched,
 }
 
-/// What was read before the bundle's turn.
+/// The results of the store lookups made while a bundle was prepared.
 #[derive(Debug, Default)]
 struct Prefetched {
     inputs: Vec<OutputId>,
-    /// What the store said about the inputs that no overlay had.
+    /// The stored position of each input that no overlay had, or `None` if the store has no such unspent output.
     places: HashMap<OutputId, Option<Place>>,
     /// Terms and notes that neither the store nor an overlay had.
     unclaimed: HashSet<TermsId>,
-    /// While the memory has this generation, every later change is in an overlay that no flush has taken.
+    /// The in-memory state's generation at the time of the prefetch. While that is unchanged, every later change is in
+    /// an unflushed overlay, so the prefetched results remain usable.
     generation: Arc<()>,
 }
 
@@ -64,7 +66,7 @@ impl LedgerState {
             Ok((uncached, claims, ids, Arc::clone(&view.memory.stored_ids), Arc::clone(&view.memory.generation)))
         });
         let (uncached, claims, ids, filter, generation) = in_memory.ok()?;
-        // this only warms the cache: a policy may change before the bundle's turn
+        // this only warms the cache, because a policy may change before the bundle is applied
         self.query(|view| read_all(uncached.iter().map(|party| view.policy_state(party)))).ok()?;
         let (doubtful, mut unclaimed): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|key| filter.may_have(key.as_bytes()));
@@ -84,8 +86,9 @@ impl LedgerState {
         if keys.is_empty() { Some(Vec::new()) } else { self.kv.get_many(table, &keys).ok() }
     }
 
-    /// As [`Self::apply`]. Also returns the decoded transactions, so that another thread can free them. If the configuration has changed
-    /// since the preparation, it changes nothing and returns `None`.
+    /// Applies a prepared bundle like [`Self::apply`], and also returns the decoded transactions so that another thread
+    /// can free them. Changes nothing and returns `None` if the configuration has changed since the bundle was
+    /// prepared.
     ///
     /// # Errors
     /// As [`Self::apply`].
@@ -104,7 +107,7 @@ impl LedgerState {
                 return Ok(None);
             }
             let is_fresh = Arc::ptr_eq(&stored.generation, &memory.generation) || is_planted(Flaw::StalePrefetchUsed);
-            // In a loop that does nothing else, the cache misses of these lookups overlap.
+            // Warm the CPU cache: in a tight loop, the cache misses of these lookups overlap.
             std::hint::black_box(stored.inputs.iter().filter_map(|id| view.recent_place(id)?).max());
             let view = PrefetchedView { view, stored: if is_fresh { stored } else { Prefetched::default() } };
             let log_time = next_log_time(&memory.core, stamped);

@@ -1,7 +1,7 @@
 //! Open proposals: terms to which allocations are locked, and the parties that they name.
 //!
-//! An allocation contains only the id of its terms. The full terms are in the transaction that created it, which may
-//! be pruned while the allocation lives. So they are also stored separately:
+//! An allocation contains only the id of its terms. The full terms are in the transaction that created the allocation,
+//! which may be pruned while the allocation is still unspent. The terms are therefore also stored separately:
 //!
 //! | Key in `Meta` | Value |
 //! |---|---|
@@ -9,8 +9,8 @@
 //! | `party`, party, terms, allocation | empty |
 //! | `proposals` | the batch that these rows reflect |
 //!
-//! These rows are derived from the rest of the state. If they lag behind it, an older program wrote the state, and
-//! they are rebuilt.
+//! These rows are derived from the rest of the state. If they lag behind it, an older release wrote the state, and the
+//! rows are rebuilt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,11 +30,11 @@ use super::query::{ReadKey, read_all};
 use super::tables::{self, View};
 use super::{BatchRecord, StateFault};
 
-/// Most proposals on a page.
+/// The maximum number of proposals per page of results.
 pub const PAGE_MAX: usize = 100;
-/// Most allocations reported for one proposal. Usually there is one for each leg.
+/// The maximum number of allocations reported for one proposal. Usually there is one for each leg.
 const ALLOCATIONS_MAX: usize = 1_000;
-/// Rows read at a time.
+/// Number of rows read per store scan.
 const ROWS_PER_SCAN: usize = 4_096;
 
 const TERMS: &[u8] = b"terms";
@@ -75,7 +75,7 @@ fn keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
     )
 }
 
-/// Whether a key of `Meta` is one of this module's.
+/// Returns whether a key of the `Meta` table belongs to the proposal index.
 pub(super) fn owns(key: &[u8]) -> bool {
     key.starts_with(TERMS) || key.starts_with(PARTY) || key == REFLECTED
 }
@@ -84,7 +84,7 @@ fn read_terms(row: &[u8]) -> Result<Terms, StateFault> {
     Terms::try_from_slice(row).map_err(|_reason| StateFault::Row("meta/terms"))
 }
 
-/// The changes that a flush makes to these rows.
+/// The changes that a flush makes to the proposal index.
 #[derive(Debug, Default)]
 pub(super) struct ProposalChanges {
     /// Key and value in the order of writing; no value if the row is deleted.
@@ -153,7 +153,7 @@ impl ProposalChanges {
     }
 }
 
-/// Rebuilds the rows if they do not reflect this batch, which must be the newest in the store.
+/// Rebuilds the proposal index unless it is up to date as of `batch`, which must be the newest batch in the store.
 pub(super) fn catch_up(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<(), StateFault> {
     let reflected = kv.get(Table::Meta, REFLECTED)?.unwrap_or_else(|| Bytes::from_static(&[0; 8]));
     if *reflected == batch.to_be_bytes() {
@@ -181,7 +181,7 @@ pub(super) fn catch_up(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<
     Ok(kv.sync()?)
 }
 
-/// The batch that contains a place, if it is still on disk.
+/// Returns the batch that contains log position `position`, if that batch is still on disk.
 pub(super) fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
     let from = codec::head_key(place.plus(1), 0);
     let rows = kv.scan(Table::Heads, &[], &from, 1)?;
@@ -189,7 +189,7 @@ pub(super) fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Optio
     let (_, number) = codec::read_head_key(key).ok_or(StateFault::Row("heads"))?;
     let Some(row) = kv.get(Table::Batches, &number.to_be_bytes())? else { return Ok(None) };
     let batch = tables::read_batch(&row)?;
-    // pruned batches leave a gap before the next head
+    // if the position was pruned, the next stored head belongs to a later batch
     let is_in_it = batch.record(place).is_some();
     Ok(is_in_it.then(|| Arc::new(batch)))
 }
@@ -197,7 +197,7 @@ pub(super) fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Optio
 /// Receives the key and the value of a row.
 pub(super) type TakeRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StateFault> + 'a;
 
-/// Passes on every row whose key starts with a prefix.
+/// Calls `visit` for every row of `table` whose key starts with `prefix`.
 pub(super) fn scan(kv: &dyn KvStore, table: Table, prefix: &[u8], take: &mut TakeRow<'_>) -> Result<(), StateFault> {
     let mut from = prefix.to_vec();
     loop {
@@ -223,7 +223,7 @@ impl View<'_> {
         let (mut after, mut page) = (after.copied(), limit + 1);
         loop {
             let (names, is_last) = self.proposed_to(party, after, page, limits)?;
-            // a further page is needed if many proposals are closed, so pages grow
+            // double the scan size each time, because another scan is needed only when many proposals are closed
             (after, page) = (names.last().copied().or(after), page * 2);
             for proposal in read_all(names.iter().map(|name| self.open_proposal(name, limits)))?.into_iter().flatten() {
                 if proposals.len() == limit {
@@ -237,8 +237,8 @@ impl View<'_> {
         }
     }
 
-    /// Ids of terms that name the party, after the given one, in order; and whether there are no more. Some proposals
-    /// may be closed.
+    /// Returns the ids after `after` of terms that name the party, and whether these are the last such ids. Some of the
+    /// proposals may be closed.
     fn proposed_to(
         &self,
         party: &Party,
@@ -247,7 +247,7 @@ impl View<'_> {
         limits: &Limits,
     ) -> Result<(BTreeSet<TermsId>, bool), StateFault> {
         let prefix = key(&[PARTY, party.as_bytes()]);
-        // after all rows of the last terms
+        // start the scan after all rows of the terms `after`
         let from = after.map_or_else(Vec::new, |after| key(&[&prefix, after.as_bytes(), &[u8::MAX; 33]]));
         let name = |key: &[u8]| key.get(prefix.len()..)?.first_chunk::<32>().map(|name| TermsId::from_bytes(*name));
         let rows = self.store.scan(Table::Meta, &prefix, &from, limit)?;

@@ -1,4 +1,5 @@
-//! The full terms of allocations, found in the batches that created them, and an overlay's index of its new ones.
+//! Looks up the full terms of allocations in the batches that created them, and indexes the new allocations of an
+//! overlay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -9,9 +10,8 @@ use ledger::{Contract, Limits, OutputId, Party, Sequence, Terms, TermsId};
 
 use super::{BatchRecord, StateFault};
 
-/// Finds the full terms of allocations in the transactions that created them. `batch_at` returns the batch of a
-/// place. If that is pruned, the terms are unknown, and the allocation is left out. Outputs that are not allocations
-/// are left out too.
+/// Finds the full terms of allocations in the transactions that created them. `batch_at` returns the batch that
+/// contains a log position. Allocations whose batch is pruned are omitted, as are outputs that are not allocations.
 pub(super) fn terms_of(
     outputs: impl IntoIterator<Item = LiveOutput>,
     batch_at: impl Fn(Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault>,
@@ -50,7 +50,8 @@ pub(super) fn terms_of(
     Ok(found)
 }
 
-/// The new allocations of an overlay. Consumed ones remain until the overlay is replaced.
+/// An index of the allocations created in an overlay, by terms and by party. Consumed allocations remain until the
+/// overlay is replaced.
 #[derive(Debug, Default)]
 pub(super) struct Proposed {
     was_queried: bool,
@@ -66,7 +67,7 @@ impl Proposed {
         Self { created: allocations.map(|output| output.id).collect(), ..Self::default() }
     }
 
-    /// Whether there has been a query.
+    /// Returns whether the index has been queried.
     pub(super) const fn was_queried(&self) -> bool {
         self.was_queried
     }

@@ -1,7 +1,8 @@
-//! Pruning: frees the disk of rows that are older than the kept history.
+//! Pruning: frees the disk space of rows that are older than the retained history.
 //!
-//! The order decides where the history begins ([`ledger::history`]), and readers ignore older rows. So those need not be found and
-//! deleted one by one: they expire in the store, at a cost that does not depend on how much is due. Only attestations are deleted.
+//! The log determines where the retained history begins ([`ledger::history`]), and readers ignore older rows. Those
+//! rows therefore need not be found and deleted one by one. They expire in the store, at a cost that does not depend on
+//! their number. Only attestations are deleted explicitly.
 //!
 //! Invariant: rows expire only once the new beginning is durable, because a restart applies the log from the durable state on.
 
@@ -17,9 +18,10 @@ use super::codec::{self, SpentKey};
 use super::remnants::{self, FirstWhole};
 use super::{StateFault, attestations};
 
-/// Key in `Meta` of the batch with which release 0.1.0 continues to prune, after a downgrade.
+/// The `Meta` key of the batch from which release 0.1.0 resumes pruning after a downgrade.
 pub(super) const FIRST_STORED: &[u8] = b"first-stored-batch";
-/// Rows of attestations that one flush deletes: several times what it can add, so that pruning catches up.
+/// The maximum number of attestation rows that one flush deletes. This is several times what a flush can add, so that
+/// pruning catches up.
 const ROWS_MAX: usize = 40_000;
 /// The tables of history whose rows are retained from the evidence boundary on ([`super::evidence`]).
 pub(super) const EVIDENCE_TABLES: [Table; 3] = [Table::Batches, Table::Heads, Table::Tiles];
@@ -34,7 +36,7 @@ impl Deletions {
         Ok(Self { attestations: retention.pruned_keys(kv, ROWS_MAX)? })
     }
 
-    /// Passes on the deletions, for a state whose history has this beginning.
+    /// Adds the deletions to `changes`, and records `beginning` as the start of the retained history.
     pub(super) fn emit(&self, beginning: Mark, changes: &mut dyn KvChanges) {
         for key in &self.attestations {
             changes.delete(Table::Attestations, key);
@@ -50,8 +52,8 @@ impl Deletions {
     }
 }
 
-/// Lets the rows before a batch expire, but refunds and remnants only before the place from which references are remembered.
-/// Evidence expires only before its own boundary.
+/// Tells the store to expire the rows before batch `first`. Refunds and retained references expire only before
+/// `references_start`, and evidence only before the `evidence` boundary.
 pub(super) fn expire_before(
     kv: &dyn KvStore,
     first: FirstWhole,
@@ -78,9 +80,10 @@ pub(super) fn expire_before(
     Ok(kv.expire(Table::Transactions, RowExpiry::Where(Box::new(is_old)))?)
 }
 
-/// The smallest key that a history with this beginning needs, in each table that is sorted by age.
+/// Returns the smallest key to retain in each table that is sorted by age, given the first retained batch.
 pub(super) fn first_keys(FirstWhole { batch, sequence }: FirstWhole) -> [(Table, Vec<u8>); 4] {
-    // proofs about kept entries need only the roots of the tiles to their left, and those are in the tiles above
+    // Merkle proofs for retained entries need only the roots of earlier tiles, which are stored in the higher tile
+    // levels
     let tile = TileId { level: 0, index: sequence.get() >> TILE_HEIGHT };
     [
         (Table::Batches, batch.to_be_bytes().to_vec()),

@@ -67,11 +67,12 @@ impl QueryReads {
     }
 }
 
-/// A view's only access to the store.
+/// The handle through which a view reads the store, either directly or by deferring the reads of a query.
 #[derive(Clone, Copy)]
 pub(super) struct StoreReader<'a> {
     kv: &'a dyn KvStore,
-    /// `None` while an entry is applied, which reads directly.
+    /// The deferred reads of the running query. `None` while an entry is being applied, in which case reads go directly
+    /// to the store.
     query: Option<&'a Mutex<QueryReads>>,
 }
 

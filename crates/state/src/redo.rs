@@ -1,4 +1,5 @@
-//! Rolls a restored state forward by the records of later batches. Its position in the Raft log stays as it is.
+//! Rolls a restored state forward by replaying the records of later batches. The state's position in the Raft log does
+//! not change.
 
 use ledger::apply::AdmittedBundle;
 use ledger::parallel::Serial;
@@ -9,7 +10,7 @@ impl LedgerState {
     /// Executes the next batch again, and checks that this gives the same record, head included.
     ///
     /// # Errors
-    /// If it does not, or the store fails. The state must then be discarded.
+    /// The result differs from the record, or the store fails. The state must then be discarded.
     pub fn redo(&self, record: &BatchRecord) -> Result<(), StateFault> {
         let (batch, log_time) = (record.head.batch, record.head.log_time);
         let position = self.position().unwrap_or_default();
@@ -29,10 +30,7 @@ impl LedgerState {
         if self.memory_percent() >= 100 { self.flush() } else { Ok(()) }
     }
 
-    /// Keeps an attestation, if the ledger would accept it now.
-    ///
-    /// # Errors
-    /// If the store fails.
+    /// Stores a replayed attestation, if the ledger would accept it now.
     pub fn redo_attestation(&self, attestation: Vec<u8>) -> Result<(), StateFault> {
         self.attest(attestation, self.position().unwrap_or_default()).map(drop)
     }

@@ -1,5 +1,6 @@
-//! Queries on what may happen only once: references and the ends of terms. They reach back as far as the ledger's memory
-//! ([`ledger::memory`]), and read a batch while this node has it, and else what is left of it ([`super::remnants`]).
+//! Queries on references and on the settlement or refund of terms. They reach back over the reference retention period
+//! ([`ledger::memory`]). A query reads the batch if this node still has it, and otherwise the rows retained from that
+//! batch ([`super::remnants`]).
 
 use std::sync::{Arc, Mutex};
 
@@ -26,7 +27,7 @@ type DecodedEvents = (Arc<[SettlementEvent]>, Head);
 pub(super) struct Claim {
     pub(super) sequence: Sequence,
     pub(super) batch: u64,
-    /// Present once the batch may have left the disk.
+    /// The transaction's id and settlement event, which are stored in the row once the batch may have been pruned.
     pub(super) winner: Option<Winner>,
 }
 
@@ -38,23 +39,21 @@ impl Claim {
 }
 
 impl LedgerState {
-    /// How long references are remembered, in milliseconds of log time; `None` is for ever. Before protocol 7, as long as history.
+    /// Returns how long references are retained, in milliseconds of log time, or `None` for ever. Before protocol 7,
+    /// this is the history retention period.
     #[must_use]
     pub fn keep_references_ms(&self) -> Option<u64> {
         let core = &self.read().core;
         core.references.as_ref().map_or(core.configuration.keep_history_ms, |references| references.keep_ms())
     }
 
-    /// The head, and the references that are forgotten at it.
+    /// Returns the current head, and which references have been pruned as of that head.
     #[must_use]
     pub fn forgotten_references(&self) -> (Head, Option<ForgottenReferences>) {
         self.read().core.forgotten_references()
     }
 
     /// The event to which a party has given this reference, and the head after its batch.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn referenced(
         &self,
         party: &Party,
@@ -63,10 +62,8 @@ impl LedgerState {
         self.query(|view| view.referenced(party, reference, &self.limits))
     }
 
-    /// The same, with the end of a proposal and with what is forgotten, all at one head.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns the status of a party's reference as of a single head: its event, the event that closed its proposal if
+    /// any, and which references have been pruned.
     pub fn reference_status(
         &self,
         party: &Party,
@@ -76,9 +73,6 @@ impl LedgerState {
     }
 
     /// The statuses of several references, each at its own head. A transaction that has several of them is decoded once.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn reference_statuses(
         &self,
         references: &[(Party, SettlementReference)],
@@ -105,9 +99,6 @@ impl LedgerState {
     }
 
     /// The status of the reference under which funds were last locked to an open proposal.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, StateFault> {
         self.query(|view| {
             let (head, forgotten) = view.memory.core.forgotten_references();
@@ -126,17 +117,11 @@ impl LedgerState {
     }
 
     /// The transaction that settled these terms.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn settled_by(&self, terms: &TermsId) -> Result<Option<TransactionId>, StateFault> {
         Ok(self.query(|view| view.settlement_of(terms, &self.limits))?.map(|(_, transaction, _)| transaction))
     }
 
     /// The last refund of funds that were locked to these terms.
-    ///
-    /// # Errors
-    /// The store fails.
     pub fn refund(&self, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
         self.query(|view| view.refund(terms))
     }
@@ -149,7 +134,8 @@ impl CoreRow {
 }
 
 impl View<'_> {
-    /// Where the ledger's memory begins. It does not depend on what this node still has on disk.
+    /// Returns the point in history from which references are retained. This does not depend on the rows that this node
+    /// still has on disk.
     pub(super) fn remembered_from(&self) -> Mark {
         if is_planted(Flaw::ReferenceForgottenWithHistory) {
             return self.beginning();
@@ -157,7 +143,8 @@ impl View<'_> {
         self.memory.core.remembered_from()
     }
 
-    /// The parties to the terms of an allocation whose proposal is pruned, if that had a reference which is remembered.
+    /// Returns the parties to an allocation's terms from the retained proposal event. Once the proposal's batch is
+    /// pruned, that event exists only if it has a reference that is still retained.
     pub(super) fn remembered_parties(
         &self,
         output: &ledger::view::LiveOutput,
@@ -173,7 +160,7 @@ impl View<'_> {
         Ok(proposal.map(|event| event.parties().collect()))
     }
 
-    /// The claim of a key, if memory has it.
+    /// Looks in the overlays for the transaction that settled the terms or committed the note with this key.
     pub(super) fn recent_claim(&self, key: &TermsId) -> Option<Claim> {
         let key = codec::settlement(key);
         let (sequence, batch) = *self.overlays().find_map(|overlay| overlay.transactions.get(&key))?;
@@ -186,7 +173,7 @@ impl View<'_> {
         Ok(claim.filter(|claim| claim.sequence >= self.remembered_from().sequence))
     }
 
-    /// The transaction of a claim that is remembered.
+    /// Returns the id of the transaction that made a retained claim.
     pub(super) fn claimant(&self, claim: Claim) -> Result<TransactionId, StateFault> {
         if let Some(winner) = claim.winner {
             return Ok(winner.transaction);
@@ -217,7 +204,8 @@ impl View<'_> {
         if let Some(Winner { transaction, settled_event }) = claim.winner {
             return Ok(settled_event.map(|number| (claim, transaction, number)));
         }
-        // The table also has the ids of transactions and of notes. Only the former can have lost their batch.
+        // The table also indexes transaction ids and note ids. The batch can be missing only if the key is a
+        // transaction id.
         let Some(batch) = self.unpruned_batch(claim.batch)? else { return Ok(None) };
         let (events, _) = self.decode_events(batch, claim.sequence, *limits)?;
         let settled = events.iter().find(|event| event.kind == EventKind::Settled && event.terms == Some(*terms));
@@ -232,7 +220,7 @@ impl View<'_> {
         Ok(refund.filter(|refund| refund.sequence >= self.remembered_from().sequence))
     }
 
-    /// The event that has ended a proposal, unless it is open.
+    /// Returns the settlement or refund event that closed a proposal, or `None` if the proposal is still open.
     fn end_of(
         &self,
         proposal: &SettlementEvent,
@@ -241,7 +229,8 @@ impl View<'_> {
         let Some(terms) = &proposal.terms else { return Ok(None) };
         if let Some((claim, transaction, number)) = self.settlement_of(terms, limits)? {
             let (events, head) = self.events_of_claim(claim, limits)?;
-            // a settlement without a reference leaves no event behind
+            // reconstruct the event from the proposal, because a settlement event without a reference is not retained
+            // after pruning
             let plain = || SettlementEvent {
                 transaction,
                 sequence: claim.sequence,
@@ -263,7 +252,8 @@ impl View<'_> {
         Ok(Some((event.cloned().ok_or(StateFault::Row("transactions (refund)"))?, head)))
     }
 
-    /// The events of a transaction that have references or return funds, and perhaps others; and the head after its batch.
+    /// Returns a transaction's events and the head after its batch. If the batch was pruned, only refunds and events
+    /// with references are returned.
     fn events_at(
         &self,
         transaction: TransactionId,
@@ -282,7 +272,8 @@ impl View<'_> {
         }
     }
 
-    /// The events of a claim's transaction that have references, and perhaps others; and the head after its batch.
+    /// Returns the events of a claim's transaction and the head after its batch. If the batch was pruned, events
+    /// without references may be missing.
     fn events_of_claim(&self, claim: Claim, limits: &Limits) -> Result<DecodedEvents, StateFault> {
         if let Some(winner) = claim.winner {
             return self.remnant_events(winner.transaction, claim.sequence);
@@ -308,7 +299,7 @@ impl View<'_> {
         })
     }
 
-    /// A batch that this node has, even if it is older than the kept history.
+    /// Returns a batch if this node still has it, even if it is older than the retained history.
     pub(super) fn unpruned_batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
         match self.recent_batch(number) {
             Some(recent) => Ok(Some(recent)),
@@ -321,7 +312,7 @@ impl View<'_> {
     }
 }
 
-/// The events of the transaction at a place of this batch.
+/// Decodes the events of the transaction at log position `sequence` in `batch`.
 fn events_in(batch: &BatchRecord, sequence: Sequence, limits: &Limits) -> Result<Vec<SettlementEvent>, StateFault> {
     let events = batch.records.binary_search_by_key(&sequence, |record| record.sequence).ok().and_then(|position| {
         let received = ReceivedTransaction::decode(&batch.transaction_bytes(position, limits)?).ok()?;

@@ -1,9 +1,10 @@
-//! What a cluster remembers about itself and about its members' disks, from protocol 6 on.
+//! The registry, which records a cluster's incarnation and the state of its members' disks, from protocol 6 on.
 //!
-//! Raft trusts that a member keeps what it has acknowledged. A disk that is put back from a copy breaks that without a trace on
-//! the disk itself, so the order keeps the trace: each member's newest start, and how long its log was at least.
+//! Raft assumes that a member never loses entries that it has acknowledged. Rolling a disk back to an older copy breaks
+//! that assumption without leaving a trace on the disk itself. The log therefore records each member's newest start and
+//! a lower bound on the length of its log.
 //!
-//! The registry is ordered beside the ledger: an update makes no batch and begins no epoch.
+//! Registry updates are replicated in the same log as the ledger, but create no batch and begin no epoch.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +18,8 @@ use seams::{Entropy, next_u64};
 
 use super::{AppliedEntry, EntryResult, LedgerState, StateFault};
 
-/// The first bytes of an update: its protocol version, no log time, and the first tag that [`ledger::entry::LogPayload`] lacks.
+/// The prefix of a log entry that holds a [`RegistryUpdate`]: the protocol version, a zero log time, and the first tag
+/// that [`ledger::entry::LogPayload`] does not use.
 const ENTRY_PREFIX: [u8; 10] = [Protocol::REGISTRY.number(), 0, 0, 0, 0, 0, 0, 0, 0, 3];
 
 /// Identifies a cluster from its creation or its restore on. Random, so that no two clusters share it, whatever their names.
@@ -25,7 +27,7 @@ const ENTRY_PREFIX: [u8; 10] = [Protocol::REGISTRY.number(), 0, 0, 0, 0, 0, 0, 0
 pub struct Incarnation([u8; 16]);
 
 impl Incarnation {
-    /// A new incarnation.
+    /// Generates a random incarnation.
     #[must_use]
     pub fn draw(entropy: &dyn Entropy) -> Self {
         Self((u128::from(next_u64(entropy)) << 64 | u128::from(next_u64(entropy))).to_be_bytes())
@@ -44,7 +46,7 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// One start of a node on its disk.
+/// Identifies one start of a node process on a particular disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Start {
     /// Counts the starts on this disk, from 1.
@@ -53,10 +55,10 @@ pub struct Start {
     pub nonce: u64,
 }
 
-/// What a process found on its disk when it started.
+/// The history of node starts and the log length that a process found on its disk at startup.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DiskLineage {
-    /// Starts before this one, oldest first, from the last one that the node saw registered.
+    /// The earlier starts on this disk, oldest first, beginning with the last start that the node saw in the registry.
     pub earlier: Vec<Start>,
     /// The start of this process.
     pub start: Start,
@@ -64,22 +66,22 @@ pub struct DiskLineage {
     pub log_end: u64,
 }
 
-/// What is known of a member's disk.
+/// The registry's record of a member's disk, used to detect a rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DiskRecord {
-    /// The newest start.
+    /// The member's most recently registered start.
     pub start: Start,
-    /// By that start, the member had acknowledged all entries before this index, and they are committed.
+    /// As of the registered start, the member had acknowledged all entries before this index, and they are committed.
     pub log_end: u64,
 }
 
 /// Proof that a disk is not the one that a member last used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, BorshSerialize, BorshDeserialize)]
 pub enum StaleDisk {
-    /// The member has started on another disk since the copy was made.
+    /// The disk is a copy that is missing a later start of the member.
     #[error("the disk has no record of the node's start number {0}")]
     MissedStart(u64),
-    /// The member has acknowledged entries since the copy was made.
+    /// The disk is a copy that is missing log entries that the member has acknowledged.
     #[error("the disk holds {held} log entries, but the node has acknowledged {acknowledged}")]
     LostEntries {
         /// Entries on the disk, counting purged ones.
@@ -90,7 +92,8 @@ pub enum StaleDisk {
 }
 
 impl DiskRecord {
-    /// Checks that a disk can be the one of this record. A record that is older than the disk's lineage proves nothing.
+    /// Checks that `disk` is consistent with this record. A record that is older than the disk's lineage cannot reveal
+    /// a rollback.
     ///
     /// # Errors
     /// If the disk is an older copy, or a copy that has diverged.
@@ -113,18 +116,19 @@ impl DiskRecord {
 pub struct Registry {
     /// The cluster's incarnation.
     pub incarnation: Incarnation,
-    /// The first batch that was ordered in this incarnation.
+    /// The first batch that was sequenced in this incarnation.
     pub first_batch: u64,
-    /// The records, by node number.
+    /// The record of each member's disk, by node id.
     pub disks: BTreeMap<u64, DiskRecord>,
 }
 
-/// A log entry in which the leader reports what it has seen of the members.
+/// A log entry in which the leader reports the state of the members' disks.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct RegistryUpdate {
     /// Becomes the cluster's incarnation if it has none yet.
     pub incarnation: Incarnation,
-    /// By node number: the member's disk, and the index before which it has acknowledged all entries.
+    /// For each node id, the lineage of the member's disk and the index before which the member has acknowledged all
+    /// entries.
     pub disks: BTreeMap<u64, (DiskLineage, u64)>,
 }
 
@@ -137,7 +141,7 @@ impl RegistryUpdate {
         bytes.into()
     }
 
-    /// `None` if the entry is of another kind.
+    /// Decodes a log entry as a registry update. Returns `None` if the entry is of another kind.
     pub(super) fn decode(entry: &[u8]) -> Option<std::io::Result<Self>> {
         entry.strip_prefix(&ENTRY_PREFIX).map(Self::try_from_slice)
     }
@@ -148,7 +152,8 @@ impl Registry {
         Self { incarnation, first_batch: last_batch + 1, disks: BTreeMap::new() }
     }
 
-    /// Of two copies of a disk, the first to be registered is the member's: its record then refuses the other.
+    /// Records a member's disk. If two copies of a disk exist, the first to be registered wins, and the other then
+    /// fails the check against the record.
     fn register(&mut self, node: u64, disk: &DiskLineage, log_end: u64) {
         let record = self.disks.entry(node).or_insert(DiskRecord { start: disk.start, log_end });
         if record.check(disk).is_ok() {
@@ -168,19 +173,15 @@ impl LedgerState {
         self.read().core.registry.clone()
     }
 
-    /// Makes a restored state that of a new cluster. Before protocol 6, it gets its incarnation with that version. Under
-    /// governors, this reads the whole state for the hash that they have to sign.
-    ///
-    /// # Errors
-    /// If the store fails.
+    /// Gives a restored state a new cluster incarnation. Before protocol 6, the incarnation is assigned only when that
+    /// version is activated. On a governed ledger, this reads the whole state to compute the hash that the governors
+    /// must sign.
     pub fn reincarnate(&self, incarnation: Incarnation, position: Bytes) -> Result<(), StateFault> {
         self.reincarnate_reporting(incarnation, position, &|_| {})
     }
 
-    /// The same, with the progress of [`Self::restore_point`].
-    ///
-    /// # Errors
-    /// If the store fails.
+    /// Assigns a new incarnation like [`Self::reincarnate`], and calls `progress` with the number of bytes hashed so
+    /// far ([`Self::restore_point`]).
     pub fn reincarnate_reporting(
         &self,
         incarnation: Incarnation,
@@ -192,7 +193,7 @@ impl LedgerState {
         memory.move_to(&position);
         memory.core.restored = restored;
         if let Some(coverage) = &mut memory.core.coverage {
-            // a restored ledger gets a new repository
+            // a restored ledger uses a new backup repository, so nothing is archived yet
             coverage.archived_batch = 0;
         }
         if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_planted(Flaw::IncarnationKept) {
@@ -220,7 +221,8 @@ impl LedgerState {
 mod tests {
     use super::*;
 
-    /// A disk with these starts, each written as its number and a letter, and this many entries.
+    /// Builds a disk lineage with `log_end` entries. Each start in `starts` is written as its number and a letter for
+    /// its nonce, such as `4a 5b`.
     fn disk(starts: &str, log_end: u64) -> DiskLineage {
         let start = |text: &str| match text.as_bytes() {
             [number, letter] => Start { number: u64::from(number - b'0'), nonce: u64::from(*letter) },

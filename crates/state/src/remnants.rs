@@ -1,16 +1,17 @@
-//! What is left of a pruned batch for as long as the ledger remembers references ([`ledger::memory`]).
+//! The rows that are retained from a pruned batch until the reference retention period ends ([`ledger::memory`]).
 //!
 //! | Key in `Transactions` | Value |
 //! |---|---|
-//! | id of a note, or of terms that settled | place, batch, [`FORMAT`], [`Winner`]. It replaces the row that points into the batch |
-//! | [`EVENT`], place, number | an event that has a reference or returns funds |
-//! | [`HEAD`], the last place of a batch that has any of these | the head after that batch |
+//! | id of a note or of settled terms (replaces its earlier row) | log position, batch, [`FORMAT`], [`Winner`] |
+//! | [`EVENT_PREFIX`], log position, number | an event that has a reference or returns funds |
+//! | [`HEAD_PREFIX`], the last log position in a batch with such a row | the head after that batch |
 //!
-//! Flushes write these rows for batches that have left the kept history. So they cost nothing while history is kept, and nothing
-//! when a transaction is applied; and the references that history has when protocol 7 begins need no migration.
+//! Flushes write these rows for batches that have left the retained history. The rows therefore cost nothing while a
+//! batch is retained or when a transaction is applied, and the references in the history need no migration when
+//! protocol 7 is activated.
 //!
-//! Invariant: a batch that is remembered expires on disk only once its remnants are durable. How far that is differs between
-//! replicas, and changes no answer.
+//! Invariant: a batch within the reference retention period expires on disk only once its retained references are
+//! durable. Replicas reach that point at different times, which changes no query result.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::history::Mark;
@@ -28,22 +29,23 @@ use super::{BatchRecord, LedgerState, StateFault, codec};
 
 /// Key in `Meta` of the [`FirstWhole`].
 pub(super) const FIRST_WHOLE: &[u8] = b"first-whole-batch";
-/// Prefixes of keys, too long for a hash to begin with them.
+/// The key prefixes of retained event rows and head rows. They are long enough that no hash begins with them.
 const EVENT: &[u8; 16] = b"seriatim event..";
 const HEAD: &[u8; 16] = b"seriatim head...";
-/// Stands where other rows have the first byte of an outcome, which is 0 or 1.
+/// The byte that marks a row as a retained reference. Other rows have the first byte of an outcome, 0 or 1, at the same
+/// offset.
 const FORMAT: u8 = Protocol::REFERENCES.number();
 
 /// The transaction that has settled terms or committed a note.
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(super) struct Winner {
     pub(super) transaction: TransactionId,
-    /// For terms: the number of the event in which they settled.
+    /// The number of the event in which the terms settled. `None` for a note.
     pub(super) settled_event: Option<u16>,
 }
 
 impl Winner {
-    /// `None` if the row is no remnant.
+    /// Decodes a row of the `Transactions` table. Returns `None` if the row is not a retained reference.
     pub(super) fn read(row: &[u8]) -> Result<Option<Self>, StateFault> {
         let winner = winner_bytes(row).map(Self::try_from_slice);
         winner.transpose().map_err(|_reason| StateFault::Row("transactions (remnant)"))
@@ -54,7 +56,7 @@ fn winner_bytes(row: &[u8]) -> Option<&[u8]> {
     row.get(codec::PLACES_BYTES..)?.strip_prefix(&[FORMAT])
 }
 
-/// An event without its transaction and its place.
+/// The stored form of a retained event, which omits the transaction id and the log position.
 #[derive(BorshSerialize, BorshDeserialize)]
 struct EventRow {
     number: u16,
@@ -66,7 +68,7 @@ struct EventRow {
     references: Vec<(Party, SettlementReference)>,
 }
 
-/// The first batch that has to stay on disk, and its first place in the order.
+/// The first batch that must stay on disk, and its first log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(super) struct FirstWhole {
     pub(super) batch: u64,
@@ -79,19 +81,20 @@ impl From<Mark> for FirstWhole {
     }
 }
 
-/// The rows that one flush adds.
+/// The reference and event rows that one flush extracts from pruned batches.
 #[derive(Debug)]
 pub(super) struct Remnants {
-    /// Place in the order, key and value.
+    /// The rows to write, as (log position, key, value).
     rows: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
-    /// The first batch of the rows, and the one after them.
+    /// The first batch that `rows` covers. The range ends before `next`.
     first: FirstWhole,
     next: FirstWhole,
 }
 
 impl Remnants {
-    /// The remnants of the next batches that have left the history. If much is due, a flush takes only a part: twice as many bytes
-    /// of batches as it writes and some more, so that pruning catches up.
+    /// Extracts the retained references of the next batches that have left the history. With a large backlog, one flush
+    /// processes only twice as many bytes of batches as it writes, plus a fixed allowance, so that pruning catches up
+    /// gradually.
     pub(super) fn find(state: &LedgerState) -> Result<Self, StateFault> {
         let (remembered, kept, written_bytes) = {
             let memory = state.read();
@@ -111,7 +114,8 @@ impl Remnants {
         Ok(remnants)
     }
 
-    /// No rows yet, for a store with this row [`FIRST_WHOLE`].
+    /// Creates an empty set of rows that resumes at the batch in `stored`, the store's [`FIRST_RETAINED_BATCH_KEY`]
+    /// row.
     pub(super) fn after(stored: Option<&[u8]>, remembered: Mark) -> Result<Self, StateFault> {
         let stored = stored.map(FirstWhole::try_from_slice).transpose();
         let stored = stored.map_err(|_reason| StateFault::Row("meta/first-whole-batch"))?;
@@ -119,12 +123,13 @@ impl Remnants {
         Ok(Self { rows: Vec::new(), first, next: first })
     }
 
-    /// Leaves the rows to a later flush.
+    /// Discards the collected rows, so that a later flush extracts them again.
     pub(super) fn postponed(self) -> Self {
         Self { rows: Vec::new(), next: self.first, ..self }
     }
 
-    /// Adds the rows of the next batch. `claimed_at` gives the place that the row of some terms names.
+    /// Adds the rows of the next batch. `claimed_at` returns the log position at which the given terms are recorded as
+    /// settled.
     pub(super) fn add(
         &mut self,
         batch: &BatchRecord,
@@ -162,9 +167,10 @@ impl Remnants {
         Ok(())
     }
 
-    /// Passes on the rows, for a state whose memory has this beginning. They have to follow the overlay's, which they replace.
+    /// Adds the rows at or after `references_start` to `changes`. They must be written after the overlay's rows, which
+    /// they replace.
     pub(super) fn emit(&self, remembered: Mark, changes: &mut dyn KvChanges) {
-        // what was forgotten since the rows were found may have been used again
+        // skip references that were pruned since the rows were collected, because they may have been reused
         for (_, key, row) in self.rows.iter().filter(|(sequence, ..)| *sequence >= remembered.sequence) {
             changes.put(Table::Transactions, key, row);
         }
@@ -178,7 +184,7 @@ impl Remnants {
         self.next.max(remembered.into())
     }
 
-    /// The keys of the rows that are ids.
+    /// Returns the row keys that are 32-byte ids of notes or terms.
     pub(super) fn ids(&self) -> impl Iterator<Item = &[u8; 32]> {
         self.rows.iter().filter_map(|(_, key, _)| key.as_slice().try_into().ok())
     }
@@ -193,7 +199,7 @@ fn key(prefix: &[u8; 16], sequence: Sequence) -> Vec<u8> {
     [prefix.as_slice(), &sequence.get().to_be_bytes()].concat()
 }
 
-/// The place in the order to which a row belongs, if it is a remnant.
+/// Returns the log position of a row that was retained from a pruned batch, or `None` for any other row.
 pub(super) fn place_of(key: &[u8], value: &[u8]) -> Option<Sequence> {
     match key.strip_prefix(EVENT).or_else(|| key.strip_prefix(HEAD)) {
         Some(rest) => Some(Sequence::new(u64::from_be_bytes(*rest.first_chunk()?))),
@@ -206,12 +212,12 @@ pub(super) const fn is_refund(event: &SettlementEvent) -> bool {
     matches!(event.kind, EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired)
 }
 
-/// Whether any event is left of the transaction at a place.
+/// Returns whether any event of the transaction at `sequence` was retained from its pruned batch.
 pub(super) fn has_events(store: StoreReader<'_>, sequence: Sequence) -> Result<bool, StateFault> {
     Ok(!store.scan(Table::Transactions, &key(EVENT, sequence), &[], 1)?.is_empty())
 }
 
-/// The events that are left of a transaction, and the head after its batch.
+/// Returns the retained events of a pruned transaction, and the head after its batch.
 pub(super) fn events(
     kv: &dyn KvStore,
     transaction: TransactionId,

@@ -1,6 +1,7 @@
-//! Copies of the state at a position that the order names, so that all replicas copy the same one.
+//! Exports the state at a snapshot point marked in the log, so that all replicas export the same state.
 //!
-//! At [`SEAL_ENTRY`], the changes so far are set aside, which takes no time. The next flush writes them alone, and copies the store.
+//! Applying [`SNAPSHOT_POINT_ENTRY`] freezes the changes so far, which is instantaneous. The next flush writes only
+//! those changes, and then exports the store.
 
 use std::sync::Arc;
 
@@ -11,12 +12,13 @@ use storage::{DetachedContent, SnapshotSource};
 use super::overlay::Overlay;
 use super::{CoreRow, LedgerState, Memory, StateCopy, StateFault, StatePart, lock};
 
-/// The log entry at which a ledger with governors is copied: its protocol version, no log time, and a tag of its own.
+/// The log entry that marks a snapshot point, at which a governed ledger's state is exported. It consists of the
+/// protocol version, a zero log time, and a unique tag.
 pub const SEAL_ENTRY: &[u8] = &[Protocol::GOVERNORS.number(), 0, 0, 0, 0, 0, 0, 0, 0, 4];
-/// Copies that are kept, so that a node can finish reading one while others ask for newer ones.
+/// The number of state exports retained, so that a node can finish reading one while other nodes request newer ones.
 const COPIES_MAX: usize = 3;
 
-/// Changes that take no further entry, and the core after them.
+/// An overlay that accepts no further changes, with the core row as of its last entry.
 #[derive(Debug)]
 pub(super) struct Sealed {
     pub(super) changes: Overlay,
@@ -24,20 +26,21 @@ pub(super) struct Sealed {
 }
 
 impl Memory {
-    /// Takes the current changes out, and begins new ones.
+    /// Freezes and returns the current overlay, replacing it with an empty one.
     pub(super) fn cut(&mut self) -> Sealed {
         let successor = self.current.successor(&self.core.history);
         Sealed { changes: std::mem::replace(&mut self.current, successor), core: self.core.clone() }
     }
 
-    /// The core that the next flush writes, or an earlier one.
+    /// Returns the core row that the next flush would write if it started now.
     pub(super) fn next_flushed(&self) -> &CoreRow {
         self.sealed.as_ref().map_or(&self.core, |sealed| &sealed.core)
     }
 }
 
 impl LedgerState {
-    /// Has the next flush copy the state as it is now. Does nothing without governors, or while an earlier copy is due.
+    /// Marks a snapshot point, so that the next flush exports the state as it is now. Does nothing on a ledger without
+    /// governors, or while an earlier export is pending.
     pub fn seal(&self) {
         let mut memory = self.write();
         if memory.sealed.is_none() && memory.core.governance.is_some() {
@@ -45,45 +48,36 @@ impl LedgerState {
         }
     }
 
-    /// Whether a copy waits for the next flush.
+    /// Returns whether a state export is waiting for the next flush.
     #[must_use]
     pub fn is_sealed(&self) -> bool {
         self.read().sealed.is_some()
     }
 
-    /// Makes the copy that is due, or waits for the flush that is making it.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Creates the pending state export, or waits for the flush that is creating it.
     pub fn await_copy(&self) -> Result<(), StateFault> {
         let flushing = self.lock_flushing_urgently();
         if self.is_sealed() { self.flush_locked(flushing, false, &|| {}) } else { Ok(()) }
     }
 
-    /// The copies that are kept, oldest first.
+    /// Returns the retained state exports, oldest first.
     #[must_use]
     pub fn copies(&self) -> Vec<Arc<StateCopy>> {
         lock(&self.copies).iter().cloned().collect()
     }
 
-    /// Frees the disk of the copies.
+    /// Discards all state exports to free their disk space.
     pub fn drop_copies(&self) {
         let copies = std::mem::take(&mut *lock(&self.copies));
         drop(copies);
     }
 
-    /// Adds the state of one of this node's stored snapshots to the copies.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Creates and retains an export from one of this node's stored snapshots.
     pub fn copy_snapshot(&self, snapshot: &dyn SnapshotSource) -> Result<(), StateFault> {
         self.copy(DetachedContent::Checkpoint(snapshot)).map(|copy| self.keep_copy(copy))
     }
 
-    /// Adds the current state to the copies, with or without governors.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Creates and retains an export of the current state, whether or not the ledger has governors.
     pub fn copy_current(&self) -> Result<(), StateFault> {
         self.flushed_copy().map(|copy| self.keep_copy(copy))
     }
@@ -94,10 +88,8 @@ impl LedgerState {
         self.copy(DetachedContent::Present)
     }
 
-    /// The head, and the hash of all that decides outcomes at it. Reads the whole state, and reports the bytes so far.
-    ///
-    /// # Errors
-    /// The store fails.
+    /// Returns the head and the hash of the state that decides outcomes. Reads the whole state, calling `progress` with
+    /// the number of bytes hashed so far.
     pub fn restore_point(&self, progress: &dyn Fn(u64)) -> Result<RestorePoint, StateFault> {
         let copy = self.flushed_copy()?;
         let mut bytes = 0;
@@ -118,7 +110,7 @@ impl LedgerState {
         let mut copies = lock(&self.copies);
         copies.push_back(Arc::new(copy));
         let oldest = (copies.len() > COPIES_MAX).then(|| copies.pop_front());
-        // removing its files takes time
+        // release the lock first, because removing the oldest export's files takes time
         drop(copies);
         drop(oldest);
     }

@@ -1,5 +1,5 @@
-//! The outputs that an overlay has consumed, with their spenders. Only a double spend asks for one, so they are kept in the order
-//! in which they came, indexed at the first question, and sorted when they are written.
+//! The outputs consumed in an overlay, with their spenders. Only a double spend needs a lookup, so the outputs are
+//! appended unsorted, indexed at the first lookup, and sorted when they are flushed.
 
 use std::sync::Mutex;
 
@@ -18,9 +18,9 @@ pub(super) struct Spent {
 
 #[derive(Debug, Default)]
 struct SpentIndex {
-    /// The number of outputs that it covers.
+    /// The number of spent outputs that have been indexed so far.
     indexed: usize,
-    /// Their positions, by their creators and marks.
+    /// The position of each output in the list of spent outputs, keyed by its creating transaction and its reference.
     positions: HashMap<(Sequence, SpentMark), usize>,
 }
 
@@ -39,12 +39,13 @@ impl SpentOutput {
 }
 
 impl Spent {
-    /// Nothing yet, with room for as much as this has.
+    /// Creates an empty list with the capacity for as many outputs as this list holds.
     pub(super) fn successor(&self) -> Self {
         Self { outputs: Vec::with_capacity(self.outputs.len()), ..Self::default() }
     }
 
-    /// The number of outputs. Those of one creator and one spender share a row.
+    /// Returns the number of spent outputs. This can exceed the number of rows, because outputs with the same creator
+    /// and spender share a row.
     pub(super) const fn len(&self) -> usize {
         self.outputs.len()
     }
@@ -73,7 +74,7 @@ impl Spent {
         positions.get(&(creator, SpentMark::new(index, id))).map(|position| self.outputs[*position].winner)
     }
 
-    /// Passes on the keys and values of the rows whose creators are at `first` or later, in order.
+    /// Emits, in key order, the `Spent` rows of outputs created at log position `first` or later.
     pub(super) fn emit(&self, first: Sequence, emit: &mut dyn FnMut(&[u8], &[u8])) {
         let kept = self.outputs.iter().enumerate().filter(|(_, output)| output.creator >= first);
         let mut order: Vec<(SpentKey, usize)> = kept.map(|(position, output)| (output.key(), position)).collect();

@@ -28,13 +28,13 @@ use super::{
     BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance, hold, policies,
 };
 
-/// Key in `Meta` of the core: all values besides rows.
+/// The `Meta` key of the core row, which holds the ledger-wide metadata.
 pub(super) const CORE: &[u8] = b"core";
 /// Key in `Meta` of the registry.
 pub(super) const REGISTRY: &[u8] = b"registry";
-/// Key in `Meta` of the memory of references.
+/// The `Meta` key of the reference retention state.
 const REFERENCES: &[u8] = b"references";
-/// Key in `Meta` of what the governors have signed last.
+/// The `Meta` key of the settings that the governors signed most recently.
 const GOVERNANCE: &[u8] = b"governance";
 /// Key in `Meta` of a row that only a private ledger has.
 const PRIVATE: &[u8] = b"private";
@@ -97,10 +97,10 @@ pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> 
     Ok(core)
 }
 
-/// Live rows read at a time while they are summed.
+/// Number of unspent outputs read per store scan while their digest is computed.
 const ROWS_PER_SCAN: usize = 4_096;
 
-/// Checks that digest and number of the live rows are those that the head commits to.
+/// Checks that the digest and count of the stored unspent outputs match those that the head commits to.
 pub(super) fn check_live(kv: &dyn KvStore, core: &CoreRow) -> Result<(), StateFault> {
     let head = core.commitments.head();
     let (mut digest, mut rows) = (UnspentDigest::default(), 0);
@@ -124,7 +124,8 @@ pub(super) fn check_live(kv: &dyn KvStore, core: &CoreRow) -> Result<(), StateFa
     Err(StateFault::Inconsistent { batch: head.batch, rows, expected: core.live_outputs })
 }
 
-/// Sorts rows by their ids, which the store writes faster. The first bytes decide nearly always, and are compared without a call.
+/// Sorts rows by id, because the store writes sorted rows faster. The first eight bytes nearly always decide the order,
+/// so they are compared first as one integer.
 fn sort_by_id<T>(rows: &mut [T], id: impl Fn(&T) -> &[u8; 32]) {
     let word = |row: &T| id(row).first_chunk().copied().map(u64::from_be_bytes);
     rows.sort_unstable_by(|one, other| word(one).cmp(&word(other)).then_with(|| id(one).cmp(id(other))));
@@ -146,7 +147,7 @@ fn emit_transactions(overlay: &Overlay, changes: &mut dyn KvChanges) {
     }
 }
 
-/// Passes on all changes of an overlay and the core. All rows are encoded into one reused buffer.
+/// Adds all of an overlay's changes and the core row to `changes`. All rows are encoded into one reused buffer.
 pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChanges) {
     let mut row = Vec::new();
     let mut encode = |write: &dyn Fn(&mut Vec<u8>), changes: &mut dyn KvChanges, table: Table, key: &[u8]| {
@@ -241,10 +242,10 @@ pub(super) fn read_batch(value: &[u8]) -> Result<BatchRecord, StateFault> {
     BatchRecord::try_from_slice(value).map_err(|_reason| StateFault::Row("batches"))
 }
 
-/// A transaction's place in the order, and its batch.
+/// A transaction's log position and batch number.
 type TransactionLocation = (Sequence, u64);
 
-/// All layers at one moment.
+/// A consistent read view over the in-memory overlays and the store.
 pub(super) struct View<'a> {
     pub(super) store: StoreReader<'a>,
     pub(super) memory: &'a Memory,
@@ -286,7 +287,8 @@ impl View<'_> {
         self.memory.current.live.contains_key(id) || self.recent_place(id).is_some()
     }
 
-    /// If an overlay has changed the output: its place, unless it is consumed.
+    /// Looks up an output's position in the overlays. Returns `Some(None)` if an overlay consumed the output, and
+    /// `None` if no overlay changed it.
     pub(super) fn recent_place(&self, id: &OutputId) -> Option<Option<Place>> {
         let older = || self.overlays().skip(1).find_map(|overlay| overlay.live.get(id));
         Some(match self.memory.current.live.get(id).or_else(older)? {
@@ -295,18 +297,18 @@ impl View<'_> {
         })
     }
 
-    /// The start of the kept history. It does not depend on what this node still has on disk, so every replica
-    /// answers alike.
+    /// Returns the start of the retained history. This does not depend on the rows that this node still has on disk, so
+    /// it is the same on every replica.
     pub(super) fn beginning(&self) -> Mark {
         self.memory.core.history.beginning()
     }
 
-    /// Place and batch of a sequenced transaction.
+    /// Returns the log position and batch number of a sequenced transaction.
     pub(super) fn transaction(&self, id: &TransactionId) -> Result<Option<TransactionLocation>, StateFault> {
         Ok(self.sequenced(id)?.map(|(places, _)| places))
     }
 
-    /// The same, with the stored row if it was read from disk.
+    /// Returns the location of a sequenced transaction, and its stored row if that was read from disk.
     fn sequenced(&self, id: &TransactionId) -> Result<Option<(TransactionLocation, Option<Bytes>)>, StateFault> {
         let found = match self.overlays().find_map(|overlay| overlay.transactions.get(id)) {
             Some(places) => Some((*places, None)),
@@ -323,7 +325,8 @@ impl View<'_> {
         if self.memory.stored_ids.may_have(id) { self.store.get(Table::Transactions, id) } else { Ok(None) }
     }
 
-    /// The smallest of these terms that settled at the place given with them or later, and the transaction that settled them.
+    /// Finds the terms that settled at or after the log position paired with them. Returns the smallest such terms id
+    /// and the transaction that settled it.
     fn settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, StateFault> {
         let in_memory_from = self.in_memory_from();
         let mut found: Vec<(&TermsId, &Sequence, Claim)> = Vec::new();
@@ -344,14 +347,14 @@ impl View<'_> {
                 found.push((name, since, Claim::read(&row)?));
             }
         }
-        // Whether an old row was still found depends on this replica's memory, so it must not count.
+        // Ignore claims that are too old: whether their rows are still found varies between replicas.
         let beginning = self.remembered_from().sequence;
         let counted = found.into_iter().filter(|(_, since, claim)| claim.sequence >= beginning.max(**since));
         let Some((name, _, claim)) = counted.min_by_key(|(name, ..)| **name) else { return Ok(None) };
         Ok(Some((*name, self.claimant(claim)?)))
     }
 
-    /// The first place in the order from which on everything is in memory.
+    /// Returns the log position from which all transactions are in memory.
     pub(super) fn in_memory_from(&self) -> Sequence {
         let first = |overlay: &Overlay| {
             let mut batches = overlay.batches.values();
@@ -374,7 +377,7 @@ impl View<'_> {
         check_retained(number, self.memory.core.evidence_boundary().batch)
     }
 
-    /// The batch that contains a place of the order, if it is kept.
+    /// Returns the batch that contains log position `sequence`, if that batch is retained.
     pub(super) fn batch_at(&self, sequence: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
         if sequence < self.beginning().sequence {
             return Ok(None);
@@ -422,8 +425,8 @@ impl View<'_> {
         Ok(found.next().map(|((size, batch), root)| (*size, *batch, *root)))
     }
 
-    /// Up to `limit` keys of live outputs, in order. They start with `prefix`, which begins with a holder, and come
-    /// after `after`.
+    /// Returns, in order, up to `limit` keys of unspent outputs that start with `prefix` and sort after `after`. The
+    /// prefix must begin with a holder.
     pub(super) fn owner_keys(
         &self,
         prefix: &[u8],
@@ -462,7 +465,7 @@ struct StoredOwners<'a> {
     store: StoreReader<'a>,
     prefix: &'a [u8],
     from: Vec<u8>,
-    /// Rows in the next page. Zero at the end.
+    /// The number of rows to read in the next scan, or zero once all rows are read.
     page: usize,
     read: VecDeque<OwnerKey>,
 }
@@ -483,7 +486,8 @@ impl<'a> StoredOwners<'a> {
                 self.read.push_back(OwnerKey::from_bytes(key).ok_or(StateFault::Row("owners"))?);
             }
             match rows.last() {
-                // a further page is needed if many stored rows are consumed, so pages grow
+                // double the page size each time, because another page is needed when many stored outputs are already
+                // consumed
                 Some((last, _)) if full => {
                     self.from = [last.as_ref(), &[0]].concat();
                     self.page = self.page.saturating_mul(2);
@@ -526,7 +530,7 @@ impl LedgerView for View<'_> {
         if recent.is_some() {
             return Ok(recent);
         }
-        // at most as many rows as a group has outputs
+        // the scan needs no limit, because a group of 256 outputs has at most 256 rows
         let group = SpentKey::new(sequence, origin.index, Sequence::default()).prefix();
         for (_, value) in self.store.scan(Table::Spent, &group, &[], usize::MAX).map_err(view_fault)?.iter() {
             let row = codec::read_spent(value, SpentMark::new(origin.index, id));
@@ -548,7 +552,8 @@ impl LedgerView for View<'_> {
             .ok_or_else(|| view_fault(StateFault::Row("transactions (outcome)")))
     }
 
-    /// A new transaction usually expires later than all that have left memory, so the disk is not asked for it.
+    /// Returns false if the transaction cannot have been sequenced. A new transaction usually expires later than every
+    /// transaction that has left memory, which avoids a disk read.
     fn may_have_outcome(&self, id: &TransactionId, valid_until: LogTime) -> bool {
         self.overlays().all(|overlay| valid_until <= overlay.older_expired_by)
             || self.overlays().any(|overlay| overlay.transactions.contains_key(id))

@@ -1,5 +1,5 @@
-//! Certificates whose signatures this node has made or verified before their bundle is ordered. Applying the bundle need not
-//! verify them again, which is half the cost of applying a single transaction.
+//! A cache of certificates that this node signed or verified before their bundle was sequenced. Applying the bundle
+//! need not verify them again, which saves half the cost of applying a single transaction.
 //!
 //! This is only a cache: an entry has the same effect with and without it.
 
@@ -12,14 +12,15 @@ use ledger::signature::all_hold;
 
 use super::{LedgerState, lock};
 
-/// The oldest are forgotten beyond this number, because some bundles are never ordered. Gateways have a few bundles in flight.
+/// The capacity of the cache. The oldest certificates are evicted beyond this number, because some bundles are never
+/// sequenced. Gateways have only a few bundles in flight.
 const CERTIFICATES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct VerifiedCertificates(Mutex<VecDeque<Certificate>>);
 
 impl VerifiedCertificates {
-    /// Removes and returns the known ones among these certificates.
+    /// Removes from the cache, and returns, those of `certificates` that it contains.
     pub(super) fn take(&self, certificates: &[Certificate]) -> Vec<Certificate> {
         let mut known = lock(&self.0);
         let take = |certificate| {
@@ -38,14 +39,14 @@ impl VerifiedCertificates {
 }
 
 impl LedgerState {
-    /// Notes certificates whose signatures the caller has made or verified. Never pass others: a false one would make this
-    /// replica apply a bundle that the others skip.
+    /// Caches certificates that the caller has signed or verified. Never pass an unverified certificate: an invalid one
+    /// would make this replica apply a bundle that the other replicas skip.
     pub fn note_verified(&self, certificates: &[Certificate]) {
         self.verified.add(certificates);
     }
 
-    /// Verifies the certificates of entries that are about to be applied. Together they take a third of the time. If one is
-    /// false, each is verified alone when its entry is applied.
+    /// Batch-verifies the certificates of entries that are about to be applied, which takes a third of the time of
+    /// separate verification. If any is invalid, each is verified separately when its entry is applied.
     pub fn verify_certificates<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         let mut certificates = Vec::new();
         for entry in entries.filter_map(|bytes| LogEntry::decode(bytes, self.protocol_newest).ok()) {

@@ -1,7 +1,7 @@
 //! Tests of what every [`LogEngine`] and every [`KvStore`] must guarantee.
 //!
-//! The given function opens the storage with a name. A new name opens empty storage; a name used before opens what
-//! the previous engine of that name left when it was dropped. Each test panics if a property does not hold.
+//! Each test takes a function that opens storage by name. A new name opens empty storage, and a name used before
+//! reopens the data that the previous engine left when it was dropped. Each test panics if a property does not hold.
 
 #![expect(clippy::missing_panics_doc, reason = "panicking is how these functions answer")]
 
@@ -108,7 +108,7 @@ pub async fn log_groups_are_ordered_by_call(open: OpenLog<'_>) {
     assert!((1..=200).contains(&metrics.syncs), "{metrics:?}");
 }
 
-/// Reads return the present records of a range, at least one, and stop at the byte bound.
+/// Reads return the existing records of a range and stop at the byte limit, but only after the first record.
 pub async fn log_reads_stop_at_their_bounds(open: OpenLog<'_>) {
     let log = open("log-read");
     append(&log, (10..20).fold(LogBatch::new(), |batch, index| batch.put(index, vec![0; 100]))).await;
@@ -126,7 +126,7 @@ pub async fn log_reads_stop_at_their_bounds(open: OpenLog<'_>) {
     assert_eq!(indices(10..20, 201), [10, 11, 12]);
 }
 
-/// Truncated entries are gone, even after reopening, and others can be written in their place.
+/// Truncated entries are gone, even after reopening, and their indices can be reused.
 pub async fn log_truncation_makes_entries_unreadable(open: OpenLog<'_>) {
     let log = open("log-truncate");
     append(&log, LogBatch::new().put(1, "a").put(2, "b").put(3, "c").put(4, "d")).await;
@@ -142,7 +142,7 @@ pub async fn log_truncation_makes_entries_unreadable(open: OpenLog<'_>) {
     assert_eq!(entries(&log), expected(&[(1, "again")]));
 }
 
-/// Purged entries are gone, even after reopening, and nothing can be written in their place.
+/// Purged entries are gone, even after reopening, and their indices cannot be reused.
 pub async fn log_purge_is_permanent(open: OpenLog<'_>) {
     let log = open("log-purge");
     append(&log, LogBatch::new().put(1, "a").put(2, "b").put(3, "c")).await;
@@ -319,7 +319,7 @@ pub fn kv_survives_reopening(open: OpenKv<'_>) {
     assert_eq!(value(&open("kv-reopen"), Table::Live, "a"), some("1"));
 }
 
-/// A checkpoint holds all earlier writes, synced or not, and none made after `taken` is called.
+/// A checkpoint holds all earlier writes, synced or not, and none made after `on_taken` is called.
 pub fn kv_snapshot_is_frozen(open: OpenKv<'_>) {
     let kv = open("kv-frozen");
     write(&kv, |batch| {
@@ -361,7 +361,8 @@ pub fn kv_detaches_tables(open: OpenKv<'_>) {
     assert_eq!(own(&open("kv-detached")), "x");
 }
 
-/// The newest checkpoint is found with its label, even after reopening. One that is in use stays readable.
+/// The newest checkpoint is found with its label, even after reopening. An older checkpoint stays readable while it is
+/// in use.
 pub fn kv_keeps_the_newest_snapshots(open: OpenKv<'_>) {
     let kv = open("kv-kept");
     assert!(kv.newest_checkpoint().expect("the store is readable").is_none());
@@ -423,7 +424,7 @@ pub fn kv_round_trips_a_snapshot(open: OpenKv<'_>) {
     assert_eq!(value(&target, Table::Owners, "new"), None);
 }
 
-/// Files that differ from the manifest never become the content.
+/// A snapshot whose files differ from its manifest is never installed.
 pub fn kv_refuses_a_wrong_snapshot(open: OpenKv<'_>) {
     let kv = open("kv-wrong");
     write(&kv, |batch| {

@@ -1,4 +1,4 @@
-//! A data directory with one owner: it is locked, and its format and its node are checked.
+//! Exclusive ownership of a data directory: locks the directory and checks its format and node identity.
 //!
 //! Files: `LOCK` (held while open), `IDENTITY` (opaque bytes given at creation), `FORMAT` (name and version; written
 //! last, so a directory without it was never completed). Names with `.partial` are unfinished work of a process that
@@ -18,7 +18,8 @@ use rustix::fs::OFlags;
 use crate::fault::{StorageFault, readable};
 use crate::pacing::PacedDeletion;
 
-/// How long to wait for the lock. A process that was killed, or replaced in its container, may still be ending.
+/// How long to wait for the directory lock. A process that was killed, or replaced in its container, may still be
+/// exiting.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -89,7 +90,7 @@ impl Directory {
     }
 }
 
-/// Whether a log or a store was ever completed in this directory. An empty mount point has none.
+/// Returns whether a log or a store was fully initialised in this directory. False for an empty mount point.
 #[must_use]
 pub fn is_created(path: &Path) -> bool {
     // if the directory cannot be read, opening it reports why
@@ -97,9 +98,6 @@ pub fn is_created(path: &Path) -> bool {
 }
 
 /// The identity with which a log or a store was created in this directory, if there is one.
-///
-/// # Errors
-/// If the directory cannot be read.
 pub fn stored_identity(path: &Path) -> Result<Option<Vec<u8>>, StorageFault> {
     read_optional(&path.join(IDENTITY))
 }
@@ -119,8 +117,8 @@ pub(crate) fn verify_file(file: &Path, expected: &[u8]) -> Option<String> {
     ))
 }
 
-/// Whether files beside this one can be written with direct I/O, bypassing the page cache. Old systems and in-memory
-/// file systems cannot, so this is tried out. Under full load, writing sorted files takes a fifth of the processor
+/// Tests whether files in the same directory as `path` can be written with direct I/O, bypassing the page cache. Old
+/// systems and in-memory file systems do not support it. Under full load, writing sorted files takes a fifth of the CPU
 /// time through the cache, and a twentieth with direct I/O.
 pub(crate) fn supports_direct_io(path: &Path) -> bool {
     let flags = OFlags::DIRECT.bits().cast_signed();
@@ -249,7 +247,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), StorageFault> {
     to.parent().map_or(Ok(()), sync)
 }
 
-/// Makes a file durable, or the list of names in a directory.
+/// Syncs a file's content or a directory's entries to disk.
 pub(crate) fn sync(path: &Path) -> Result<(), StorageFault> {
     File::open(path)
         .and_then(|file| file.sync_all())

@@ -28,7 +28,7 @@ pub enum StorageFault {
         /// The difference between the expected and the found content.
         detail: String,
     },
-    /// The log lacks an entry that lies inside its range.
+    /// The log is missing an entry within its index range.
     #[error(
         "the log in {location} is missing entry {index}, although it holds {begin}..{end}. This replica cannot be \
          trusted: keep the node stopped, set its data directory aside, and add it to the cluster as a new node under \
@@ -65,7 +65,7 @@ pub enum StorageFault {
     Locked {
         /// The directory that another process uses.
         location: PathBuf,
-        /// The process that holds it, if known.
+        /// The process that holds the lock, if known.
         holder: String,
     },
     /// The directory holds the data of another node or cluster.
@@ -75,22 +75,22 @@ pub enum StorageFault {
         location = .location.display()
     )]
     WrongIdentity {
-        /// The directory that belongs to somebody else.
+        /// The directory that belongs to another node or cluster.
         location: PathBuf,
         /// Identity the directory was created with.
         found: String,
         /// Identity this process was started with.
         expected: String,
     },
-    /// The directory was written by another version, or by another program.
+    /// The directory was written by another version, or by other software.
     #[error(
         "{location} is not in a format this version reads: found {found}, need \"{supported}\". Start the \
          version that wrote it, or choose an empty directory", location = .location.display()
     )]
     UnknownFormat {
-        /// The directory that this program cannot read.
+        /// The directory that this binary cannot read.
         location: PathBuf,
-        /// The format found there.
+        /// The format found in the directory.
         found: String,
         /// The format that this version reads and writes.
         supported: &'static str,
@@ -229,7 +229,7 @@ impl Poison {
         self.0.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Keeps a failure, which every later [`Poison::check`] then returns.
+    /// Returns `outcome` unchanged, recording the first failure so that every later [`Poison::check`] returns it.
     pub(crate) fn guard<T>(&self, outcome: Result<T, StorageFault>) -> Result<T, StorageFault> {
         outcome.inspect_err(|fault| {
             self.0.get_or_init(|| fault.clone());

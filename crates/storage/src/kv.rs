@@ -16,8 +16,8 @@ use crate::{
 };
 pub(crate) use rocks::{Expiries, filtered_blocks};
 
-/// Snapshots that a store keeps: the newest for new readers, and the previous one for readers that are still being
-/// served from it.
+/// The number of snapshots that a store retains: the newest for new readers, and the previous snapshot for readers that
+/// are still using it.
 pub const SNAPSHOTS_KEPT: usize = 2;
 const _: () = assert!(SNAPSHOTS_KEPT > 0, "the newest snapshot is never removed");
 
@@ -26,28 +26,28 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// Reads one row.
     ///
     /// # Errors
-    /// Damage and faults of the disk.
+    /// The stored data is corrupt, or the disk fails.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault>;
 
     /// Reads many rows of one table, in the order of `keys`.
     ///
     /// # Errors
-    /// Damage and faults of the disk.
+    /// The stored data is corrupt, or the disk fails.
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault>;
 
     /// Reads up to `limit` rows in key order, whose keys start with `prefix` and are at least `from`.
     ///
     /// # Errors
-    /// Damage and faults of the disk.
+    /// The stored data is corrupt, or the disk fails.
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize)
     -> Result<Vec<(Bytes, Bytes)>, StorageFault>;
 
-    /// Writes all changes that `emit` passes on, over all tables. If two concern the same key, the later one wins.
-    /// The write is atomic on disk, but concurrent readers may see a part of it. Call neither `write` nor
+    /// Writes all changes that `emit` produces, across all tables. If two changes have the same key, the later one
+    /// wins. The write is atomic on disk, but concurrent readers may see a part of it. Call neither `write` nor
     /// [`KvStore::sync`] during another write.
     ///
     /// # Errors
-    /// Faults of the disk. They are final: every later write and sync fails with the first one.
+    /// The disk fails. The failure is permanent: every later write and sync returns the same error.
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault>;
 
     /// Makes all earlier writes durable.
@@ -58,45 +58,29 @@ pub trait KvStore: Send + Sync + Debug + 'static {
 
     /// Allows the store to drop these rows of a table at any time, until it is closed or restored. Until a row is dropped, reads
     /// still find it. Replaces the table's earlier expiry.
-    ///
-    /// # Errors
-    /// Faults of the disk.
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault>;
 
-    /// Makes a consistent and durable copy of everything written so far, synced or not. The newest [`SNAPSHOTS_KEPT`]
-    /// are kept; an older one is removed when its last user drops it. The time needed is proportional to the changes
-    /// since the last copy, so call it off the hot path. `taken` is called as soon as later writes can no longer
-    /// enter the copy. Most of the time is spent after that, on making the copy durable.
+    /// Creates a consistent and durable checkpoint of everything written so far, synced or not. The newest
+    /// [`SNAPSHOTS_RETAINED`] checkpoints are retained; an older checkpoint is removed when its last user drops it. The
+    /// time needed is proportional to the changes since the last checkpoint, so call this off the hot path. `on_taken`
+    /// is called as soon as later writes can no longer enter the checkpoint. Most of the time is spent after that, on
+    /// making the checkpoint durable.
     ///
     /// New files are verified. A corrupt one does not fail the call, but has the hash [`crate::FileEntry::CORRUPT`].
-    ///
-    /// # Errors
-    /// Faults of the disk.
     fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault>;
 
-    /// The newest stored copy, even if it is from before a restart.
-    ///
-    /// # Errors
-    /// Faults of the disk.
+    /// Returns the newest stored checkpoint, even if it predates a restart.
     fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault>;
 
     /// Starts to receive a snapshot. Once finished, it replaces the whole content, including what is written in the
     /// meantime. Stored checkpoints remain.
-    ///
-    /// # Errors
-    /// Faults of the disk.
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault>;
 
-    /// Makes tables beside the store's own. Do not ask for [`DetachedContent::Present`] during a write.
-    ///
-    /// # Errors
-    /// Faults of the disk.
+    /// Creates a separate set of tables with the given initial content. Do not request [`DetachedContent::Current`]
+    /// during a write.
     fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault>;
 
     /// Lists the tables' files and the newest snapshot for a scrub pass. A snapshot that fails verification is discarded.
-    ///
-    /// # Errors
-    /// Faults of the disk.
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault>;
 
     /// Checks the small files that are read only when the store is opened. Describes each faulty file and its remedy.
@@ -108,19 +92,19 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// tables. They are not part of snapshots, and may be lost, outdated or corrupt, so their reader has to verify them.
     ///
     /// # Errors
-    /// Faults of the disk. They do not stop the store.
+    /// The disk fails. The store remains usable.
     fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault>;
 
     /// Writes into a cache file, which is created if it is missing.
     ///
     /// # Errors
-    /// Faults of the disk. They do not stop the store.
+    /// The disk fails. The store remains usable.
     fn write_cache_file(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault>;
 
     /// Removes a cache file if it exists.
     ///
     /// # Errors
-    /// Faults of the disk. They do not stop the store.
+    /// The disk fails. The store remains usable.
     fn remove_cache_file(&self, name: &str) -> Result<(), StorageFault>;
 
     /// Bytes that the store and its snapshots occupy on disk.
@@ -130,15 +114,12 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     fn bytes_on_disk(&self) -> Result<u64, StorageFault>;
 
     /// Bytes that each table occupies on disk, without snapshots. Empty if the store does not know.
-    ///
-    /// # Errors
-    /// Faults of the disk.
     fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
         Ok(Vec::new())
     }
 }
 
-/// The place where a [`KvStore`] lives. It can replace a store that is too corrupt to open. All calls block.
+/// The storage location of a [`KvStore`]. A volume can replace a store that is too corrupt to open. All calls block.
 #[expect(clippy::missing_errors_doc, reason = "all methods fail by faults of the disk")]
 pub trait KvVolume: Send + Sync + Debug + 'static {
     /// Opens the store, and deletes a staged store that was never promoted.
@@ -150,39 +131,40 @@ pub trait KvVolume: Send + Sync + Debug + 'static {
     /// Creates an empty store beside the closed store, replacing any earlier staged one.
     fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault>;
 
-    /// Replaces the store by the staged one, atomically and durably. Both must be closed. The old tables and their checkpoints are kept
-    /// in quarantine until the next call.
+    /// Replaces the store with the staged store, atomically and durably. Both must be closed. The old tables and their
+    /// checkpoints stay in quarantine until the next call.
     fn promote_staged(&self) -> Result<(), StorageFault>;
 
     /// Reads a small record that is stored outside the tables, and so outlives them.
     fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault>;
 
-    /// Replaces that record, atomically and durably.
+    /// Replaces the small record that is stored outside the tables, atomically and durably.
     fn write_record(&self, content: &[u8]) -> Result<(), StorageFault>;
 }
 
-/// What [`DetachedTables`] begin with.
+/// The initial content of [`DetachedTables`].
 #[derive(Debug, Clone, Copy)]
 pub enum DetachedContent<'a> {
     /// No rows.
     Empty,
-    /// The store's rows at this moment.
+    /// The store's current rows.
     Present,
     /// The rows of one of the store's own checkpoints.
     Checkpoint(&'a dyn SnapshotSource),
 }
 
-/// Tables that change apart from their store. Unless they are installed, they are gone once dropped, and after a crash.
+/// A set of tables that is modified independently of the store that created it. Unless installed, the tables are
+/// deleted when dropped or after a crash.
 #[expect(clippy::missing_errors_doc, reason = "all methods fail by faults of the disk")]
 pub trait DetachedTables: Send + Sync + Debug {
-    /// As [`KvStore::scan`].
+    /// Reads up to `limit` rows in key order, like [`KvStore::scan`].
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize)
     -> Result<Vec<(Bytes, Bytes)>, StorageFault>;
 
-    /// As [`KvStore::write`].
+    /// Writes the changes that `emit` produces, like [`KvStore::write`].
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault>;
 
-    /// Does the part of [`Self::install`] that grows with the rows.
+    /// Performs in advance the slow part of [`Self::install`], whose cost grows with the number of rows.
     fn prepare(&self) -> Result<(), StorageFault>;
 
     /// Replaces the store's whole content by these rows, atomically and durably.
@@ -192,19 +174,20 @@ pub trait DetachedTables: Send + Sync + Debug {
 /// The tables. Their names are part of the disk format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
-    /// The outputs that have not been consumed.
+    /// The unspent outputs, by id.
     Live,
-    /// Live outputs by owner.
+    /// An index of the unspent outputs by owner.
     Owners,
     /// The spender of each spent output, by creating and spending transaction.
     Spent,
-    /// Place and outcome of each transaction, by its id and by the ids of its notes and of the terms that it settled; and the last refund of terms.
+    /// The log position and outcome of each transaction, keyed by its id and by the ids of its notes and settled terms.
+    /// Also holds the last refund of each set of terms.
     Transactions,
     /// Ordered batches with their outcomes.
     Batches,
     /// Tiles of the Merkle log.
     Tiles,
-    /// Heads by sequence.
+    /// The Merkle root after each batch, by log size and batch number.
     Heads,
     /// Attestations of provers.
     Attestations,
@@ -245,9 +228,9 @@ impl Table {
 
 /// The rows of a table that are no longer needed.
 pub enum RowExpiry {
-    /// Those whose keys are smaller.
+    /// The rows whose keys sort before this key.
     Before(Vec<u8>),
-    /// Those for which this is true.
+    /// The rows that match this predicate.
     Where(Box<RowPredicate>),
 }
 
@@ -276,7 +259,7 @@ impl Debug for RowExpiry {
 pub struct WriteOptions<'a> {
     /// Expected size of all keys and values, in bytes.
     pub bytes_about: usize,
-    /// Called between the parts of a large write. It may sleep to leave the processor to others, if nobody waits for
+    /// Called between the parts of a large write. The callback may sleep to yield the CPU if no caller is waiting for
     /// the write.
     pub pause: &'a dyn Fn(WrittenPart),
 }

@@ -1,8 +1,8 @@
-//! Random crashes, network failures and leadership transfers: every acknowledged entry remains, once, at its
-//! position.
+//! Tests that every acknowledged entry stays in the log exactly once, at its index, under random crashes, network
+//! failures and leadership transfers.
 //!
-//! A quick test of the log store and the network, with a machine of which only the snapshots survive a crash. The
-//! simulator in crate `chaos-tests` covers more.
+//! This is a quick test of the log store and the network, using a state machine that loses everything but its snapshots
+//! in a crash. The simulator in crate `chaos-tests` covers more.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -70,7 +70,7 @@ async fn inject_fault(cluster: &mut ToyCluster, random: &mut ChaosRandom) {
         3 => cluster.isolate(id),
         4 | 5 => cluster.hub.heal(),
         6 => {
-            // this may happen before anything was applied, when there is nothing to copy
+            // the snapshot request may fail if no entry has been applied yet
             if let Some(node) = cluster.nodes.get(&id) {
                 drop(node.sequencer.trigger_snapshot().await);
             }

@@ -1,4 +1,4 @@
-//! A cluster agrees on one order when some of its nodes fail.
+//! Tests that a cluster agrees on one log even when some of its nodes fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -195,7 +195,7 @@ fn a_node_whose_log_cannot_sync_stops_and_says_so() {
         eventually("the node to stop", || cluster.status(leader).role == RaftRole::Stopped).await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         cluster.leader_among(&others).await;
-        // a new leader accepts proposals only after a majority has answered it
+        // a new leader accepts proposals only after a majority has responded to it
         cluster.write("c").await;
     });
 }
@@ -261,7 +261,8 @@ fn answers_from_before_a_read_do_not_confirm_the_leadership_for_it() {
             sleep(Duration::from_millis(100)).await;
             let old = cluster.leader().await;
             let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-            // the first answer commits, which makes a notice; the second one then looks like its answer
+            // the first delayed response commits the entry and triggers a commit notice; the second could then be
+            // mistaken for the response to that notice
             cluster.hub.delay(address(others[0]), Duration::from_millis(1_500));
             cluster.hub.delay(address(others[1]), Duration::from_millis(1_510));
             let deposed = async {
@@ -269,7 +270,7 @@ fn answers_from_before_a_read_do_not_confirm_the_leadership_for_it() {
                 cluster.isolate(old);
                 others.iter().for_each(|id| cluster.hub.delay(address(*id), Duration::ZERO));
                 let new = cluster.leader_among(&others).await;
-                // a new leader takes no entry before its first heartbeat is answered
+                // a new leader accepts no entry until its first heartbeat is acknowledged
                 sleep(Duration::from_millis(50)).await;
                 propose(cluster.node(new), "c").await.unwrap();
                 cluster.node(old).read_index(Duration::from_secs(3)).await
@@ -294,7 +295,7 @@ fn commits_travel_with_the_next_entries_unless_a_follower_waits() {
                 sleep(Duration::from_millis(2)).await;
             }
             sleep(Duration::from_millis(100)).await;
-            // two followers, and both directions
+            // each exchange is counted four times: two followers, in both directions
             (cluster.hub.streamed() - before) / 4
         };
         assert_eq!(messages().await, 21);

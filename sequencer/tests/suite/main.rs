@@ -1,4 +1,4 @@
-//! Tests clusters of sequencers in the test's process.
+//! Integration tests that run clusters of sequencers in one process.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod support;

@@ -22,7 +22,7 @@ fn bounded(id: u64) -> SequencerOptions {
     }
 }
 
-/// Writes 500 entries, more than the log keeps, and waits until the first ones are purged. Returns the leader.
+/// Writes 500 entries, more than the log retains, and waits until the earliest are purged. Returns the leader's id.
 async fn write_until_purged(cluster: &ToyCluster) -> u64 {
     for number in 0..500 {
         cluster.write(&format!("{number:0100}")).await;
@@ -62,7 +62,7 @@ fn a_new_node_catches_up_from_a_snapshot_and_gets_a_vote() {
             assert_eq!(cluster.status(4).role, RaftRole::Follower);
             assert_eq!(cluster.status(leader).members.voters.len(), 4);
 
-            // it restarts from the snapshot that it received
+            // the new node restarts from the snapshot that it received
             cluster.crash(4);
             cluster.start(4).await;
             cluster.write("on").await;
@@ -135,7 +135,7 @@ fn a_snapshot_that_takes_long_under_load_is_made_once_and_shortens_the_log() {
         cluster.start(1).await;
         let machine = Arc::clone(&cluster.nodes[&1].machine);
         machine.slow_snapshots(Duration::from_secs(90));
-        // in a minute the log grows by much more than it keeps
+        // during the slow snapshot, the log grows far beyond its retention limit
         let mut written = 0;
         while cluster.status(1).purged.is_none() {
             cluster.write(&format!("{written:0100}")).await;
@@ -183,7 +183,7 @@ fn entries_that_are_never_committed_do_not_delay_compaction() {
         assert!(cluster.status(old).last_log > Some(600), "{:?}", cluster.status(old));
         cluster.hub.heal();
         cluster.agreement().await;
-        // fewer entries than were lost, and more than the log holds
+        // write fewer entries than the old leader lost, but enough to exceed the log's size limit
         for number in 0..300 {
             cluster.write(&format!("{number:0100}")).await;
         }
@@ -218,7 +218,8 @@ fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
             let leader = write_until_purged(&cluster).await;
             cluster.start(4).await;
             cluster.node(leader).add_learner(4, address(4)).await.unwrap();
-            // new entries exceed what the log keeps, both during the transfer and while the learner catches up
+            // the new entries exceed the log's retention limit, both during the transfer and while the learner catches
+            // up
             let mut written = 500;
             while cluster.status(4).applied.map(|id| id.index) < cluster.status(leader).purged {
                 assert!(written < 10_000, "the learner never catches up with what is written");
@@ -387,11 +388,11 @@ fn a_deposed_leader_does_not_report_a_membership_change_as_done() {
             cluster.isolate(old);
             let new = cluster.leader_among(&others).await;
             cluster.start(4).await;
-            // a new leader accepts no change before a majority has answered it
+            // a new leader accepts no membership change before a majority has responded to it
             while cluster.node(new).add_learner(4, address(4)).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            // according to its outdated view, all of these changes are already done
+            // in the deposed leader's outdated view, all of these changes are already complete
             let node = cluster.node(old).clone();
             let asked = [
                 node.add_learner(others[0], address(others[0])).await,
@@ -454,7 +455,7 @@ fn no_two_majorities_decide_while_the_members_change() {
     }
 }
 
-/// The test above detects the planted bug.
+/// Checks that the split-brain test detects the injected bug `MembersInOneStep`.
 #[cfg(feature = "planted")]
 #[test]
 fn planted_bugs_are_found_here() {

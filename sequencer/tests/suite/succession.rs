@@ -1,4 +1,4 @@
-//! A new order continues after the end of an old one, from nothing but a copy of its state.
+//! Tests that a restored cluster continues the old cluster's log from only a backup of its state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::support::machine::{MachineDisk, Toy};
 use crate::support::{ToyCluster, address, eventually, simulate};
 use sequencer::{Applied, Machine, SuccessionFault, bootstrap_after};
 
-/// A copy of the state that node 1 has applied, as in a backup.
+/// Backs up node 1: returns a disk with a snapshot of its state, and the applied position of that snapshot.
 fn copied(cluster: &ToyCluster) -> (MachineDisk, Applied) {
     let machine = &cluster.nodes[&1].machine;
     machine.snapshot().unwrap();
@@ -47,7 +47,7 @@ fn a_restored_cluster_continues_the_old_order_and_accepts_members() {
             let first = cluster.write("new 0").await;
             assert!(first.id.index > begun.last.index && first.id.node == 4);
 
-            // it restarts while it is the only node
+            // node 4 restarts while it is the only member
             cluster.crash(4);
             cluster.start(4).await;
             assert_eq!(cluster.leader().await, 4);

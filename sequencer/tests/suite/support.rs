@@ -1,4 +1,5 @@
-//! A cluster in one thread: real sequencers with a simulated log, machine and network, in paused time.
+//! A single-threaded test cluster of real sequencers with a simulated log, state machine and network, running in
+//! virtual time.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(dead_code, reason = "each test file uses a part")]
@@ -38,7 +39,7 @@ pub fn simulate<T>(seed: u64, test: impl Future<Output = T>) -> T {
     runtime.block_on(test)
 }
 
-/// Randomness from a seed.
+/// A deterministic entropy source derived from a seed.
 #[derive(Debug)]
 pub struct Seeded(AtomicU64);
 
@@ -57,13 +58,13 @@ pub struct ToyNode {
     pub machine: Arc<Toy>,
 }
 
-/// Nodes, their disks, and the network between them.
+/// A simulated cluster: its nodes, their disks, and the network between them.
 pub struct ToyCluster {
     pub hub: Arc<Hub>,
     pub nodes: BTreeMap<NodeId, ToyNode>,
     pub disks: BTreeMap<NodeId, (LogDisk, MachineDisk)>,
     pub options: fn(NodeId) -> SequencerOptions,
-    /// Runs the work of nodes started from now on.
+    /// The compute pool given to nodes when they start.
     pub compute: Arc<dyn Compute>,
     seed: u64,
 }
@@ -127,7 +128,7 @@ impl ToyCluster {
         self.nodes.insert(id, ToyNode { group, sequencer, machine });
     }
 
-    /// Cuts the power of a node. Data that is not synced is lost.
+    /// Simulates a power failure of a node. Data that is not synced is lost.
     pub fn crash(&mut self, id: NodeId) {
         self.hub.leave(&address(id));
         self.nodes.remove(&id).unwrap().group.abort_all();

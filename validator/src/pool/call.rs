@@ -1,4 +1,4 @@
-//! One request to one validator, and the check of its answer.
+//! Sends a validation request to one validator and verifies the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl EncodedRequest {
 /// Checking a reply up to this size costs about one signature, which is less than waking another thread for it.
 const SHORT_REPLY_BYTES: usize = 1024;
 
-/// A certificate that was checked, with the reasons that belong to it.
+/// A verified certificate with the matching rejection reasons.
 #[derive(Debug, Clone)]
 pub(super) struct VerifiedReply {
     pub(super) certificate: Certificate,
@@ -53,14 +53,14 @@ pub(super) struct VerifiedReply {
 pub(super) enum CallFault {
     /// The validator is overloaded. Contains the time after which to retry, if it gave one.
     Busy(Option<Duration>),
-    /// It is unreachable, does not answer in time, or sends an answer that cannot be decoded.
+    /// The validator is unreachable, timed out, or sent a response that cannot be decoded.
     Failed(String),
-    /// It refuses the request version for signing policies.
+    /// The validator does not support the request version for signing policies.
     Outdated,
-    /// Another validator answers at this address. This is no lie: addresses are reused, and announcements outlive
-    /// their validators by some seconds.
+    /// A different validator responded at this address. This is not a Byzantine fault: addresses are reused, and
+    /// announcements outlive their validators by some seconds.
     OtherValidator(Party),
-    /// Its certificate or its reasons are wrong.
+    /// The validator's certificate or rejection reasons are invalid.
     Wrong(String),
 }
 

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Number of answers kept: enough for a meaningful 95th percentile, and few enough to follow a change of load within
-/// seconds.
+/// Number of latency samples retained: enough for a meaningful 95th percentile, and few enough to follow a change of
+/// load within seconds.
 const WINDOW: usize = 32;
 
 /// The latest latencies of one instance.
@@ -29,21 +29,21 @@ impl Latencies {
         self.recent.iter().min().copied()
     }
 
-    /// The time within which 95 % of the latest answers arrived.
+    /// The 95th percentile of the recent latencies.
     pub(super) const fn p95(&self) -> Option<Duration> {
         self.p95
     }
 }
 
-/// An answer is late after this many times the usual time.
+/// A response counts as late after this multiple of the typical latency.
 const LATE_FACTOR: u32 = 3;
-/// If all validators are slow, an answer is late after at most this many times the upper limit.
+/// If all validators are slow, the hedge delay may grow to this multiple of its configured maximum.
 const SLOW_FACTOR: u32 = 3;
 
-/// Time after which an answer is late. The usual time is the median over all validators of their 95th percentile, so
-/// that a slow minority cannot make slowness look usual. The result is [`LATE_FACTOR`] times that, between `min` and
-/// `max`. If all validators are slow because they are busy, asking another one only takes capacity from other
-/// bundles. So the result is at least one and a half times the usual time, up to [`SLOW_FACTOR`] times `max`.
+/// Returns the time after which a response counts as late. The typical latency is the median of the validators' 95th
+/// percentiles, so that a slow minority cannot raise it. The result is [`LATE_FACTOR`] times the typical latency,
+/// clamped between `min` and `max`. If all validators are slow because they are busy, hedging only takes capacity from
+/// other bundles. The result is therefore at least 1.5 times the typical latency, up to [`SLOW_FACTOR`] times `max`.
 pub(super) fn late_after(p95_of_each: impl Iterator<Item = Duration>, min: Duration, max: Duration) -> Duration {
     let mut sorted: Vec<Duration> = p95_of_each.collect();
     sorted.sort_unstable();

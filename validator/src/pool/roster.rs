@@ -1,5 +1,5 @@
-//! The validators that a pool knows, the state of each, and the choice among them. Synchronous: time and randomness
-//! are arguments.
+//! Tracks the validators known to a pool and their health, and selects a validator for each request. The code is
+//! synchronous: time and randomness are arguments.
 //!
 //! ```text
 //!            announced / located
@@ -32,25 +32,27 @@ use super::latency::{Latencies, late_after};
 use super::{PoolCapacity, PoolMetrics, PoolOptions, ValidatorState, ValidatorStatus};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault};
 
-/// Most keys outside the validator set that are remembered. A set grows by a few keys at a time, and anyone who
-/// reaches this node can create any number of keys.
+/// The maximum number of tracked keys that are outside the validator set. A set grows by a few keys at a time, whereas
+/// anyone who can reach this node can create any number of keys.
 const UNKNOWN_KEYS_MAX: usize = 64;
 
-/// Most instances remembered for one validator: more than anyone runs, and a limit on the memory that one key can
-/// take.
+/// The maximum number of instances tracked for one validator. This exceeds any real deployment, and bounds the memory
+/// that one key can use.
 const INSTANCES_MAX: usize = 256;
 
-/// Refusals in a row after which a validator counts as failed. A validator that is merely overloaded answers some
-/// bundles in between.
+/// Number of consecutive refusals after which a validator counts as failed. A validator that is merely overloaded
+/// serves some bundles in between.
 const REFUSALS_MAX: u32 = 8;
 
-/// Longest time that a refusal is respected, and the time if it names none.
+/// The maximum back-off after a validator refuses a bundle as overloaded. The default below applies if the refusal
+/// gives no retry delay.
 const BUSY_MAX: Duration = Duration::from_secs(1);
 const BUSY_DEFAULT: Duration = Duration::from_millis(50);
 
-/// A round trip of up to this length is within one region.
+/// The longest round trip at which an instance counts as being in the same region.
 const NEARBY: Duration = Duration::from_millis(15);
-/// Time between two measurements of the distance of an instance. Only instances that answer no bundle quickly are measured.
+/// Interval between measurements of an instance's round-trip time. An instance is measured only if none of its recent
+/// responses was fast.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -73,23 +75,25 @@ pub(super) struct Instance {
     pub(super) address: Address,
 }
 
-/// The state of an instance.
+/// The lease, health, load and statistics of one validator instance.
 #[derive(Debug)]
 struct InstanceState {
     lease: Lease,
     health: InstanceHealth,
-    /// Failures since its last answer.
+    /// Number of failures since the instance's last successful response.
     failures: u32,
-    /// Refusals since its last answer.
+    /// Number of refusals since the instance's last successful response.
     refusals: u32,
-    /// Whether its latest probation began because it refused bundles. It is running, so it still counts towards the supply.
+    /// Whether the latest probation began because the instance refused bundles. Such an instance is running, so it
+    /// still counts towards the certificate supply.
     is_overloaded: bool,
-    /// Set while it does not support signing policies: when to check whether it has been upgraded.
+    /// When to check next whether the instance has been upgraded. Set only while the instance does not support signing
+    /// policies.
     upgrade_check_due: Option<Instant>,
     busy_until: Instant,
     permits: Arc<Semaphore>,
     latencies: Latencies,
-    /// The latencies of empty bundles, which tell distance from work.
+    /// The latencies of empty bundles, which measure network delay without validation work.
     round_trips: Latencies,
     measure_due: Instant,
     served: u64,
@@ -98,14 +102,14 @@ struct InstanceState {
     refused: u64,
 }
 
-/// How long an instance is remembered.
+/// Determines how long an instance stays in the roster.
 #[derive(Debug, Clone, Copy)]
 enum Lease {
-    /// Permanently, because its address is configured.
+    /// The instance stays permanently, because its address is configured.
     Configured,
-    /// Until its announcements stop.
+    /// The instance stays until its latest announcement expires.
     Announced { expires: Instant, unix_ms: u64 },
-    /// While the node lists it as a standby.
+    /// The instance stays while the node lists it as a standby.
     Standby,
 }
 
@@ -115,7 +119,8 @@ enum InstanceHealth {
     Probation { until: Instant, probing: bool, reason: String },
 }
 
-/// A configured address. It is probed while no instance is known there, or only one whose key does not count.
+/// The probe state of a configured validator address. The address is probed until an instance with a key in the
+/// validator set is found there.
 #[derive(Debug)]
 struct ConfiguredAddress {
     due: Instant,
@@ -127,7 +132,7 @@ struct ConfiguredAddress {
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) address: Address,
-    /// The expected key. `None` if the probe has to find it out.
+    /// The expected validator key, or `None` if the probe is meant to discover the key.
     pub(super) validator: Option<Party>,
 }
 
@@ -151,9 +156,9 @@ pub(super) enum Selection {
 /// Validators and instances to exclude from the choice for a bundle.
 #[derive(Debug)]
 pub(super) struct Excluded<'a> {
-    /// Instances that were already asked.
+    /// Instances to which the bundle was already sent.
     pub(super) asked: &'a BTreeSet<Instance>,
-    /// Validators whose further answers would not help.
+    /// Validators from which another response would not help.
     pub(super) validators: BTreeSet<Party>,
     /// Whether all standbys are excluded.
     pub(super) standbys: bool,
@@ -342,7 +347,7 @@ impl Roster {
         })
     }
 
-    /// Time after which an answer is late.
+    /// Returns the time after which a response counts as late, so that the request is hedged.
     pub(super) fn late_after(&self, options: &PoolOptions, excluded: &Excluded<'_>) -> Duration {
         let healthy = self.members.values().filter(|it| it.is_healthy() && !(excluded.standbys && it.is_standby()));
         let p95_of_each = healthy.filter_map(|member| member.latencies.p95());
@@ -475,7 +480,8 @@ impl Roster {
                 probes.push(Probe { address: address.clone(), validator: Some(*validator) });
             }
         }
-        // An instance whose key does not count gets no bundles, so only a probe shows that another has taken its address.
+        // An instance whose key is outside the validator set gets no bundles, so only a probe can show that another
+        // validator has taken its address.
         let is_watched = |(instance, member): &(&Instance, &InstanceState)| {
             self.keys.contains(&instance.validator) || !matches!(member.lease, Lease::Configured)
         };
@@ -504,12 +510,12 @@ impl Roster {
         }
         let Some(member) = self.members.get_mut(instance) else { return };
         match answer {
-            // a refusal shows that the validator runs
+            // a refusal shows that the validator is running
             Ok(()) | Err(CallFault::Busy(_) | CallFault::Outdated) => {
                 tracing::info!(%validator, %address, "validator recovered");
                 member.health = InstanceHealth::Healthy;
             }
-            // removed, so that the address is probed for its new validator
+            // remove the instance, so that its address is probed for the new validator
             Err(CallFault::OtherValidator(_)) if matches!(member.lease, Lease::Configured) => {
                 self.members.remove(instance);
             }
@@ -535,7 +541,7 @@ impl Roster {
         configured_address.probing = false;
         let counts = found.is_some_and(|validator| self.keys.contains(&validator));
         configured_address.failures = if counts { 0 } else { configured_address.failures.saturating_add(1) };
-        // probed again after this time if the validator there is forgotten
+        // the address is probed again after this delay if its validator is removed from the roster
         configured_address.due = now + probation(options, configured_address.failures.max(1), draw);
         let Some(validator) = found else { return };
         self.members.retain(|other, member| {
@@ -596,8 +602,8 @@ pub(super) fn answered_by_another(other: &Party) -> String {
     format!("validator {other} responds at its address")
 }
 
-/// Time on probation after this many failures. It doubles between the limits of the options, and is spread by a
-/// quarter so that the nodes of a cluster do not probe at the same time.
+/// Returns the probation period after `failures` failures. The period doubles with each failure, within the limits in
+/// `options`, and has 25% jitter so that the nodes of a cluster do not probe at the same time.
 fn probation(options: &PoolOptions, failures: u32, draw: u64) -> Duration {
     let doublings = failures.saturating_sub(1).min(16);
     let whole = options.probation_min.saturating_mul(1 << doublings).min(options.probation_max);
@@ -606,7 +612,7 @@ fn probation(options: &PoolOptions, failures: u32, draw: u64) -> Duration {
     whole - quarter + quarter * spread / 1_000
 }
 
-/// A random index below `count`; `None` if that is zero.
+/// Returns a random index below `count`, or `None` if `count` is zero.
 fn random_index(draw: u64, count: usize) -> Option<usize> {
     let winner = draw.checked_rem(u64::try_from(count).ok()?)?;
     usize::try_from(winner).ok()

@@ -1,4 +1,4 @@
-//! Certifies one bundle: which validators to ask, how long to wait, and which answers to trust.
+//! Certifies one bundle, deciding which validators to call, how long to wait, and which responses to trust.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,9 +30,9 @@ pub(super) struct Round {
     required: usize,
     /// The certificates so far: one per validator, all in agreement.
     found: BTreeMap<Party, VerifiedReply>,
-    /// All instances that were asked, except those that refused as overloaded.
+    /// The instances that were sent the bundle, except those that refused it as overloaded.
     asked: BTreeSet<Instance>,
-    /// Instances that have not answered yet, and the time after which each is late.
+    /// Instances that have not responded yet, each with the time at which its response counts as late.
     open: BTreeMap<Instance, Instant>,
     calls: FuturesUnordered<BoxFuture<'static, InstanceReply>>,
     /// The verdicts of this node's own check, if one was needed.
@@ -43,9 +43,10 @@ pub(super) struct Round {
 
 /// The next step after all useful calls have been made.
 enum NextStep {
-    /// Wait for answers.
+    /// Wait for responses.
     Answers,
-    /// Wait for answers or free capacity. Capacity may become free at this time, or whenever the pool reports it.
+    /// Wait for responses or free capacity. Capacity may become free at the given time, or whenever the pool reports a
+    /// change.
     Capacity(Option<Instant>),
     /// Too few validators are usable.
     TooFew,
@@ -151,7 +152,8 @@ impl Round {
         }
     }
 
-    /// Validators with a certificate, and those with an open call whose time of lateness satisfies `late`.
+    /// Returns the validators that have delivered a certificate, or have a pending call whose hedge deadline satisfies
+    /// `include_pending`.
     fn validators(&self, late: impl Fn(Instant) -> bool) -> BTreeSet<Party> {
         let open = self.open.iter().filter(|(_, late_at)| late(**late_at)).map(|(instance, _)| instance.validator);
         self.found.keys().copied().chain(open).collect()
@@ -172,7 +174,7 @@ impl Round {
             answer
         }));
         let ended = |joined: Result<_, tokio::task::JoinError>| {
-            // aborted together with the node, like this round
+            // the task is aborted only when the node stops, which also ends this round
             joined.unwrap_or_else(|error| Err(CallFault::Failed(error.to_string())))
         };
         self.calls.push(task.map(move |joined| (instance, ended(joined))).boxed());
@@ -226,7 +228,7 @@ impl Round {
         Ok(())
     }
 
-    /// Checks the bundle in process, once.
+    /// Validates the bundle on this node, and caches the verdicts for the rest of the round.
     async fn check_locally(&mut self) -> BundleVerdicts {
         if let Some(local_verdicts) = &self.local_verdicts {
             return local_verdicts.clone();

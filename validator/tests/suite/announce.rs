@@ -11,7 +11,7 @@ use validator::{AnnounceStatus, Announcer, PoolOptions, ValidatorPool, Validator
 
 use crate::support::{MemoryNetwork, address, announce, identity, key, network, options, party, pool_with, set};
 
-/// A node that passes announcements to its pool, as the real program does.
+/// A test node that forwards announcements to its pool, as a real node does.
 struct PoolNode(ValidatorPool);
 
 impl Service for PoolNode {
@@ -106,7 +106,7 @@ async fn a_replayed_announcement_does_not_restore_a_validators_old_address() {
         sleep(Duration::from_secs(2)).await;
         announce_at(&there, 1_000 + 2_000 * second).unwrap();
     }
-    // somebody replays an announcement from before it moved
+    // replay an announcement from before the validator moved
     assert!(matches!(announce_at(&here, 1_000), Err(AnnouncementFault::Overtaken(_))));
     assert_eq!(pool.status().iter().map(|status| &status.address).collect::<Vec<_>>(), [&there]);
     announce_at(&here, 14_000).unwrap();

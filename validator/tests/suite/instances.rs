@@ -1,4 +1,4 @@
-//! Several processes with the key of one validator.
+//! Tests validators that run as several instances sharing one key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn instance(number: u8, place: u8) -> Address {
     Address::new(format!("validator-{number}-{place}:7000"))
 }
 
-/// Starts this many instances of each of these validators.
+/// Starts `instances` instances of each of `validators`, and announces them to a new pool.
 fn running(validators: &[u8], instances: u8) -> (Arc<MemoryNetwork>, ValidatorPool) {
     let network = network(&[]);
     let pool = pool_with(options(), &network);
@@ -33,7 +33,7 @@ fn calls(network: &MemoryNetwork, number: u8) -> Vec<u64> {
     (0..3).map(|place| network.calls(&instance(number, place))).collect()
 }
 
-/// The validators that made the certificates.
+/// Certifies a small bundle, and returns the validators that signed the certificates.
 async fn certify(pool: &ValidatorPool, required: u16, keys: &[u8]) -> Result<Vec<ledger::Party>, PoolFault> {
     let (bundle, layout) = small_bundle();
     let set = set(1, required, keys);
@@ -68,7 +68,7 @@ async fn a_slow_or_dead_instance_is_replaced_by_another() {
         assert_eq!(certify(&pool, 1, &[1]).await.unwrap(), [party(1)]);
         longest = longest.max(began.elapsed());
     }
-    // 3 × the usual 10 ms, then 10 ms for the other instance
+    // the hedge delay is 3 × the typical 10 ms, and the other instance then takes 10 ms
     assert_eq!(longest, Duration::from_millis(40));
     assert!(pool.metrics().hedges > 0);
     network.remove(&instance(1, 1));
@@ -93,7 +93,7 @@ async fn all_instances_of_a_validator_count_as_one_certificate() {
     assert_eq!(asked, 60, "nobody is asked in vain");
     let too_few = certify(&pool, 3, &[1, 2, 3]).await;
     assert_eq!(too_few, Err(PoolFault::TooFewValidators { found: 2, required: 3 }));
-    // with one slow instance of each validator, the other one answers for it, and late answers change nothing
+    // when one instance of each validator is slow, another instance responds instead, and late responses change nothing
     for number in [1, 2] {
         network.change(&instance(number, 0), |endpoint| endpoint.delay = Duration::from_secs(2));
     }

@@ -21,7 +21,7 @@ fn policy_id() -> PolicyId {
     PolicyId::of(&party(100), None, &Policy::single(party(1).into()))
 }
 
-/// A valid transaction with this many P-256 signatures.
+/// Returns a valid encoded transaction that is authorised under a policy by `keys` P-256 signatures.
 fn under_policy(keys: u8) -> Vec<u8> {
     let message = authorization_message(&body(0).id(), None, &party(100), &policy_id());
     let signatures =

@@ -132,7 +132,7 @@ async fn a_straggler_is_hedged_and_its_late_answer_is_harmless() {
         certify(&pool, &set).await.unwrap();
         longest = longest.max(began.elapsed());
     }
-    // 3 × the usual 10 ms, then 10 ms for the other validator
+    // the hedge delay is 3 × the typical 10 ms, and the other validator then takes 10 ms
     assert_eq!(longest, Duration::from_millis(40));
     assert!(pool.metrics().hedges > 0);
     sleep(Duration::from_secs(5)).await;
@@ -358,11 +358,11 @@ async fn a_probe_finds_the_key_at_a_configured_address() {
     assert_eq!(state(&pool, 1), ValidatorState::Healthy);
     let unknown = pool.status().into_iter().find(|status| status.key.is_none()).unwrap();
     assert_eq!((unknown.address, unknown.state), (address(2), ValidatorState::UnknownKey));
-    // a validator starts there and is found
+    // a validator starts at the second address, and a probe finds it
     network.place(&address(2), Arc::new(service(2)));
     sleep(options().probation_max).await;
     assert_eq!(state(&pool, 2), ValidatorState::Healthy);
-    // another validator takes over the address; this is no lie, and it is found too
+    // another validator takes over the address; it is found too, and is not treated as Byzantine
     network.place(&address(2), Arc::new(service(3)));
     let set = set(2, 1, &[1, 2, 3]);
     for _ in 0..10 {
@@ -381,7 +381,7 @@ async fn the_successor_of_a_removed_key_is_found_at_a_configured_address() {
     pool.observe(&set(1, 2, &[1, 2]));
     sleep(Duration::from_secs(1)).await;
     assert_eq!(state(&pool, 2), ValidatorState::Healthy);
-    // no bundle goes to the address in between
+    // replace the key and the validator without sending a bundle to the address in between
     let replaced = set(2, 2, &[1, 3]);
     pool.observe(&replaced);
     network.place(&address(2), Arc::new(service(3)));
@@ -405,7 +405,7 @@ async fn an_overloaded_validator_is_not_called_before_its_retry_time() {
     }
     assert!(network.calls(&address(1)) <= 2);
     assert_eq!((pool.metrics().failures, state(&pool, 1)), (0, ValidatorState::Healthy));
-    // if it is the only one, the pool waits for it, and it counts as failed only because it never answers
+    // the pool waits for its only validator, and counts it as failed only because it keeps refusing
     let alone = crate::support::set(2, 1, &[1, 200]);
     let began = Instant::now();
     certify(&pool, &alone).await.unwrap();
@@ -489,7 +489,7 @@ async fn run_events(events: Vec<PoolEvent>, required: u16) {
             PoolEvent::Leave(number) => network.place(&address(number), Arc::new(GarbageService)),
             PoolEvent::Hang(number) => network.change(&address(number), |endpoint| endpoint.hangs = true),
             PoolEvent::Lie(number) => {
-                // with as many liars as required certificates, they could certify anything
+                // keep the Byzantine validators fewer than the required certificates, or they could certify anything
                 if liars.contains(&number) || liars.len() + 1 < usize::from(required) {
                     liars.insert(number);
                     lie(&network, number);
@@ -515,7 +515,7 @@ async fn run_events(events: Vec<PoolEvent>, required: u16) {
     assert!(pool.status().iter().all(|status| status.in_flight == 0));
 }
 
-/// A process that listens but sends invalid answers.
+/// A service that accepts calls but sends invalid responses.
 struct GarbageService;
 
 impl Service for GarbageService {

@@ -58,7 +58,7 @@ async fn an_unreadable_request_is_refused_with_the_reason() {
 
 type ComputeJob = Box<dyn FnOnce() + Send>;
 
-/// Keeps jobs until the test runs them.
+/// A compute pool that queues jobs until the test runs them.
 #[derive(Default)]
 struct ManualCompute(Mutex<Vec<ComputeJob>>);
 

@@ -26,7 +26,7 @@ async fn signers(pool: &ValidatorPool, set: &ValidatorSet) -> Result<Vec<Party>,
     Ok(certificates.iter().map(|certificate| certificate.validator).collect())
 }
 
-/// Checks the supply twice a second, as a node does.
+/// Calls `check_supply` twice a second for `seconds`, as a node does, and returns the final certificate supply.
 async fn supply_after(seconds: u32, pool: &ValidatorPool, set: &ValidatorSet) -> CertificateSupply {
     for _ in 0..seconds * 2 {
         assert_eq!(pool.check_supply(set), pool.supply(set));

@@ -57,7 +57,7 @@ fn signed(body: Body) -> Transaction {
     Transaction { body, signatures: vec![signature] }
 }
 
-/// The kind of a submission's member.
+/// Selects whether a test transaction is valid or has a particular defect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberKind {
     Good,
@@ -112,7 +112,7 @@ pub(crate) fn small_bundle() -> (Bytes, Arc<BundleLayout>) {
     bundle(&[vec![MemberKind::Good], vec![MemberKind::FalseSignature], vec![MemberKind::Good]])
 }
 
-/// Numbers that look random but are the same in every run.
+/// A deterministic pseudo-random entropy source.
 #[derive(Debug, Default)]
 pub(crate) struct SeededEntropy(AtomicU64);
 
@@ -128,17 +128,17 @@ impl Entropy for SeededEntropy {
 
 type Tamper = Arc<dyn Fn(Bytes) -> Bytes + Send + Sync>;
 
-/// The behaviour of one address.
+/// The service at one address of the test network, and the faults injected into its calls.
 #[derive(Clone)]
 pub(crate) struct Endpoint {
     pub service: Arc<dyn Service>,
-    /// Delay of each answer.
+    /// Delay of each response.
     pub delay: Duration,
-    /// Changes answers on their way back to the pool.
+    /// Modifies responses on their way back to the pool.
     pub tamper: Option<Tamper>,
     /// Changes requests before the validator sees them.
     pub tamper_request: Option<Tamper>,
-    /// Takes requests and never answers them.
+    /// Whether the endpoint accepts requests but never responds.
     pub hangs: bool,
 }
 

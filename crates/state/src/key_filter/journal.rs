@@ -1,7 +1,8 @@
 //! Stores the history filter in two disposable files, so that it survives a restart or a crash.
 //!
-//! Each flush appends one record with its new ids and a few whole shards, which it takes in turn. Once a file has every shard, the
-//! other file is started anew. So the cost is proportional to the ingest rate, and no flush writes the whole filter.
+//! Each flush appends one record with its new ids and a few whole shards, chosen round-robin. Once a file has every
+//! shard, the other file is started afresh. The cost is therefore proportional to the ingest rate, and no flush writes
+//! the whole filter.
 //!
 //! | Bytes | Content of a record |
 //! |---|---|
@@ -27,28 +28,29 @@ const FORMAT: &[u8; 16] = b"history filter 1";
 /// Records are aligned for direct I/O.
 const BLOCK_BYTES: usize = 4_096;
 const HEADER_BYTES: usize = 36;
-/// A record has this many times as many bytes of shards as of ids. A higher ratio writes more, and shortens the replay at startup.
+/// The ratio of shard bytes to id bytes in a journal record. A higher ratio writes more, and shortens the replay at
+/// startup.
 const SHARD_RATIO: usize = 2;
 /// A record takes no further unsaved shards once it has this many words (16 MiB).
 const RECORD_WORDS_MAX: usize = 2 << 20;
 
-/// Identifies the content of the tables.
+/// A hash that identifies the tables' contents, used to chain journal records.
 type Stamp = [u8; 32];
 
 #[derive(BorshSerialize, BorshDeserialize)]
 struct Record {
-    /// Counts the files that were started.
+    /// The sequence number of the journal file, incremented each time a file is started.
     cycle: u64,
     /// The first shard that this file does not have yet.
     next_shard: u16,
     before: Stamp,
     after: Stamp,
     ids: Vec<Fingerprint>,
-    /// The number, the room and the words of shards. They include `ids`.
+    /// Saved shards, as (shard number, spare capacity, words). The shards already contain `ids`.
     shards: Vec<(u16, usize, Vec<u64>)>,
 }
 
-/// The position of the next record.
+/// The journal's write cursor: the file and offset of the next record.
 #[derive(Default)]
 pub(super) struct Journal {
     cycle: u64,
@@ -58,7 +60,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Replays the files. A shard is `None` if they cannot show that it is complete.
+    /// Opens the journal and replays its files. A returned shard is `None` if the files do not prove it to be complete.
     pub(super) fn open(kv: &dyn KvStore) -> Result<(Self, Vec<Option<Shard>>), StorageFault> {
         let (mut journal, mut shards) = (Self::default(), Vec::from_iter((0..SHARDS).map(|_| None)));
         let mut cycles = FILES.map(|file| read_record(kv, file, 0).map(|(first, _)| first.cycle));
@@ -150,7 +152,8 @@ impl Record {
     }
 }
 
-/// Every write that adds ids changes one of these two rows, in all releases. The first row includes the head.
+/// Hashes the core row, which includes the head, and the row of the first retained batch. In all releases, every write
+/// that adds ids changes one of these rows.
 fn stamp(kv: &dyn KvStore) -> Result<Stamp, StorageFault> {
     let [core, pruned] = [tables::CORE, remnants::FIRST_WHOLE].map(|key| kv.get(Table::Meta, key));
     Ok(tagged_hash(FORMAT, &[&core?.unwrap_or_default(), &pruned?.unwrap_or_default()]))

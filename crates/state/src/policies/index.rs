@@ -7,7 +7,8 @@ use foldhash::HashMap;
 use ledger::Party;
 use ledger::policy::PolicyState;
 
-/// The most parties in the index, which then takes 86 MB. Beyond this number, other parties are looked up in the cache or on disk.
+/// The maximum number of parties in the index, which then takes 86 MB. Further parties are looked up in the cache or on
+/// disk.
 const INDEXED_MAX: usize = if cfg!(test) { 4 } else { 1_800_000 };
 /// The size of each half of the cache. A 2-of-3 policy takes about a kilobyte.
 const GENERATION_MAX: usize = 16_384;
@@ -20,7 +21,8 @@ pub(crate) struct PolicyIndex {
     /// The checksum of each party's current state, so that a row cannot vanish or change unnoticed while the node runs.
     checksums: HashMap<Party, Checksum>,
     is_incomplete: bool,
-    /// The newer generation comes first, and replaces the older one when it is full.
+    /// Two generations of cached policy states, newest first. When the newer generation is full, it replaces the older
+    /// one.
     cache: RwLock<[Generation; 2]>,
 }
 
@@ -46,7 +48,8 @@ impl PolicyIndex {
         self.is_incomplete || self.checksums.contains_key(party)
     }
 
-    /// Whether this can be the row of the party's current state.
+    /// Returns whether `row` matches the checksum of the party's current state. Always true for a party that is not
+    /// indexed.
     pub(super) fn matches(&self, party: &Party, row: Option<&[u8]>) -> bool {
         self.checksums.get(party).is_none_or(|expected| row.map(checksum) == Some(*expected))
     }

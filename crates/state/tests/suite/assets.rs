@@ -1,4 +1,4 @@
-//! Whether an asset was used before it was described.
+//! Tests that the ledger records whether an asset was used before it was described.
 
 use ledger::entry::{ConfigurationChange, LogPayload};
 use ledger::transaction::SupplyChange;
@@ -56,7 +56,7 @@ fn named(replica: &TestReplica, name: &str) -> Transaction {
     Transaction { signatures: vec![key(0).sign_transaction(&body)], body }
 }
 
-/// Lets the ledger forget everything so far.
+/// Advances the ledger until all existing batches are pruned.
 fn prune(replica: &mut TestReplica) {
     let last = replica.state().head().batch;
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
@@ -68,7 +68,7 @@ fn prune(replica: &mut TestReplica) {
     replica.compact();
 }
 
-/// Opens the state as a program has left it that records no uses.
+/// Simulates an upgrade from a release without the first-use index, by deleting the index rows and reopening the state.
 fn upgrade(replica: &mut TestReplica) {
     replica.state().flush().unwrap();
     let rows = replica.rows(Table::Meta);

@@ -28,7 +28,7 @@ impl TestProver {
         Self { key: key(number), replay, last: Attestation::NONE }
     }
 
-    /// Findings about all new batches.
+    /// Returns findings with this verdict for all batches that the prover has not replayed yet.
     fn findings(&mut self, state: &LedgerState, verdict: Verdict) -> Findings {
         self.findings_up_to(state, state.head().batch, verdict)
     }
@@ -185,7 +185,7 @@ fn accepted_out_of_chain() -> Vec<&'static str> {
     let mut unlinked = prover.findings(replica.state(), Verdict::Proved);
     unlinked.predecessor = Attestation::NONE;
     replica.submit(&[issue(2, 1, 100)]);
-    // no attestation covers the batch between them
+    // leave a gap: no attestation in the chain covers the preceding batch
     let gap = prover.findings(replica.state(), Verdict::Proved);
     let sign = |findings: Findings| canonical_bytes(&findings.sign(&key(50)));
     let reported = [("a repetition", first), ("one without its predecessor", sign(unlinked)), ("a gap", sign(gap))];
@@ -197,7 +197,7 @@ fn a_provers_chain_has_no_gap_no_branch_and_no_repetition() {
     assert_eq!(accepted_out_of_chain(), Vec::<&str>::new());
 }
 
-/// The test above detects the planted bug.
+/// Checks that the attestation chain test detects the injected bug `AttestationLinkUnchecked`.
 #[cfg(feature = "planted")]
 #[test]
 fn planted_bugs_are_found_here() {
@@ -278,7 +278,7 @@ fn only_batches_proved_without_a_gap_count_as_attested() {
             replica.crash_and_recover();
             assert_eq!(replica.state().proof_status().attested_batch, proved);
 
-            // a proof by another prover counts as one, so it suffices only while one is required
+            // the other prover's proof covers the gap only while a single prover is required
             let all = without_gap.attest(replica.state());
             assert_eq!(replica.attest(&all), Ok(()));
             replica.state().flush().unwrap();

@@ -1,4 +1,5 @@
-//! Copies for other nodes: honest replicas have the same hashes, any forged row has others, and an import answers as its source.
+//! Tests state exports: honest replicas have the same hashes, any forged row changes the hashes, and an imported state
+//! returns the same query results as its source.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ pub(crate) fn hashed(copy: &StateCopy) -> StateHashes {
     copy.hashes().unwrap()
 }
 
-/// The copy of the last seal.
+/// Waits for and returns the export of the last snapshot point.
 fn newest_copy(state: &LedgerState) -> Arc<StateCopy> {
     state.await_copy().unwrap();
     state.copies().pop().unwrap()
@@ -58,7 +59,7 @@ fn change(replica: &mut TestReplica, edit: impl Fn(&mut GovernedChange)) {
 #[derive(Debug, Clone)]
 enum CopyStep {
     Memory(MemoryStep),
-    /// Proposes, and ends the proposal in this way, if at all.
+    /// Makes a proposal, and closes it with the given unlock, if any.
     Propose(Option<Unlock>),
     Attest,
 }
@@ -101,7 +102,7 @@ fn take_step(replica: &mut TestReplica, step: &CopyStep) {
     }
 }
 
-/// Gives a replica of any protocol version governors.
+/// Upgrades a replica to the newest protocol version and appoints governors.
 fn govern(replica: &mut TestReplica) {
     replica.raise_protocol();
     reincarnate(replica, 1);
@@ -112,8 +113,9 @@ fn govern(replica: &mut TestReplica) {
 proptest! {
     #![proptest_config(crate::support::cases(4))]
 
-    /// One replica hardly flushes. The other flushes at random, too little to keep up with pruning, crashes, and drops all that has
-    /// expired. A third is rebuilt from the records, and a fourth from a copy. Each goes on between a seal and its flush.
+    /// Compares four replicas. The first rarely flushes. The second flushes at random, too slowly to keep up with
+    /// pruning, crashes, and compacts expired rows. The third is rebuilt from batch records, and the fourth from an
+    /// export. Entries continue to be applied between a snapshot point and its flush.
     #[test]
     fn honest_replicas_have_the_same_hashes_however_they_flush_and_prune(
         first in 3..=8_u8,
@@ -178,7 +180,7 @@ proptest! {
     }
 }
 
-/// A ledger with rows in every table, and references that have outlasted their history.
+/// Builds a ledger with rows in every table, including references retained from pruned batches.
 fn busy() -> TestReplica {
     let mut replica = governed();
     change(&mut replica, |change| {
@@ -220,7 +222,7 @@ fn no_row_can_be_added_changed_or_dropped_unnoticed() {
     };
     let honest = hashes().unwrap();
     for table in Table::ALL {
-        // one row of each kind, of which an import has none that cannot be read
+        // test one row of each kind; an imported state has no expired rows, so every row must affect the hashes
         let mut rows = replica.rows(table);
         let kind = |(key, value): &(bytes::Bytes, bytes::Bytes)| match table {
             Table::Meta => key[..4].to_vec(),
@@ -306,7 +308,8 @@ fn large_tables_travel_in_many_chunks() {
     assert_eq!(replica.rows(Table::Meta).iter().filter(|(key, _)| key.starts_with(b"later")).count(), 2_000);
 }
 
-/// Governors sign it, and members with different programs compare it.
+/// The state hash must not change between releases, because governors sign it and nodes running different releases
+/// compare it.
 #[test]
 fn the_hash_of_a_state_is_fixed() {
     assert_eq!(

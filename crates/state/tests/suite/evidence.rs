@@ -21,7 +21,7 @@ use crate::copies::{hashed, import};
 use crate::governance::{appoint, signed, takes, ungoverned};
 use crate::support::{TestReplica, cases, issue, key, restored, until};
 
-/// More batches than a retention period has.
+/// A number of batches that spans more than one retention period.
 const PERIOD: u64 = 12;
 
 /// A pruning ledger whose provers can attest any batch with any verdict.
@@ -30,7 +30,7 @@ struct ProvedLedger {
     checker: TestProver,
     /// The findings about each batch.
     findings: Vec<Findings>,
-    /// Where history began after each batch.
+    /// Maps each batch to the first batch of the retained history just after it was applied.
     beginnings: BTreeMap<u64, u64>,
     /// Each prover's last attestation and batch.
     chains: BTreeMap<u8, (Hash, u64)>,
@@ -99,7 +99,8 @@ impl ProvedLedger {
         assert!(self.try_attest(prover, batches, verdict));
     }
 
-    /// Continues the prover's chain, or backfills if the batches lie before its end.
+    /// Submits an attestation that continues the prover's chain, or a backfill if the batches precede the end of the
+    /// chain. Returns whether it was accepted.
     fn try_attest(&mut self, prover: u8, batches: RangeInclusive<u64>, verdict: Verdict) -> bool {
         let is_backfill = self.next_of(prover) > Some(*batches.start());
         let [first, last] = [batches.start(), batches.end()].map(|batch| usize::try_from(*batch).unwrap());
@@ -126,7 +127,7 @@ impl ProvedLedger {
         self.attest(prover, self.next_of(prover).unwrap_or(self.boundary())..=self.newest(), Verdict::Proved);
     }
 
-    /// Lets a prover attest for long enough that pruning follows it.
+    /// Adds and attests two retention periods of batches, so that pruning can advance behind the prover.
     fn run_with(&mut self, prover: u8) {
         for _ in 0..2 {
             self.pay(PERIOD);
@@ -134,7 +135,7 @@ impl ProvedLedger {
         }
     }
 
-    /// Leaves only what is on disk and has not expired.
+    /// Flushes, compacts and restarts the replica, so that only unexpired rows on disk remain.
     fn restart(&mut self) {
         self.state().flush().unwrap();
         self.replica.compact();
@@ -271,7 +272,8 @@ fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
         ledger.attest(11, gap + 1..=gap + 1, Verdict::Proved);
         ledger.change(RemoveProvers(parties(&[10])));
         assert_eq!(ledger.attested() > gap, protocol == Protocol::PRIVACY);
-        // Protocol 9 does not record where a key began. After a refutation, protocol 12 would also doubt the key's first batch.
+        // Protocol 9 does not record a key's first batch, so after a refutation protocol 12 would count that batch as
+        // unproved too.
         ledger.replica.raise_protocol_to(if protocol == Protocol::PRIVACY {
             Protocol::POLICIES
         } else {
@@ -428,7 +430,8 @@ fn batches_and_attestations_are_pruned_only_after_the_archive_has_confirmed_them
 #[derive(Debug, Clone)]
 enum EvidenceStep {
     Pay(u64),
-    /// A prover attests up to `count` batches. It starts `skip` batches after the boundary if its key is new, and at times otherwise.
+    /// A prover attests up to `count` batches. A new key starts `skip` batches after the evidence boundary. An existing
+    /// key sometimes does so too, and otherwise continues its chain.
     Attest {
         prover: u8,
         skip: u64,
@@ -456,7 +459,7 @@ fn evidence_step() -> impl Strategy<Value = EvidenceStep> {
     ]
 }
 
-/// Tracks every batch separately.
+/// A naive model of proof coverage that tracks every batch separately.
 #[derive(Default)]
 struct ProofModel {
     /// The keys that proved each batch before their first failure.

@@ -15,7 +15,7 @@ use storage::{
 /// parts of a write than there are.
 pub(crate) struct FaultyKv {
     kv: Arc<RocksKv>,
-    /// Runs after each read, except those that it causes itself.
+    /// A hook that runs after each read, except for reads made by the hook itself.
     pub(crate) after_read: Mutex<Option<Box<dyn FnMut() + Send>>>,
     pub(crate) during_checkpoint: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     pub(crate) scan_fails: AtomicBool,

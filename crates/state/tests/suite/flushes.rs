@@ -1,4 +1,4 @@
-//! When flushes are due, how they are paced, and what a failed one leaves behind.
+//! Tests when flushes are due, how they are paced, and that a failed flush loses no changes.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -47,7 +47,7 @@ fn a_flush_does_not_wait_for_a_snapshot_to_be_hashed() {
 #[test]
 fn a_large_paced_flush_completes_with_or_without_a_waiter() {
     const OUTPUTS: i128 = 1_000;
-    // more than two megabytes, so that they are written in parts
+    // enough transactions for more than two megabytes of rows, so that the flush writes in parts
     const TRANSACTIONS: u64 = 6;
     let mut replica = TestReplica::new();
     for round in 0..4 {

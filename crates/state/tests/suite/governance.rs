@@ -1,4 +1,5 @@
-//! Under governors, replicas and replays take the same changes: those that enough governors have signed for this very moment.
+//! Tests that, on a governed ledger, replicas and replays accept exactly the changes that enough governors have signed
+//! for the current settings and epoch.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +46,7 @@ pub(crate) fn appoint(change: &mut GovernedChange) {
     change.after.governors = Quorum::new(2, [71, 72, 73].map(party));
 }
 
-/// Nodes 1 and 2 have keys 51 and 52. Node 3, with key 53, was removed.
+/// Builds a replica without governors. Nodes 1 and 2 have keys 51 and 52. Node 3, with key 53, was removed.
 pub(crate) fn ungoverned(protocol: Protocol) -> TestReplica {
     let mut replica = TestReplica::new();
     replica.raise_protocol_to(protocol);
@@ -56,7 +57,7 @@ pub(crate) fn ungoverned(protocol: Protocol) -> TestReplica {
     replica
 }
 
-/// Two of the keys 71 to 73 govern.
+/// Builds a replica governed by a 2-of-3 quorum of keys 71 to 73.
 pub(crate) fn governed() -> TestReplica {
     let mut replica = ungoverned(Protocol::GOVERNORS);
     let appointment = signed(&replica, appoint, &[71, 73]);
@@ -70,7 +71,7 @@ fn replay_of(replica: &TestReplica) -> Replay {
     replay
 }
 
-/// What a replay finds if a node claims that this change has taken effect next.
+/// Returns the replay's finding, if any, about a batch after `head` that claims to have applied `change`.
 fn finding(replay: &Replay, head: Head, change: ConfigurationChange) -> Option<Finding> {
     let head = Head { batch: head.batch + 1, epoch: head.epoch + 1, ..head };
     let testimony = Testimony::of_record(&BatchRecord::of_configuration(head, change)).unwrap();
@@ -103,7 +104,7 @@ fn a_signed_change_is_refused_for_its_first_fault() {
     let mut replica = governed();
     let (replay, head) = (replay_of(&replica), replica.state().head());
     let take_over: Edit = |change| change.after.governors = Quorum::new(1, [party(66)]);
-    // the last column says whether a replay can know it too
+    // the last column says whether a replay also refutes the change
     let table: [(Edit, &[u8], &str, bool); 19] = [
         (|_| {}, &[], "0 of the governors have signed", true),
         (|_| {}, &[71], "1 of the governors have signed", true),
@@ -206,7 +207,7 @@ fn a_restored_ledger_applies_nothing_until_the_governors_approve_that_very_place
     assert!(takes(&mut replica, approval.carrier()));
     assert!(replica.submit(&[issue(1, 1, 5)])[0].is_committed());
     replay_of(&replica);
-    // a continuous backup from before the restore leads across it
+    // a continuous backup from before the restore can be replayed past the restore
     for batch in head.batch + 1..=replica.state().head().batch {
         older.redo(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
     }
@@ -243,9 +244,10 @@ fn a_certificate_for_a_transaction_of_another_ledger_admits_nothing() {
 
 #[derive(Debug, Clone)]
 enum GovernanceStep {
-    /// Prepares a change to these governors and this period of history, in seconds, and has these keys sign it.
+    /// Prepares a change, given the new governor quorum, the history retention period in seconds, and the keys that
+    /// sign it.
     Prepare((u16, BTreeSet<u8>), Option<u64>, BTreeSet<u8>),
-    /// Submits the change that was prepared so many before the last.
+    /// Submits a prepared change. The index counts back from the most recently prepared change, which is 0.
     Submit(usize),
     Pay,
     Flush,
@@ -267,7 +269,8 @@ fn step() -> impl Strategy<Value = GovernanceStep> {
 proptest! {
     #![proptest_config(crate::support::cases(12))]
 
-    /// The model counts keys. The replay goes on from a copy of itself after every step.
+    /// The model accepts a change if enough governor keys signed it. After every step, the replay is resumed from its
+    /// own checkpoint.
     #[test]
     fn signed_changes_follow_the_model_and_outlast_crashes_pruning_and_snapshots(steps in proptest::collection::vec(step(), 60)) {
         let mut replica = governed();

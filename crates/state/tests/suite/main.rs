@@ -1,4 +1,4 @@
-//! The ledger's state on a real store. Flushing, reopening and restoring never change its answers.
+//! Tests the ledger state on a real store. Flushing, reopening and restoring must never change query results.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod assets;

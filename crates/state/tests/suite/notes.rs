@@ -6,7 +6,7 @@ use ledger::{Body, RecordedOutcome, Rejection, Transaction};
 
 use crate::support::{TestReplica, asset, issue, key, until};
 
-/// The same transaction of the issuer with a note.
+/// Returns a copy of the transaction that carries `note`, signed by the issuer.
 fn noted(transaction: &Transaction, note: ledger::Note) -> Transaction {
     let body = Body { notes: vec![note], ..transaction.body.clone() };
     Transaction { signatures: vec![key(0).sign_transaction(&body)], body }

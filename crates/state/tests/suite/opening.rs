@@ -1,4 +1,4 @@
-//! Opening and restoring: a sound state is taken over whole, and any other is refused.
+//! Tests opening and restoring: a consistent state is loaded completely, and any other state is refused.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ fn a_wrong_state_is_neither_opened_nor_restored_from_a_snapshot() {
     let kv = Arc::new(RocksKv::open(replica.path.path(), b"test", KvOptions::default()).unwrap());
     let label = Bytes::from_static(b"any");
     kv.write(WriteOptions::default(), &|changes| changes.delete(Table::Live, lost.id.as_bytes())).unwrap();
-    // the files are sound, but their content is wrong
+    // the snapshot's files are intact, but the state in them is inconsistent
     let snapshot = kv.checkpoint(label, Box::new(|| ())).unwrap();
     let opened = LedgerState::open(kv, identity(), Limits::V1);
     assert!(matches!(opened, Err(StateFault::Inconsistent { rows: 4, expected: 5, .. })));
@@ -62,7 +62,7 @@ fn the_active_protocol_is_stored_and_older_programs_refuse_it() {
     replica.state().flush().unwrap();
     let before = core(&replica);
 
-    // a program that knows only the first version stops at this entry, without any effect
+    // a binary that supports only the first version stops at this entry, without any effect
     let entry = LogPayload::Configure(ConfigurationChange::RaiseProtocol(second));
     let log_time = replica.now();
     let bytes = LogEntry { log_time, payload: entry.clone() }.encode();
@@ -86,7 +86,7 @@ fn the_active_protocol_is_stored_and_older_programs_refuse_it() {
     let refused = reopened.with_protocol_newest(Protocol::FIRST).unwrap_err();
     assert!(matches!(refused, StateFault::NewerProtocol { .. }), "{refused}");
 
-    // this program refuses a ledger with a newer version than it knows
+    // this binary refuses a ledger whose version is newer than it supports
     let mut newer = after.to_vec();
     *newer.last_mut().unwrap() = Protocol::NEWEST.number() + 1;
     kv.write(WriteOptions::default(), &|changes| changes.put(Table::Meta, b"core", &newer)).unwrap();

@@ -10,7 +10,7 @@ use ledger::view::LiveOutput;
 use crate::references::{noted, reference};
 use crate::support::{TestReplica, all_holdings, bundle_of, issue, key, pay};
 
-/// What is applied between the preparation of a payment and its turn.
+/// The entry that is applied between preparing a payment and applying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Meanwhile {
     OtherPayment,

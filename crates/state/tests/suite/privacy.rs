@@ -1,4 +1,4 @@
-//! A ledger becomes private once, by the order, and replays agree.
+//! Tests that a log entry makes a ledger private irreversibly, and that replays agree.
 
 use checker::Replay;
 use ledger::governance::{ChangeFault, GovernedSettings};

@@ -30,7 +30,7 @@ enum ProposalStep {
     Conclude(Unlock, usize),
     Flush,
     Crash,
-    /// Deletes and outdates rows of open proposals, as an older program would leave them.
+    /// Deletes some rows of the proposal index and marks it as outdated, as an older release would leave it.
     OlderProgram,
 }
 
@@ -60,7 +60,7 @@ fn position_covering(state: &LedgerState, owner: u8, quantity: i128) -> (LiveOut
     found.expect("each party has plenty")
 }
 
-/// Terms of an exchange: two for one.
+/// Returns the terms of a swap in which `from` pays two units and receives one.
 fn swap(nonce: u64, from: u8, to: u8) -> Terms {
     let leg = |payer: u8, receiver: u8, quantity| Leg {
         payer: key(payer).party(),
@@ -153,8 +153,8 @@ fn open_proposals(state: &LedgerState, party: u8, page: usize) -> BTreeMap<Terms
 proptest! {
     #![proptest_config(crate::support::cases(24))]
 
-    /// The open proposals are always those with locked allocations, whichever program wrote the state and wherever
-    /// the rows are.
+    /// The open proposals are always those with locked allocations, whichever release wrote the state and whether the
+    /// rows are in memory or on disk.
     #[test]
     fn open_proposals_are_those_with_locked_allocations(steps in proptest::collection::vec(step(), 1..60)) {
         let mut replica = TestReplica::new();
@@ -224,7 +224,8 @@ proptest! {
     }
 }
 
-/// From the protocol version that introduces the rule, terms settle only once while the history remembers them.
+/// From the protocol version that introduces the rule, terms cannot settle again while their settlement is in the
+/// retained history.
 #[test]
 fn terms_settle_once_within_the_kept_history() {
     let mut replica = TestReplica::new();
@@ -272,7 +273,8 @@ fn terms_settle_once_within_the_kept_history() {
     }
 }
 
-/// A party that locked funds to terms before they settled cannot settle them again, wherever the rows of both are by then.
+/// A party that locked funds to terms before they settled cannot settle them again, whether the allocation and the
+/// settlement are in memory or on disk.
 #[test]
 fn funds_locked_before_terms_settled_do_not_settle_them_again() {
     for flushed_before in [false, true] {

@@ -1,4 +1,4 @@
-//! Limited history: what is pruned, what remains, and that replays and archives agree with the ledger.
+//! Tests history pruning: which rows are pruned, which remain, and that replays and archives agree with the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -35,11 +35,11 @@ enum PruningStep {
     Again(usize),
     /// Spends the inputs of an earlier transaction again.
     SpendAgain(usize),
-    /// Names an earlier head.
+    /// Submits a transaction whose `seen_head` is an earlier head. The number counts back from the newest.
     SeenHead(usize),
     /// Settles these terms, even if they have already settled.
     Settle(u8),
-    /// Keeps the history for this many seconds from now on.
+    /// Sets the history retention period, in seconds.
     Keep(Option<u64>),
     Flush,
     Crash,
@@ -97,7 +97,8 @@ fn transaction_of(
     }
 }
 
-/// The same replay after a restart, in one of three ways: from its saved archive, or from a whole copy with or without a disk.
+/// Simulates a restart of the replay. `mode` selects one of three sources: its saved archive, a full checkpoint loaded
+/// into memory, or a full checkpoint loaded into an archive on disk.
 pub(crate) fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
     let (mut whole, mut archive) = (Vec::new(), open_archive(scratch, None).unwrap());
     copy::write(replay, &mut whole).unwrap();
@@ -124,7 +125,7 @@ pub(crate) fn redo(restored: &LedgerState, state: &LedgerState) {
     assert_eq!((restored.head(), restored.earliest_batch()), (state.head(), state.earliest_batch()));
 }
 
-/// The disk has no row that is older than the kept history, and every row that is newer.
+/// Asserts that the disk has every row of the retained history and no older row.
 fn check_pruned(replica: &TestReplica, kept: &[(u64, OutcomeRecord)]) {
     replica.compact();
     let state = replica.state();
@@ -168,9 +169,9 @@ fn check_pruned(replica: &TestReplica, kept: &[(u64, OutcomeRecord)]) {
 proptest! {
     #![proptest_config(crate::support::cases(48))]
 
-    /// One replica never flushes, so it keeps everything; the other prunes its disk at random. Both must give the
-    /// same answers, no transaction may be sequenced twice, and the checker has to confirm every outcome, from the same
-    /// evidence with and without an archive. A third replica is rebuilt from the records of the batches.
+    /// One replica never flushes, so it retains everything; the other prunes its disk at random. Both must give the
+    /// same results, no transaction may be sequenced twice, and the checker has to confirm every outcome, from the same
+    /// evidence with and without an archive. A third replica is rebuilt from the batch records.
     #[test]
     fn pruning_changes_no_answer_and_sequences_nothing_twice(
         steps in proptest::collection::vec(pruning_step(), 1..160)
@@ -223,7 +224,7 @@ proptest! {
     }
 }
 
-/// A configuration change is a batch without transactions, so two batches begin at the same place of the order.
+/// A configuration change is a batch without transactions, so two batches begin at the same log position.
 #[test]
 fn ledger_and_checker_forget_a_head_together_after_a_configuration_change() {
     let mut replica = TestReplica::new();
@@ -247,7 +248,7 @@ fn ledger_and_checker_forget_a_head_together_after_a_configuration_change() {
         replay = Replay::from_snapshot(identity().cluster, identity().group, &copy, 6).unwrap();
         answers.push((replica.state().earliest_batch(), matches!(outcome, RecordedOutcome::Committed { .. })));
     }
-    // the batch that moves the beginning of the history is still judged by the previous beginning
+    // a batch that advances the start of history is itself validated against the previous start
     let forgotten = |earliest: u64| answers.windows(2).filter(move |pair| pair[0].0 == earliest).map(|pair| pair[1].1);
     assert!(forgotten(seen.batch).all(|known| known) && forgotten(seen.batch).count() > 0, "{answers:?}");
     assert!(

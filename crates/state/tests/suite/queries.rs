@@ -68,7 +68,8 @@ fn a_transaction_commits_during_every_read_of_a_query() {
     kv.after_read.lock().unwrap().take();
 }
 
-/// Whether a page of holdings is correct if its first output is spent, and flushed this often, after one of the query's reads.
+/// Queries a page of holdings, and interrupts the query after read number `interrupted_read` to spend the first output
+/// and flush `flushes` times. Returns whether the page is still correct.
 fn page_is_correct(interrupted_read: usize, flushes: usize) -> bool {
     let (_replica, state, kv) = stored();
     let (payment, writer, mut reads) = (pay(1_000, 1, &all_holdings(&state, 1, 200)[0], 3), Arc::clone(&state), 0..);

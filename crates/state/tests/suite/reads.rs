@@ -1,4 +1,4 @@
-//! Answers are the same whether the rows are in memory or on disk.
+//! Tests that queries return the same results whether the rows are in memory or on disk.
 
 use ledger::books::{AssetBalance, AssetBalances, add_to, changes_of};
 use ledger::transaction::{Reference, SupplyChange};
@@ -95,7 +95,7 @@ proptest! {
         }
     }
 
-    /// One replica never flushes; the other flushes, crashes and recovers at random. Both must give the same answers.
+    /// One replica never flushes; the other flushes, crashes and recovers at random. Both must give the same results.
     #[test]
     fn flushing_and_crashing_change_nothing(steps in proptest::collection::vec(step(), 1..60)) {
         let (mut unflushed, mut flushing) = (TestReplica::new(), TestReplica::new());
@@ -241,7 +241,8 @@ fn a_duplicate_is_found_in_every_layer_whatever_its_expiry() {
     let (mut replica, mut sequenced) = (TestReplica::new(), Vec::new());
     for (nonce, minute) in (0..).zip([10, 20, 20, 15, 30, 5, 40, 50]) {
         sequenced.push(until(LogTime::from_unix_millis(minute * 60_000), &issue(nonce, 1, 100), 0));
-        // the newest is new, then in the current overlay, in the flushed one, and only on disk
+        // submit the latest transaction while it is new, in the current overlay, in the flushed overlay, and finally
+        // only on disk
         for step in 0..5 {
             match step {
                 2 | 3 => replica.state().flush().unwrap(),

@@ -1,4 +1,5 @@
-//! References, descriptions and settled terms outlast history, alike on every replica and in every replay.
+//! Tests that references, descriptions and settled terms survive history pruning identically on every replica and in
+//! every replay.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,8 @@ pub(crate) fn status(replica: &TestReplica, party: u8, number: u64) -> Reference
     replica.state().reference_status(&key(party).party(), &format!("INV-{number}").parse().unwrap()).unwrap()
 }
 
-/// The transaction with these notes, valid for a short time and unlike any other.
+/// Returns a copy of the transaction with these notes and a short expiry based on the replica's time, which makes it
+/// unique.
 pub(crate) fn noted(replica: &TestReplica, transaction: &Transaction, signer: u8, notes: Vec<Note>) -> Transaction {
     let body = until(replica.now().plus_millis(5_000), transaction, signer).body;
     let body = Body { notes, ..body };
@@ -54,7 +56,7 @@ fn repeats(first: &Transaction) -> RecordedOutcome {
     RecordedOutcome::Rejected(Rejection::NoteRepeated { note: 0, winner: first.id() })
 }
 
-/// Orders one batch a second.
+/// Advances the log time by `seconds`, by applying one batch per second.
 fn wait(replica: &mut TestReplica, seconds: u64) {
     for _ in 0..seconds {
         submit(replica, &noted(replica, &issue(0, 3, 1), 0, Vec::new()));
@@ -92,7 +94,7 @@ fn a_reference_does_not_settle_again_after_pruning() {
     assert!(!settles_again_after_pruning().0);
 }
 
-/// The test above detects the planted bug.
+/// Checks that the reference pruning test detects the injected bug that prunes references together with history.
 #[cfg(feature = "planted")]
 #[test]
 fn planted_bugs_are_found_here() {
@@ -107,7 +109,8 @@ fn planted_bugs_are_found_here() {
     );
 }
 
-/// Feeds a replay the records of a replica with one change of the configuration exchanged. Returns the first finding.
+/// Replays a replica's batch records with the configuration change `actual` replaced by `claimed`. Returns the first
+/// finding and its batch.
 fn first_finding(
     replica: &TestReplica,
     records: &[BatchRecord],
@@ -124,7 +127,7 @@ fn first_finding(
     })
 }
 
-/// A node that works by another period than the one in its evidence is a node that forgets too early, or too late.
+/// Falsifying the retention period in the evidence simulates a node that prunes references too early or too late.
 #[test]
 fn a_replay_refutes_a_reference_that_settles_again_and_a_forgotten_one_that_is_rejected() {
     for (actual, claimed, is_paid_again) in [(20, 900, true), (900, 20, false)] {
@@ -190,7 +193,7 @@ fn a_period_frees_the_disk_and_the_references() {
     assert!(status(&replica, 0, 1).forgotten.is_some() && pay(&mut replica, 1).is_committed());
 }
 
-/// The figures of docs/operating/capacity.md. References have 16 bytes.
+/// Checks the storage figures in docs/operating/capacity.md, using references of 16 bytes.
 #[test]
 fn remnants_take_the_bytes_that_the_manual_states() {
     const COUNT: u64 = 1_000;
@@ -220,7 +223,7 @@ fn remnants_take_the_bytes_that_the_manual_states() {
     }
 }
 
-/// Whether a row of `Transactions` is what is left of a pruned batch.
+/// Returns whether a row of the `Transactions` table was retained from a pruned batch.
 pub(crate) fn is_remnant((key, value): &&(bytes::Bytes, bytes::Bytes)) -> bool {
     key.starts_with(b"seriatim ") || (key.len() == 32 && value[16] == 7)
 }
@@ -295,7 +298,7 @@ fn programs_that_would_forget_references_can_read_neither_the_raise_nor_a_later_
 #[derive(Debug, Clone)]
 pub(crate) enum MemoryStep {
     Pay(u64),
-    /// Settles terms, with the reference of the same number or without.
+    /// Settles the terms with this number. The flag says whether to attach the reference with the same number.
     Settle(u8, bool),
     Describe,
     Wait(u64),
@@ -357,9 +360,9 @@ pub(crate) fn take(replica: &mut TestReplica, step: &MemoryStep) -> Option<Recor
 proptest! {
     #![proptest_config(crate::support::cases(12))]
 
-    /// One replica never flushes. The other flushes at random, too little to keep up with pruning, and drops all that has expired.
-    /// A third is rebuilt from the records. All answer as when the reference was new, until they say that it is forgotten, and
-    /// replays confirm every outcome, with and without an archive and across restarts.
+    /// One replica never flushes. The second flushes at random, too slowly to keep up with pruning, and compacts
+    /// expired rows. A third is rebuilt from the batch records. All must report a reference's original event until they
+    /// report it as pruned, and replays must confirm every outcome, with and without an archive and across restarts.
     #[test]
     fn every_replica_and_replay_remembers_the_same(
         first in 3..=7_u8,

@@ -1,4 +1,5 @@
-//! What makes applying cheaper changes no result: applying at once, certificates verified together, and the filter of stored ids.
+//! Tests that the optimisations of the apply path change no result: inline application, batch verification of
+//! certificates, and the filter of stored ids.
 
 use std::cell::Cell;
 
@@ -27,7 +28,8 @@ fn raised() -> TestReplica {
     replica
 }
 
-/// Applies a bundle to both replicas, at once to the first if it can. Returns whether it could.
+/// Applies a bundle to both replicas, trying the inline path on the first. Returns whether the bundle was applied
+/// inline.
 fn apply_to_both([quick, usual]: &mut [TestReplica; 2], bundle: CertifiedBundle) -> bool {
     let (bytes, position) = (entry(usual, bundle.clone()), Bytes::from_static(b"position"));
     let before = quick.state().position_and_head();
@@ -59,7 +61,7 @@ fn only_a_small_bundle_that_needs_nothing_from_the_disk_is_applied_at_once() {
     assert!(!submit(&mut both, &Vec::from_iter((100..300).map(|nonce| issue(nonce, 4, 1)))), "a large bundle");
     let false_certificate = forged(bundle_of(both[1].state(), &[issue(7, 1, 1)]));
     assert!(!apply_to_both(&mut both, false_certificate));
-    // the second flush takes the rows of the first out of memory
+    // the second flush evicts the first flush's rows from memory
     (0..2).for_each(|_| both[0].state().flush().unwrap());
     assert!(!submit(&mut both, &[pay(8, 2, &old, 3)]), "an input on disk");
     assert!(!submit(&mut both, &[issue(1, 1, 100)]), "a duplicate on disk");

@@ -71,7 +71,7 @@ impl TestReplica {
         &self.state.as_ref().unwrap().0
     }
 
-    /// Holds until the next crash.
+    /// Sets the flush threshold. The setting lasts until the next simulated crash.
     pub(crate) fn set_flush_size(&mut self, size: state::FlushSize) {
         self.state = self.state.take().map(|(state, kv)| (state.with_flush_size(size), kv));
     }
@@ -80,7 +80,7 @@ impl TestReplica {
         self.state.as_ref().unwrap().1.scan(table, &[], &[], usize::MAX).unwrap()
     }
 
-    /// Drops the expired rows, as merges do in time.
+    /// Compacts all tables to drop expired rows, as background compaction eventually would.
     pub(crate) fn compact(&self) {
         Table::ALL.into_iter().for_each(|table| self.state.as_ref().unwrap().1.compact(table));
     }
@@ -96,7 +96,7 @@ impl TestReplica {
         self.replay(self.log.len() - 1)
     }
 
-    /// Applies the entry at which replicas copy their states.
+    /// Applies the log entry that marks a snapshot point, at which replicas export their state.
     pub(crate) fn seal(&mut self) {
         self.apply_bytes(state::SEAL_ENTRY);
     }
@@ -238,7 +238,7 @@ pub(crate) fn all_holdings(state: &LedgerState, owner: u8, page: usize) -> Vec<L
     }
 }
 
-/// The same transaction with another expiry.
+/// Returns a copy of the transaction with the expiry `valid_until`, signed by `signer`.
 pub(crate) fn until(valid_until: LogTime, transaction: &Transaction, signer: u8) -> Transaction {
     let Body { nonce, intent, .. } = transaction.body.clone();
     transaction_until(valid_until.unix_millis(), nonce, intent, &[key(signer)])
@@ -282,7 +282,7 @@ pub(crate) fn follow(replay: &mut Replay, state: &LedgerState) -> Vec<checker::C
     evidence
 }
 
-/// A replay that moves its past to an archive as often as it can.
+/// Creates a replay that moves its history to an on-disk archive as often as possible.
 pub(crate) fn archiving(scratch: &Path) -> Replay {
     Replay::genesis(identity().cluster, identity().group, 5).with_archive(open_archive(scratch, None).unwrap(), 1)
 }

@@ -61,7 +61,8 @@ const MEMORY_BLOCK_BYTES: usize = 4 << 20;
 /// Approximate overhead of a row in a batch and in the memtable, in bytes, besides its key and value.
 const ROW_BYTES: usize = 48;
 
-/// A page of this many rows is part of a pass over a table, and would only push other blocks out of the cache.
+/// Scans of at least this many rows bypass the block cache. They are part of a full table scan, and would only evict
+/// other blocks.
 const UNCACHED_ROWS_MIN: usize = 2_048;
 
 /// Memory and threads of the store.
@@ -73,7 +74,8 @@ pub struct KvOptions {
     pub write_buffer_bytes: usize,
     /// Total size of the write buffers at which the largest is flushed, in bytes.
     pub write_buffers_total_bytes: usize,
-    /// Threads that flush and compact tables. With three, one flushes, and small compactions go on beside a long one.
+    /// The number of threads that flush and compact tables. With three, one thread flushes, and small compactions
+    /// continue alongside a long one.
     pub background_jobs: i32,
     /// Rate limit for flushes and compaction together. Flushes go first, and compaction gets the rest at an even pace. At 64 MiB/s,
     /// flushes fall behind under full load; RocksDB's own auto-tuning delays them for 7 to 20 s when load begins.
@@ -106,14 +108,15 @@ struct RocksInner {
     snapshots: Snapshots,
     /// The next unused generation number.
     generation: AtomicU64,
-    /// The last field, so that the lock is released only after the database is closed.
+    /// The locked data directory. This must be the last field, so that the lock is released only after the database is
+    /// closed.
     directory: Directory,
 }
 
 /// Changes on their way to RocksDB's memtables.
 struct RocksChanges<'a> {
     content: &'a Generation,
-    /// In the order of [`Table::ALL`].
+    /// The column family of each table, in the order of [`Table::ALL`].
     families: [&'a ColumnFamily; Table::ALL.len()],
     batch: WriteBatch,
     batch_bytes: usize,
@@ -131,7 +134,7 @@ struct RocksChanges<'a> {
 
 /// One generation of the ledger's tables.
 struct Generation {
-    /// `None` only while this is being dropped.
+    /// The open database. `None` only while the generation is being dropped.
     database: Option<DB>,
     path: PathBuf,
     /// Set while a write is incomplete. Such a database is never closed, because closing would flush a part of the
@@ -146,8 +149,8 @@ impl RocksKv {
     /// `identity` names the cluster and the node. A directory belongs permanently to the identity that created it.
     ///
     /// # Errors
-    /// The directory is in use, belongs to another node, has an unknown format, or its content is damaged
-    /// or incomplete.
+    /// The directory is in use, belongs to another node, has an unknown format, or its content is corrupt or
+    /// incomplete.
     pub fn open(path: &Path, identity: &[u8], options: KvOptions) -> Result<Self, StorageFault> {
         let mut directory = Directory::claim(path, FORMAT, identity)?;
         let generation = current_generation(&directory)?;
@@ -295,7 +298,7 @@ impl KvStore for RocksKv {
 }
 
 impl KvOptions {
-    /// The defaults for a machine. Two cores and 4 GiB give those of [`Self::default`].
+    /// Returns default options scaled to the machine's cores and memory. Two cores and 4 GiB give [`Self::default`].
     #[must_use]
     pub fn for_machine(cores: usize, memory_bytes: Option<usize>) -> Self {
         let (default, pairs) = (Self::default(), i32::try_from(cores / 2).unwrap_or(i32::MAX));
@@ -416,7 +419,7 @@ impl RocksInner {
         let prepared = generation_path(root, generation);
         assert_ne!(prepared, self.content().path, "a restore has a new generation, because the old one is removed");
         let next = Generation::open(prepared.clone(), false, self.options).inspect_err(|_| {
-            // if this fails, the next start removes it
+            // if the removal fails, the directory is removed at the next start
             drop(directory::remove(&prepared));
         })?;
         let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
@@ -475,7 +478,8 @@ impl Generation {
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
         let start = IteratorMode::From(prefix.max(from), Direction::Forward);
         let mut rows = Vec::new();
-        // without an end, RocksDB would pass over all deleted rows after the prefix, to find one that is not wanted
+        // bound the iterator, or RocksDB would step over all deleted rows after the prefix only to find an irrelevant
+        // row
         let mut bounded = ReadOptions::default();
         bounded.set_iterate_range(PrefixRange(prefix));
         bounded.fill_cache(!(UNCACHED_ROWS_MIN..usize::MAX).contains(&limit));
@@ -491,7 +495,7 @@ impl Generation {
         self.flush_cfs_opt(&families, &FlushOptions::default()).map_err(self.failed("syncing the ledger"))
     }
 
-    /// Makes a directory with the same rows, which shares the files of tables.
+    /// Creates a RocksDB checkpoint at `path`, which shares its SST files with the database.
     fn copy_to(&self, path: &Path) -> Result<(), StorageFault> {
         rocksdb::checkpoint::Checkpoint::new(self)
             .and_then(|checkpoint| checkpoint.create_checkpoint(path))
@@ -535,7 +539,7 @@ fn partitioned_blocks(cache: &Cache) -> BlockBasedOptions {
     blocks
 }
 
-/// Blocks of a table that is mostly asked for keys that it does not have.
+/// Returns block options with a Bloom filter, for a table in which most lookups are for absent keys.
 pub(crate) fn filtered_blocks(cache: &Cache, bits_per_key: f64) -> BlockBasedOptions {
     let mut blocks = partitioned_blocks(cache);
     blocks.set_bloom_filter(bits_per_key, false);
@@ -545,8 +549,8 @@ pub(crate) fn filtered_blocks(cache: &Cache, bits_per_key: f64) -> BlockBasedOpt
 fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
     let mut blocks = partitioned_blocks(cache);
     let mut family = merges::options(table);
-    // Looked up by hash, mostly for absent keys, across several sorted runs. A Bloom filter with 16 bits per key
-    // answers all but one in a thousand of these without reading a block.
+    // These tables are looked up by hash, mostly for absent keys, across several sorted runs. A Bloom filter with 16
+    // bits per key resolves all but one in a thousand such lookups without reading a block.
     if matches!(table, Table::Live | Table::Transactions) {
         blocks = filtered_blocks(cache, 16.0);
     }
@@ -560,7 +564,8 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
         Table::Live | Table::Owners => {
             family.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
         }
-        // Mostly hashes, and compression would be a fifth of a merge's work. The oldest run also has the events of pruned history.
+        // These tables hold mostly hashes, and compression would be a fifth of a compaction's work. Only the oldest run
+        // of `Transactions` is compressed, because it also has the events of pruned history.
         Table::Transactions | Table::Spent => {
             family.set_compression_type(DBCompressionType::None);
             if table == Table::Transactions {
@@ -596,7 +601,7 @@ fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
     };
     let number = std::str::from_utf8(&content).ok().and_then(|text| {
         let number: u64 = text.strip_prefix(GENERATION)?.strip_suffix('\n')?.parse().ok()?;
-        // all other generations are deleted, so a flipped digit must not pass
+        // check that the generation exists, because all others are deleted and a corrupt digit would lose the data
         let exists = directory.is_fresh() || generation_path(directory.path(), number).is_dir();
         (exists && number.checked_add(1).is_some()).then_some(number)
     });

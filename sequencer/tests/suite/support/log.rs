@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use storage::{LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, StorageFault};
 use tokio::sync::{mpsc, oneshot};
 
-/// The data that survives a power cut.
+/// A simulated disk that holds the synced log data, which survives a crash.
 #[derive(Debug, Clone, Default)]
 pub struct LogDisk(Arc<Mutex<MemoryLogContent>>);
 
@@ -56,7 +56,7 @@ impl MemoryLogContent {
     }
 }
 
-/// The log engine of a node between two restarts.
+/// An in-memory log engine backed by a [`LogDisk`]. Each restart of a node opens a new instance.
 #[derive(Debug)]
 pub struct MemoryLog {
     disk: LogDisk,
@@ -64,7 +64,7 @@ pub struct MemoryLog {
 }
 
 impl MemoryLog {
-    /// Opens the disk. `sync` is the duration of each sync.
+    /// Opens the log on `disk`. Each sync takes `sync_duration`.
     pub fn open(disk: &LogDisk, sync: Duration) -> Arc<Self> {
         let (queue, mut batches) = mpsc::unbounded_channel::<(LogBatch, oneshot::Sender<_>)>();
         let medium = disk.clone();

@@ -1,5 +1,5 @@
-//! A machine that records the entries it receives. Only its snapshots survive a power cut, so the log has to restore
-//! the rest.
+//! A test state machine that records the entries it receives. Only its snapshots survive a crash, so the rest must be
+//! replayed from the log.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,11 +19,11 @@ pub struct ToyContent {
     pub entries: Vec<(EntryId, Bytes)>,
 }
 
-/// The data that survives a power cut.
+/// A simulated disk that holds the state machine's latest snapshot, which survives a crash.
 #[derive(Debug, Clone, Default)]
 pub struct MachineDisk(Arc<Mutex<Option<Arc<ToySnapshot>>>>);
 
-/// The machine of a node between two restarts.
+/// A test state machine backed by a [`MachineDisk`]. Each restart of a node opens a new instance.
 #[derive(Debug)]
 pub struct Toy {
     disk: MachineDisk,
@@ -34,14 +34,14 @@ pub struct Toy {
     snapshot_duration: Mutex<Duration>,
 }
 
-/// The operation of the machine's disk that fails.
+/// Selects which operation on the state machine's disk fails.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FailingOperation {
     #[default]
     Nothing,
     /// Starting to receive a snapshot.
     Begin,
-    /// Writing a piece of it.
+    /// Writing a piece of a received snapshot.
     Piece,
 }
 
@@ -63,7 +63,7 @@ impl Toy {
         self.content.lock().unwrap().clone()
     }
 
-    /// Sets the position of the machine, durably.
+    /// Sets the state machine's applied position, and persists it in a snapshot.
     pub fn adopt(&self, applied: Applied) {
         self.content.lock().unwrap().applied = Some(applied);
         self.snapshot().unwrap();
@@ -73,7 +73,8 @@ impl Toy {
         *self.broken.lock().unwrap() = broken;
     }
 
-    /// Makes every further snapshot take this long. Needs [`Threads`](super::threads::Threads).
+    /// Makes every later snapshot take `duration`. Requires the [`ThreadPerJob`](super::threads::ThreadPerJob) compute
+    /// pool.
     pub fn slow_snapshots(&self, last: Duration) {
         *self.snapshot_duration.lock().unwrap() = last;
     }
@@ -156,7 +157,7 @@ impl Machine for Toy {
     }
 }
 
-/// A copy of a machine: one file with the entries, and one empty file.
+/// A snapshot of the test state machine: one file with the entries, and one empty file.
 #[derive(Debug)]
 pub struct ToySnapshot {
     manifest: Manifest,

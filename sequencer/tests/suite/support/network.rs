@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 const LATENCY: Duration = Duration::from_millis(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The nodes by address, and the links that are cut.
+/// The simulated network, which tracks the nodes by address and the links that are cut.
 #[derive(Debug, Default)]
 pub struct Hub {
     state: Mutex<HubState>,
@@ -25,7 +25,7 @@ struct HubState {
     nodes: BTreeMap<Address, (TaskGroup, Sequencer)>,
     cut: BTreeSet<(Address, Address)>,
     calls: BTreeMap<Method, u64>,
-    /// Further time that the messages of a stream take, by their sender.
+    /// The extra delay of stream messages, by sender address.
     delays: BTreeMap<Address, Duration>,
     streamed: u64,
 }
@@ -45,7 +45,7 @@ impl Hub {
         state.cut.insert((to.clone(), from.clone()));
     }
 
-    /// Delays what a node sends in streams. Such a message arrives even if the link is cut meanwhile.
+    /// Delays the stream messages that node `from` sends. A delayed message arrives even if the link is cut meanwhile.
     pub fn delay(&self, from: Address, by: Duration) {
         self.state.lock().unwrap().delays.insert(from, by);
     }
@@ -74,7 +74,7 @@ impl Hub {
     }
 }
 
-/// The network from the view of one node.
+/// One node's transport over the simulated network.
 #[derive(Debug, Clone)]
 pub struct ToyTransport {
     pub hub: Arc<Hub>,

@@ -1,4 +1,4 @@
-//! Jobs that take long in virtual time, while everything else continues.
+//! A compute pool whose jobs can block for a period of virtual time while other tasks continue.
 
 use std::cell::RefCell;
 use std::sync::mpsc::{Sender, channel};
@@ -8,18 +8,18 @@ use std::time::Duration;
 use seams::{Compute, Inline};
 use tokio::time::sleep;
 
-/// A job that is paused.
+/// A job's request to pause for a period of virtual time.
 struct Pause {
     time: Duration,
     over: Sender<()>,
 }
 
 thread_local! {
-    /// Where the job of this thread reports its pauses.
+    /// The channel on which this thread's job requests pauses.
     static PAUSES: RefCell<Option<Sender<Pause>>> = const { RefCell::new(None) };
 }
 
-/// Makes the calling job take this much longer. Works only for jobs of [`Threads`].
+/// Blocks the calling job for `duration` of virtual time. Works only for jobs run by [`ThreadPerJob`].
 pub fn pause(time: Duration) {
     let (over, resumed) = channel();
     PAUSES.with_borrow(|pauses| pauses.as_ref().unwrap().send(Pause { time, over })).unwrap();

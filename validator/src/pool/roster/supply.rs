@@ -12,7 +12,8 @@ use crate::pool::{CertificateSupply, PoolOptions};
 
 /// The longest wait for the next probe of a failed validator while no bundle can be certified.
 const OUTAGE_PROBE_DELAY_MAX: Duration = Duration::from_millis(500);
-/// The same while standbys replace it. It is longer, because a validator that only passes probes delays bundles when it returns.
+/// The longest wait for the next probe of a failed validator while standbys replace it. This is longer than during an
+/// outage, because a validator that passes probes but fails real requests delays bundles when it returns.
 const STANDBY_PROBE_DELAY_MAX: Duration = Duration::from_secs(5);
 
 impl Roster {
@@ -67,7 +68,8 @@ impl Roster {
         self.configured.values_mut().for_each(|address| address.due = latest.min(address.due));
     }
 
-    /// The instances that this node relies on and that have served no bundle since the previous call, each once per interval.
+    /// Returns the idle instances to probe: those that this node relies on and that have served no bundle since the
+    /// previous call. Each instance is returned at most once per interval.
     pub(in crate::pool) fn due_idle_checks(
         &mut self,
         set: &ValidatorSet,

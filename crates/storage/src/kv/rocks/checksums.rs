@@ -1,7 +1,7 @@
 //! Verifies files against the checksums that were recorded when they were written.
 //!
-//! RocksDB records a CRC32C for each SST file, and a snapshot's manifest has a BLAKE3 hash for each of its files. SST files that
-//! older releases wrote have no CRC32C, so only the checksums of their blocks date from writing.
+//! RocksDB records a CRC32C for each SST file, and a snapshot's manifest has a BLAKE3 hash for each of its files. SST
+//! files written by older releases have no CRC32C, so their block checksums are the only ones recorded at write time.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Keeps RocksDB from opening every SST file of a database that is only inspected.
 const OPEN_FILES_MAX: i32 = 32;
 
-/// Both checksums of the bytes so far.
+/// The running BLAKE3 hash and CRC32C of a file.
 #[derive(Debug, Default)]
 pub(super) struct FileDigest {
     blake3: Hasher,
@@ -92,7 +92,7 @@ impl InspectedDatabase {
     }
 }
 
-/// The live SST files by name.
+/// Returns the SST files that the database currently uses, by name.
 pub(super) fn table_files(database: &DB, path: &Path) -> Result<BTreeMap<String, TableFile>, StorageFault> {
     let files = rocksdb_checksums::table_files(database)
         .map_err(|status| StorageFault::from_status(&status, "listing the table files", path))?;

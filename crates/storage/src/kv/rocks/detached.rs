@@ -1,4 +1,4 @@
-//! Detached tables: another generation `ledger-<n>/`, which shares the files that it begins with.
+//! Detached tables, stored as another generation `ledger-<n>/` that initially shares its SST files with its source.
 
 use std::{fmt, fs, path::Path, sync::Arc};
 
@@ -19,7 +19,7 @@ const OPTIONS: KvOptions = KvOptions {
 pub(super) struct RocksDetached {
     shared: Arc<RocksInner>,
     generation: u64,
-    /// `None` once the directory belongs to the store.
+    /// The open tables, or `None` once they have been installed in the store.
     content: Option<Generation>,
 }
 
@@ -32,7 +32,7 @@ impl RocksDetached {
             DetachedContent::Present => shared.content().copy_to(&path).and_then(|()| open_copy(&path)),
             DetachedContent::Checkpoint(source) => link(source, &path).and_then(|()| open_copy(&path)),
         };
-        // if this fails, the next start removes it
+        // if the removal fails, the directory is removed at the next start
         let opened = opened.inspect_err(|_| drop(directory::remove(&path)))?;
         Ok(Self { shared, generation, content: Some(opened) })
     }
@@ -42,7 +42,8 @@ impl RocksDetached {
     }
 }
 
-/// A copy does not merge its files, which would take as much space again.
+/// Opens a copy of the database with compaction disabled, because rewriting the shared files would double their disk
+/// usage.
 fn open_copy(path: &Path) -> Result<Generation, StorageFault> {
     let copy = Generation::open(path.to_owned(), false, OPTIONS)?;
     for table in Table::ALL {
@@ -52,7 +53,7 @@ fn open_copy(path: &Path) -> Result<Generation, StorageFault> {
     Ok(copy)
 }
 
-/// Files of tables never change, so they are shared. The others are copied.
+/// Clones a snapshot into `target`, hard-linking the immutable SST files and copying the other files.
 fn link(source: &dyn SnapshotSource, target: &Path) -> Result<(), StorageFault> {
     let elsewhere = || StorageFault::SnapshotMismatch { detail: "it is not on this disk".to_owned() };
     let from = source.directory().ok_or_else(elsewhere)?;
@@ -99,7 +100,7 @@ impl Drop for RocksDetached {
         if let Some(content) = self.content.take() {
             let path = content.path.clone();
             drop(content);
-            // if this fails, the next start removes it
+            // if the removal fails, the directory is removed at the next start
             drop(directory::remove(&path));
         }
     }

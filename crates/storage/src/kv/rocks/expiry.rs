@@ -1,4 +1,5 @@
-//! Drops expired rows: whole files where their keys allow it, and the rest when files are merged anyway.
+//! Drops expired rows, by deleting files that hold only expired keys and by filtering the remaining rows during
+//! compaction.
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;
@@ -13,11 +14,12 @@ use super::{Generation, RocksKv, merges};
 use crate::pacing::{CompactionPace, PacedCompaction};
 use crate::{RowExpiry, StorageFault, Table};
 
-/// Files of a table that are removed at once, because the caller waits for it. A flush adds one.
+/// The maximum number of a table's files deleted in one call, because the caller blocks meanwhile. A flush adds only
+/// one file.
 const FILES_MAX: usize = 16;
 const NAME: &CStr = c"expired";
 
-/// The expiry of each table and the pace, shared with the threads that merge.
+/// The row expiry of each table and the compaction pacing state, shared with the compaction threads.
 #[derive(Clone, Default)]
 pub(crate) struct Expiries {
     by_table: Arc<RwLock<BTreeMap<Table, Arc<RowExpiry>>>>,
@@ -25,12 +27,12 @@ pub(crate) struct Expiries {
 }
 
 impl Expiries {
-    /// Returns the table's previous expiry.
+    /// Sets a table's row expiry, and returns the previous expiry.
     pub(crate) fn set(&self, table: Table, expiry: RowExpiry) -> Option<Arc<RowExpiry>> {
         self.by_table.write().unwrap_or_else(PoisonError::into_inner).insert(table, Arc::new(expiry))
     }
 
-    /// Makes the compactions of a table drop its expired rows, and keep to the pace.
+    /// Installs a compaction filter that drops the table's expired rows and paces its compactions.
     pub(crate) fn filter(&self, table: Table, options: &mut Options) {
         options.set_compaction_filter_factory(Merges { table, expiries: self.clone() });
     }
@@ -44,7 +46,8 @@ struct Merges {
 impl CompactionFilterFactory for Merges {
     type Filter = Merge;
 
-    /// Called on the thread of a merge as it begins. RocksDB itself offers only the lowest priority, at which merges would starve.
+    /// Creates the filter for a compaction, and lowers the priority of its thread unless the compaction is manual.
+    /// RocksDB itself offers only the lowest priority, at which compactions would starve.
     fn create(&mut self, context: CompactionFilterContext) -> Merge {
         if !context.is_manual_compaction {
             Priority::Background.apply_to_thread();
@@ -58,7 +61,7 @@ impl CompactionFilterFactory for Merges {
     }
 }
 
-/// One merge, with the expiry at its beginning.
+/// The filter for one compaction, with the row expiry in force when the compaction began.
 struct Merge {
     expiry: Option<Arc<RowExpiry>>,
     paced: Option<PacedCompaction>,
@@ -94,7 +97,7 @@ impl Generation {
     }
 
     fn remove_files_before(&self, table: Table, first: &[u8]) -> Result<(), rocksdb::Error> {
-        // RocksDB removes no file of level 0 in this way
+        // skip level 0, whose files RocksDB does not delete by range
         let files =
             self.live_files()?.into_iter().filter(|file| file.column_family_name == table.name() && file.level > 0);
         let mut ends: Vec<Vec<u8>> =
@@ -106,7 +109,7 @@ impl Generation {
 }
 
 impl RocksKv {
-    /// Merges all files of a table now, after which it has no expired row.
+    /// Compacts all files of a table now, which removes all of its expired rows.
     pub fn compact(&self, table: Table) {
         let (content, mut options) = (self.shared.content(), CompactOptions::default());
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);

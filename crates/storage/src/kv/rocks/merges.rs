@@ -1,8 +1,9 @@
-//! When the files of a table are merged.
+//! The compaction settings of each table.
 //!
-//! Each flush adds a small file with keys from the whole range. Live rows come and go, and are read all the time, so their tables
-//! are kept in few sorted runs. History is written once and seldom read, so each of its runs holds one period, and is merged only
-//! with a dozen of its own size. A row is then written again once for each time that the ledger has grown by that factor.
+//! Each flush adds a small file with keys from the whole range. Unspent outputs are short-lived and read constantly, so
+//! their tables are compacted into few sorted runs. History is written once and seldom read, so each of its runs holds
+//! one period, and is merged only with about a dozen runs of the same size. A history row is therefore rewritten once
+//! each time the ledger grows by that factor.
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
@@ -12,19 +13,21 @@ use rocksdb::{DBCompactionStyle, Options};
 use super::Generation;
 use crate::Table;
 
-/// Sorted runs of a live table at which compaction begins.
+/// The number of sorted runs at which compaction begins in the tables of unspent outputs.
 const LIVE_RUNS_MAX: i32 = 8;
 /// The size of the level that absorbs the flushes of `Meta`, `Tiles` and `Attestations`, and of its files. Every flush spans several
 /// key ranges of these tables, so with RocksDB's default of 256 MiB, every fourth flush would rewrite that much.
 const FIRST_LEVEL_BYTES: u64 = 8 << 20;
-/// Periods that are merged into one. Each process draws its own number, so that replicas do not all merge at once.
+/// The range for the number of history runs that one compaction merges. Each process picks a random value, so that
+/// replicas do not all compact at once.
 const PERIODS_MERGED: Range<u8> = 12..17;
-/// Sorted runs of history beyond which the newest are merged whatever their sizes.
+/// The number of sorted runs in a history table beyond which the newest runs are merged regardless of their sizes.
 const HISTORY_RUNS_MAX: i32 = 36;
 /// Sorted runs at which flushes are slowed down: more than accumulate while the largest runs are being merged.
 const RUNS_SLOW: i32 = 100;
 const _: () = assert!(2 * HISTORY_RUNS_MAX < RUNS_SLOW, "compaction begins long before flushes are slowed down");
-/// Set once rows expire: all runs are merged when the newer ones are twice as large as the oldest. Only that frees its disk space.
+/// The compaction option for a table whose rows expire: all runs are merged when the newer runs are twice as large as
+/// the oldest. Only such a full compaction frees the oldest run's disk space.
 pub(super) const WITH_EXPIRY: (&str, &str) = ("compaction_options_universal", "{max_size_amplification_percent=200}");
 
 /// Whether a table's rows never change, and do not come in the order of their keys.
@@ -45,7 +48,7 @@ impl Generation {
     }
 }
 
-/// The options with which those of a table begin.
+/// Returns a table's base column family options, which configure its compaction.
 pub(super) fn options(table: Table) -> Options {
     let mut family = if is_history(table) { by_period() } else { Options::default() };
     if matches!(table, Table::Live | Table::Owners) {
@@ -56,8 +59,8 @@ pub(super) fn options(table: Table) -> Options {
         family.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
         family.set_target_file_size_base(FIRST_LEVEL_BYTES);
     }
-    // All tables are flushed together, so the lowest limit of any would stop the order. The number of runs is the only limit:
-    // the bytes that await compaction grow with the ledger.
+    // All tables are flushed together, so a write stall in any table would stall the log. Only the number of runs is
+    // limited, because the bytes that await compaction grow with the ledger.
     family.set_level_zero_slowdown_writes_trigger(RUNS_SLOW);
     family.set_level_zero_stop_writes_trigger(2 * RUNS_SLOW);
     family.set_soft_pending_compaction_bytes_limit(0);
@@ -69,7 +72,8 @@ pub(super) fn options(table: Table) -> Options {
     family
 }
 
-/// Once rows expire, a ledger that hardly grows still has to drop them. Each process draws its own period, of 30 to 40 days.
+/// Returns a random interval of 30 to 40 days for periodic compaction, which drops expired rows even if the ledger
+/// hardly grows.
 pub(super) fn rewrite_period_seconds() -> u64 {
     const DAY: u64 = 86_400;
     30 * DAY + RandomState::new().hash_one(0) % (10 * DAY)
@@ -103,7 +107,8 @@ mod tests {
 
     const ROWS: u32 = 32;
 
-    /// How often each row of so many flushes was written again, and the files at the end.
+    /// Flushes `flushes` times, and returns the average number of times that compaction rewrote a row and the final
+    /// number of files.
     fn rewrites(table: Table, flushes: u32, expiry: Option<RowExpiry>) -> (f64, usize) {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();

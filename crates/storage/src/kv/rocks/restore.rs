@@ -56,7 +56,8 @@ impl Restore {
         StorageFault::from_io(error, "receiving a snapshot", &self.staging)
     }
 
-    /// Matching the manifest is not enough: an older release hashes a file that is already corrupt.
+    /// Verifies the received files against the manifest and against RocksDB's own checksums. The manifest alone is not
+    /// enough, because an older release may have hashed a file that was already corrupt.
     fn verify(&self) -> Result<(), StorageFault> {
         let files = self.manifest.files();
         let checksums = files.iter().map(|file| self.verify_hash(file)).collect::<Result<Vec<_>, _>>()?;
@@ -129,7 +130,7 @@ impl SnapshotSink for Restore {
 impl Drop for Restore {
     fn drop(&mut self) {
         if self.staging.exists() {
-            // if this fails, the next start removes it
+            // if the removal fails, the directory is removed at the next start
             drop(directory::remove(&self.staging));
         }
     }

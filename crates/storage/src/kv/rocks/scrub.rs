@@ -1,4 +1,4 @@
-//! Lists what a scrub pass verifies in a store: the MANIFEST, every live SST file, and the newest snapshot.
+//! Lists the items that a scrub verifies in a store: the MANIFEST, every SST file in use, and the newest snapshot.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -54,7 +54,8 @@ pub(super) fn items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, StorageFa
     Ok(items)
 }
 
-/// RocksDB reads its MANIFEST only at startup. Listing the column families reads every record of it.
+/// Returns the scrub item for the MANIFEST, which RocksDB otherwise reads only at startup. Listing the column families
+/// reads all of its records.
 fn manifest_item(store: Weak<RocksInner>) -> ScrubItem {
     let step = move || {
         let store = store.upgrade().ok_or(StorageFault::Stopped)?;
@@ -108,8 +109,8 @@ fn verify_next(
     }
 }
 
-/// For a table with files from an older release that no snapshot has verified yet. Reading its rows verifies the checksums of the
-/// data and index blocks, but not of the filters.
+/// Returns a scrub item that scans a table's rows, for tables with files from an older release that no snapshot has
+/// verified yet. The scan verifies the checksums of the data and index blocks, but not of the filters.
 fn rows_item(store: Weak<RocksInner>, table: Table, bytes: usize) -> ScrubItem {
     let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
     let mut from = Vec::new();

@@ -204,7 +204,7 @@ impl SnapshotSource for StoredSnapshot {
 impl Drop for StoredSnapshot {
     fn drop(&mut self) {
         if self.retired.load(Ordering::Acquire) {
-            // if this fails, the next start removes it as surplus
+            // if the removal fails, the snapshot is removed as surplus at the next start
             drop(directory::remove(&self.path));
         }
     }
