@@ -1,7 +1,7 @@
 //! Which role may make which call, and which role must serve it: the two tables of docs/operating/security.md.
 //!
-//! The services for clients (`Ledger`, `Proofs`, HTTP, health) are open to everybody, because what they accept is signed by the
-//! parties concerned. What they show on a private ledger is decided in `api::visible`.
+//! The client services (`Ledger`, `Proofs`, HTTP, health) are open to all callers, because every change that they
+//! accept is signed by the parties concerned. `api::visible` decides which data they return on a private ledger.
 
 use std::fmt;
 
@@ -15,9 +15,9 @@ use crate::peers;
 /// The role that must serve a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExpectedRole {
-    /// The peer has to show a node's certificate.
+    /// The peer must present a node certificate.
     Node,
-    /// The peer has to show the certificate of the node with this number.
+    /// The peer must present the certificate of the node with this id.
     Member(u64),
     /// A process that checks bundles: a validator, or a node that validates as well.
     Validator,
@@ -40,7 +40,7 @@ impl ExpectedRole {
         }
     }
 
-    /// The number of the node that must serve the call.
+    /// Returns the id of the node that must serve the call, if a specific node is required.
     pub(crate) const fn number(self) -> Option<u64> {
         match self {
             Self::Member(number) => Some(number),
@@ -68,10 +68,8 @@ impl fmt::Display for ExpectedRole {
     }
 }
 
-/// Permits a call between roles. If the message names the node that it is from, the certificate must be that node's.
-///
-/// # Errors
-/// If the peer may not make the call.
+/// Authorises an internal call by the peer's role. If the message names a sending node, the certificate must belong to
+/// that node.
 pub(crate) fn permit(peer: Peer, method: Method, body: &[u8]) -> Result<(), Problem> {
     match (peer, method) {
         (Peer::Plain, _) | (Peer::Known(Role::Validator), Method::AnnounceValidator) => Ok(()),

@@ -1,7 +1,7 @@
-//! A node's answers, independent of the protocol: gRPC and HTTP only translate.
+//! The node's protocol-independent API. The gRPC and HTTP servers only translate requests and responses.
 //!
-//! An [`Api`] exists before its replica and reports that it is starting. So servers listen from the beginning, and other nodes
-//! can see that this one is on its way ([`crate::greeting`]).
+//! An [`Api`] is created before its replica and reports that the node is starting. Servers can therefore listen
+//! immediately, and other nodes can see that this node is starting ([`crate::greeting`]).
 //!
 //! Every request has a deadline. Failures are numbered [`Problem`]s. The result of a transaction is an outcome, never a problem.
 
@@ -74,13 +74,13 @@ pub use reader::Reader;
 /// How long a read may wait for the requested freshness. Longer than an election.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The gRPC metadata with the envelope of a request from one member to another's administration.
+/// The gRPC metadata key for the envelope of a request from one member to another member's admin service.
 pub(crate) const ENVELOPE_KEY: &str = "seriatim-envelope-bin";
 
-/// A client of another member's administration.
+/// A client for another member's admin service.
 pub(crate) type MemberAdmin = AdminClient<InterceptedService<Channel, Addressed>>;
 
-/// Asks another member for its status without gRPC, as a simulation has to.
+/// Fetches another member's status without gRPC, for use in simulations.
 pub type MemberStatusSource =
     Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<wire::NodeStatus, Problem>> + Send + Sync>;
 
@@ -95,28 +95,30 @@ impl Interceptor for Addressed {
     }
 }
 
-/// What is known about a node before its replica runs.
+/// The facts about a node that are available before its replica starts.
 #[derive(Debug, Clone)]
 pub struct NodeInfo {
-    /// The node's number.
+    /// The node id.
     pub node: NodeId,
     /// The ledger's name.
     pub cluster_name: String,
     /// The ledger's identity.
     pub identity: LedgerIdentity,
-    /// The address of its gRPC services for others.
+    /// The advertised address of the node's gRPC services.
     pub address: Address,
-    /// The address of its HTTP server for others.
+    /// The advertised address of the node's HTTP server.
     pub http_address: Option<String>,
-    /// Whether its disk was empty when it started.
+    /// Whether the node started with an empty disk.
     pub fresh: bool,
-    /// Whether it was started with `--initialize` and without `--members`, and so forms a ledger of its own on an empty disk.
+    /// Whether the node was started with `--initialize` and without `--members`, and so forms a single-node ledger on
+    /// an empty disk.
     pub forms_alone: bool,
-    /// Whether it was started with `--initialize` as one of the first members, so that its cluster forms without an operator.
+    /// Whether the node was started with `--initialize` as an initial member, so that the cluster forms without
+    /// operator action.
     pub is_founding_member: bool,
 }
 
-/// A node as its servers see it. Clones share it.
+/// The handle through which the gRPC and HTTP servers access the node. Clones share the same state.
 #[derive(Clone)]
 pub struct Api(Arc<ApiInner>);
 
@@ -153,8 +155,8 @@ impl fmt::Debug for Api {
 }
 
 impl Api {
-    /// A node whose replica has not started yet. It reaches other nodes over `channels`. `gateway` holds the options that its
-    /// gateway will get. Spawned tasks join the caller's task group.
+    /// Creates the API of a node whose replica has not started yet. `channels` connects to other nodes, and `gateway`
+    /// holds the options that the node's gateway will use. Spawned tasks join the caller's task group.
     #[must_use]
     pub fn new(info: NodeInfo, channels: Channels, gateway: &GatewayOptions) -> Self {
         Self(Arc::new(ApiInner {
@@ -183,7 +185,7 @@ impl Api {
         }))
     }
 
-    /// Sets the replica, which answers from now on.
+    /// Sets the replica that serves all later requests.
     ///
     /// # Panics
     /// If called twice: a node starts one replica.
@@ -193,7 +195,7 @@ impl Api {
         integrity.replica_started();
     }
 
-    /// Learns other members' status from this source from now on.
+    /// Sets the source from which other members' status is fetched instead of gRPC.
     ///
     /// # Panics
     /// If called twice.
@@ -201,7 +203,7 @@ impl Api {
         assert!(self.0.member_status.set(source).is_ok(), "a node has one way to its members");
     }
 
-    /// Refuses new requests from now on.
+    /// Marks the node as stopping, so that new requests are refused.
     pub fn stopping(&self) {
         self.0.stopping.store(true, Ordering::Release);
     }
@@ -212,7 +214,7 @@ impl Api {
         self.0.stopping.load(Ordering::Acquire)
     }
 
-    /// What is known about the node before its replica runs.
+    /// Returns the facts about the node that are available before its replica starts.
     #[must_use]
     pub fn info(&self) -> &NodeInfo {
         &self.0.info
@@ -223,10 +225,10 @@ impl Api {
         &self.0.idempotency_keys
     }
 
-    /// The replica.
+    /// Returns the node's replica.
     ///
     /// # Errors
-    /// While the replica is starting.
+    /// Fails while the replica is starting.
     pub fn replica(&self) -> Result<&Replica, Problem> {
         let starting = || {
             let why = if self.is_repairing() { "this node is repairing its tables" } else { "this node is starting" };
@@ -235,7 +237,7 @@ impl Api {
         self.0.replica.get().ok_or_else(starting)
     }
 
-    /// Spawns a task that ends with the node, whichever server calls this.
+    /// Spawns a task in the node's task group, so that it stops with the node regardless of which server spawned it.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(self.0.tasks.spawn(task));
     }
@@ -245,12 +247,13 @@ impl Api {
         &self.0.intake
     }
 
-    /// Pieces of requests that wait for their turn, and the number of submissions refused for lack of permits.
+    /// Returns the number of request pieces waiting in the fair queue, and the number of submissions refused because no
+    /// permits were available.
     pub(crate) fn turn_metrics(&self) -> (u64, u64) {
         (self.turns().waiting_pieces(), self.turns().refused().get())
     }
 
-    /// The effects of the rate limits.
+    /// Returns the rate limiter's metrics.
     pub(crate) fn rate_metrics(&self) -> RateMetrics {
         self.rates().metrics()
     }
@@ -265,8 +268,7 @@ impl Api {
         &self.0.rates
     }
 
-    /// The order in which clients get permits for the gateway.
-    /// The admission lanes, sized for the gateway's current window.
+    /// Returns the fair queue that admits clients to the gateway, resized to the gateway's current window.
     fn turns(&self) -> &Turns {
         if let Ok(replica) = self.replica() {
             self.0.turns.resize(replica.gateway().window());
@@ -278,7 +280,7 @@ impl Api {
         &self.0.channels
     }
 
-    /// The administration of another member, with the envelope that every request to it must carry.
+    /// Connects to another member's admin service. The client adds the required envelope to every request.
     pub(crate) async fn admin_of(&self, node: NodeId) -> Result<MemberAdmin, Problem> {
         let unreachable = |why: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {why}"));
         let peers = self.replica()?.peers();
@@ -295,7 +297,7 @@ impl Api {
         }
         let answer = self.admin_of(node).await?.get_status(wire::GetStatusRequest {}).await;
         let status = answer.map_err(|status| Problem::from(&status))?.into_inner();
-        // an older program answers whomever a request is for
+        // Older binaries respond even to a request that is addressed to another node.
         if status.node != node {
             return Err(Problem::new(
                 ProblemKind::Unreachable,

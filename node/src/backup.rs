@@ -30,5 +30,5 @@ pub const MANIFEST: &str = "manifest.json";
 /// The directory of the snapshot's files.
 pub const FILES: &str = "files";
 
-/// Called with the number of bytes processed and their total.
+/// A progress callback that receives the number of bytes processed and the total number of bytes.
 pub type BackupProgress<'a> = &'a dyn Fn(u64, u64);

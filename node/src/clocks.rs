@@ -1,13 +1,15 @@
-//! The time that goes into the order: the leader's clock, bounded by the median of all clocks.
+//! Determines log time, which is the leader's clock bounded by the median of all members' clocks.
 //!
-//! A timestamp in the order is final, and log time never goes back. A single clock that is a day ahead would make everybody's
-//! transactions expire for a day. So nodes exchange their time, and the leader's timestamps stay within [`DEVIATION_MAX_MS`] of
-//! the median. The time is appended to every response to a vote and to a heartbeat, so a new leader has it from a majority.
+//! A timestamp in the log is final, and log time never decreases. A single clock that is a day ahead would make all
+//! transactions expire for a day. Nodes therefore exchange their time, and the leader's timestamps stay within
+//! [`DEVIATION_MAX_MS`] of the median. The time is appended to every vote and heartbeat response, so a new leader has
+//! readings from a majority.
 //!
-//! With two known clocks, nobody can tell which one is wrong. The earlier one counts, because its delay can be waited out.
+//! With only two known clocks, the wrong clock cannot be identified. The earlier clock is used, because log time that
+//! lags can catch up.
 //!
-//! A lone voter has no clock to compare with. It orders nothing while its clock is more than [`LEAP_MS_MAX`] ahead of log time,
-//! unless an operator has named that day.
+//! A single voter has no other clock to compare with. It sequences nothing while its clock is more than [`LEAP_MS_MAX`]
+//! ahead of log time, unless an operator has confirmed the date.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,15 +25,17 @@ use sequencer::{NodeId, Status};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The largest distance of log time from the median of all clocks, in milliseconds. Well-kept clocks differ by less.
+/// The maximum deviation of log time from the median of all clocks, in milliseconds. Synchronised clocks differ by
+/// less.
 const DEVIATION_MAX_MS: i64 = 1_000;
 /// A clock reading counts for this long after it was received.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
-/// A response that takes longer says too little about when its time was read.
+/// The clock reading in a slower response is too imprecise and is discarded.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 const TIME_BYTES: usize = 8;
 const DAY_MS: u64 = 86_400_000;
-/// The longest leap of log time that a lone voter takes by itself, in milliseconds: longer than a ledger is usually idle.
+/// The largest jump in log time that a single voter accepts without confirmation, in milliseconds. It is longer than a
+/// ledger is usually idle.
 const LEAP_MS_MAX: u64 = 28 * DAY_MS;
 
 /// A lone voter's clock is too far ahead of log time.
@@ -49,21 +53,22 @@ pub struct ClockLeap {
 /// The date in UTC, as `--accept-clock` takes it.
 #[must_use]
 pub fn day(unix_millis: u64) -> String {
-    // the last second of the year 9999, where the format ends
+    // Clamp to the last second of the year 9999, which is the limit of the format.
     let time = UNIX_EPOCH + Duration::from_secs((unix_millis / 1_000).min(253_402_300_799));
     humantime::format_rfc3339_seconds(time).to_string().chars().take_while(|letter| *letter != 'T').collect()
 }
 
-/// This node's clock and the latest readings of the others.
+/// This node's clock and the latest readings of the other nodes' clocks.
 #[derive(Debug)]
 pub struct Clocks {
     own: Arc<dyn Clock>,
     others: Mutex<BTreeMap<NodeId, ClockSample>>,
-    /// The current members; unset until the node takes part.
+    /// The Raft status, which lists the current members. Unset until the node participates in consensus.
     status: OnceLock<watch::Receiver<Status>>,
     /// Whether the warning about this clock has been logged.
     warned: AtomicBool,
-    /// This process's last reading that was no leap. A ledger that is only idle while its node runs needs no operator.
+    /// The last clock reading that this process accepted, so that a long idle period while the node is running needs no
+    /// operator confirmation.
     last_accepted: Mutex<Option<ClockSample>>,
     accepted_day_ms: Option<u64>,
 }
@@ -76,7 +81,8 @@ struct ClockSample {
 }
 
 impl ClockSample {
-    /// That node's time now. Counted from `at`, which is monotonic, because this node's wall clock may be set in between.
+    /// Estimates the sampled clock's current time. Uses monotonic elapsed time, because this node's wall clock may have
+    /// been changed since the sample.
     fn now(&self) -> i64 {
         signed(self.unix_millis).saturating_add(millis(self.at.elapsed()))
     }
@@ -104,16 +110,17 @@ impl Clocks {
         }
     }
 
-    /// Lets a lone voter's clock leap to this day, given as its first millisecond, or to the day before or after it.
+    /// Allows a single voter's clock to jump to the given day (its first millisecond), or to the day before or after.
     #[must_use]
     pub fn accepting(self, accepted_day_ms: Option<u64>) -> Self {
         Self { accepted_day_ms, ..self }
     }
 
-    /// The time for an entry after this head. `None` while a lone voter has not applied its log, and so does not know log time.
+    /// Returns the timestamp for the entry after `head`, or `None` if a single voter has not yet applied its log and so
+    /// does not know log time.
     ///
     /// # Errors
-    /// If this node is the only voter and its clock has leapt.
+    /// Fails if this node is the only voter and its clock has jumped too far ahead.
     pub fn stamp(&self, head: &Head) -> Result<Option<LogTime>, ClockLeap> {
         let unix_millis = self.unix_millis();
         let stamp = Some(LogTime::from_unix_millis(unix_millis));
@@ -154,7 +161,7 @@ impl Clocks {
         [answer.as_ref(), &self.own.unix_millis().to_be_bytes()].concat().into()
     }
 
-    /// Removes the time from a response to a call made at `asked`, and records it.
+    /// Removes the appended time from the response to a call made at `sent_at`, and records it.
     fn record_time(&self, from: NodeId, asked: Instant, mut answer: Bytes) -> Result<Bytes, CallError> {
         let time = answer.len().checked_sub(TIME_BYTES).map(|end| answer.split_off(end));
         let time = time.and_then(|time| <[u8; TIME_BYTES]>::try_from(time.as_ref()).ok());
@@ -162,7 +169,7 @@ impl Clocks {
         if asked.elapsed() > ROUND_TRIP_MAX {
             return Ok(answer);
         }
-        // half of the round trip is taken as the way back
+        // Assume that the response took half of the round trip.
         let transit_ms = u64::try_from(asked.elapsed().as_millis() / 2).unwrap_or_default();
         let unix_millis = u64::from_be_bytes(time).saturating_add(transit_ms);
         let mut others = self.others();
@@ -172,7 +179,7 @@ impl Clocks {
         Ok(answer)
     }
 
-    /// From now on, only members' clocks count. Responses of removed nodes may still arrive.
+    /// Restricts the median to the clocks of current members, because responses from removed nodes may still arrive.
     pub(crate) fn follow_members(&self, status: watch::Receiver<Status>) {
         self.status.get_or_init(|| status);
     }
@@ -270,7 +277,7 @@ mod tests {
         }
     }
 
-    /// Log time on a node whose clock shows `own`, after it received the others' times.
+    /// Returns log time on a node whose clock shows `local`, after it has received the other nodes' times.
     fn log_time(own: u64, others: &[u64]) -> u64 {
         let clocks = Clocks::new(Arc::new(TestClock(AtomicU64::new(own))));
         for (node, time) in (1..).zip(others) {

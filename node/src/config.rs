@@ -228,7 +228,7 @@ service::settings! {
 /// The complete configuration of a node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeConfig {
-    /// The node's number, from 1.
+    /// The node id, starting at 1.
     pub id: u64,
     /// The ledger's name.
     pub cluster: String,
@@ -242,7 +242,7 @@ pub struct NodeConfig {
     pub advertise: Option<String>,
     /// The HTTP address that others connect to; `None` means the listening address.
     pub http_advertise: Option<String>,
-    /// The first members of the cluster.
+    /// The initial members of the cluster.
     pub members: MemberList,
     /// Whether this node may form the cluster.
     pub initialize: bool,
@@ -250,11 +250,11 @@ pub struct NodeConfig {
     pub has_initialize_expired: bool,
     /// Validators that do not announce themselves.
     pub validators: AddressList,
-    /// The largest bundle that the node checks itself although it has validators.
+    /// The size of the largest bundle that the node validates itself even when validators are available.
     pub local_validation_bytes: usize,
     /// The file with the node's private key.
     pub key_file: PathBuf,
-    /// The lost state that the operator permits a start without.
+    /// The value of `--accept-lost`, which names lost state that the node may start without.
     pub accept_lost: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub tls: Option<Files>,
@@ -270,27 +270,27 @@ pub struct NodeConfig {
     pub tables: KvOptions,
     /// The memory limit of the history filter.
     pub filter_bytes: usize,
-    /// The changed rows at which a flush is due.
+    /// The number of changed rows that triggers a flush.
     pub flush_rows: usize,
-    /// The pace of scrubbing.
+    /// The rate limit and interval for scrubbing.
     pub scrub: ScrubOptions,
-    /// Limit of transactions that are admitted and not yet answered.
+    /// The maximum number of admitted transactions that are awaiting an outcome.
     pub queued_transactions_max: Option<usize>,
-    /// Limit of what one client may submit.
+    /// The submission rate limit for each client.
     pub client_rate: Option<ClientRate>,
     /// Threads for parallel work; 0 means one per core.
     pub compute_threads: usize,
-    /// The day, as its first millisecond, to which the clock of a lone voter may leap.
+    /// The day (its first millisecond) to which a single voter's clock may jump, from `--accept-clock`.
     pub accepted_day_ms: Option<u64>,
     /// Whether the operator says that the ledger has governors.
     pub expects_governors: bool,
-    /// The hash of a state that the operator vouches for.
+    /// The hash of a state that the operator allows the node to accept without a co-signature.
     pub accepted_state: Option<ledger::Hash>,
     /// Milliseconds added to this node's clock, for tests; 0 in production.
     pub clock_offset_ms: i64,
-    /// The newest protocol version that the node supports; older than the program's own only in tests of upgrades.
+    /// The newest protocol version that the node supports. Lower than the binary's version only in upgrade tests.
     pub protocol_newest: Protocol,
-    /// The laboratory's cost model that delays submissions, as text; for benchmarks only.
+    /// The test harness's cost model for delaying submissions, as text. For benchmarks only.
     pub cost_model: Option<String>,
     /// The format of log lines.
     pub log_format: LogFormat,
@@ -311,11 +311,11 @@ pub struct ValidatorConfig {
     pub nodes: AddressList,
     /// The file with the validator's private key.
     pub key_file: PathBuf,
-    /// The lost state that the operator permits a start without.
+    /// The value of `--accept-lost`, which names lost state that the validator may start without.
     pub accept_lost: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub tls: Option<Files>,
-    /// Limit of bundles that are validated at once.
+    /// The maximum number of bundles that are validated concurrently.
     pub concurrent_bundles_max: Option<usize>,
     /// Threads for parallel work; 0 means one per core.
     pub compute_threads: usize,
@@ -387,7 +387,8 @@ impl TryFrom<NodeSettings> for NodeConfig {
     }
 }
 
-/// An empty value means no limit, because deployment templates pass unset variables that way.
+/// Whether the `--initialize-until` time has passed. An empty value means no limit, because deployment templates pass
+/// unset variables that way.
 fn has_passed(until: &str) -> Result<bool, ConfigFault> {
     if until.trim().is_empty() {
         return Ok(false);
@@ -400,7 +401,7 @@ fn has_passed(until: &str) -> Result<bool, ConfigFault> {
     Ok(until.elapsed().is_ok())
 }
 
-/// Beyond the limit, a TLS handshake and a probe no longer fit into the fixed timeouts of connections.
+/// Validates `--max-rtt-ms`. Above the limit, a TLS handshake and a probe would exceed the fixed connection timeouts.
 fn rtt_max(millis: u64) -> Result<Duration, ConfigFault> {
     let too_long = || {
         ConfigFault::Settings(format!(
@@ -508,7 +509,7 @@ fn client_rate(per_second: Option<u32>, burst: Option<u32>) -> Result<Option<Cli
     }
 }
 
-/// A wildcard address cannot be connected to, so it needs an advertised one.
+/// Requires an advertised address if the process listens on a wildcard address, which peers cannot connect to.
 fn require_advertise(listen: SocketAddr, advertise: Option<&str>) -> Result<(), ConfigFault> {
     if listen.ip().is_unspecified() && advertise.is_none() {
         let message = format!(

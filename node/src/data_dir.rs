@@ -9,10 +9,10 @@ use storage::{KvOptions, RocksVolume};
 pub(crate) const LOG: &str = "log";
 /// The directory of the ledger's tables.
 pub(crate) const LEDGER: &str = "ledger";
-/// The file with the findings of corruption and the progress of scrubbing.
+/// The file that records detected corruption and the progress of scrubbing.
 pub(crate) const INTEGRITY: &str = "log/INTEGRITY";
 
-/// The owner of a data directory: it opens for no other node number and no other ledger.
+/// Returns the identity stored in a data directory, which prevents another node id or ledger from opening it.
 pub(crate) fn data_identity(cluster: &str, node: u64) -> Vec<u8> {
     format!("{cluster} node {node}").into_bytes()
 }
@@ -26,7 +26,7 @@ pub(crate) fn data_owner(data_dir: &Path) -> anyhow::Result<(String, u64)> {
     owner.with_context(|| format!("{} contains no node data: specify the node's --data-dir", data_dir.display()))
 }
 
-/// The place of a node's tables.
+/// Returns the location and identity of a node's tables.
 pub(crate) fn volume(data_dir: &Path, cluster: &str, node: u64) -> RocksVolume {
     RocksVolume {
         path: data_dir.join(LEDGER),

@@ -1,14 +1,15 @@
-//! The gateway: submissions in, outcomes out.
+//! The gateway, which accepts submissions and returns their outcomes.
 //!
 //! ```text
 //! submit ─► lane (bounded) ─► bundle (no waiting when idle, larger under load) ─► certify (validators)
 //!        ─► forward (to each leader until one commits it) ─► answer (from this replica's own apply)
 //! ```
-//! A bundle may be ordered twice without harm, because each transaction id has one outcome. So an attempt without a response is
-//! simply repeated. A bundle that the leader has accepted is not, because copies would slow it down further.
+//! Sequencing a bundle twice is harmless, because each transaction id has one outcome. An attempt that gets no response
+//! is therefore retried. A bundle that the leader has accepted is not resent, because duplicates would slow the leader
+//! down further.
 //!
-//! Invariants: every admitted submission is answered once. An outcome is returned only after this replica has applied it. If the
-//! outcome is not known by the deadline, the answer is "unknown".
+//! Invariants: every admitted submission gets exactly one response. An outcome is returned only after this replica has
+//! applied it. If the outcome is not known by the deadline, the response is "unknown".
 
 mod bundler;
 mod delivery;
@@ -54,7 +55,7 @@ pub use waiting::Waiting;
 /// in the bulk lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
-    /// For clients that send little and wait for each answer, while the bulk lane is busy.
+    /// For clients that send little and wait for each response, while the bulk lane is busy.
     Light,
     /// For all other submissions.
     Bulk,
@@ -65,7 +66,7 @@ pub enum Lane {
 pub struct ClientRate {
     /// Sustained rate per second.
     pub per_second_max: NonZeroU32,
-    /// Burst after a quiet time.
+    /// The largest burst allowed after an idle period.
     pub burst_max: NonZeroU32,
 }
 
@@ -77,19 +78,19 @@ const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Delays submissions, so that a benchmark measures the latencies of a model. Never set in production.
 pub trait Delays: fmt::Debug + Send + Sync {
-    /// When the gateway admits transactions that arrive now.
+    /// Returns the time at which to admit transactions that arrive now.
     fn due(&self, members: &[Bytes]) -> Instant;
 }
 
 /// Limits and timing of a gateway.
 #[derive(Debug, Clone)]
 pub struct GatewayOptions {
-    /// Limit of transactions that are admitted and not yet answered; further ones are refused.
+    /// The maximum number of admitted transactions that are awaiting an outcome. Further transactions are refused.
     pub queued_transactions_max: usize,
-    /// Limit of the same transactions in bytes.
+    /// The maximum total size of the admitted transactions that are awaiting an outcome.
     pub queued_bytes_max: usize,
-    /// Bundles in flight per lane with few validators: one is validated while another is ordered. With more validators, each may
-    /// have one bundle while one more is ordered.
+    /// The number of bundles in flight per lane when there are few validators: one is validated while another is
+    /// sequenced. With more validators, each validator may have a bundle while one more is sequenced.
     pub bundles_in_flight: usize,
     /// Upper limit of bundles in flight per lane.
     pub bundles_in_flight_max: usize,
@@ -110,7 +111,8 @@ pub struct GatewayOptions {
 }
 
 impl Default for GatewayOptions {
-    /// Measured within one region: more than two bundles in flight, or bundles of 2 MiB, bring no gain.
+    /// The defaults were measured within one region, where more than two bundles in flight, or bundles of 2 MiB,
+    /// brought no gain.
     fn default() -> Self {
         Self {
             queued_transactions_max: 16_384,
@@ -128,7 +130,7 @@ impl Default for GatewayOptions {
     }
 }
 
-/// Why a submission is not admitted. It has no effect.
+/// The reason why a submission was not admitted. A refused submission has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The gateway is full.
@@ -165,13 +167,13 @@ pub struct GatewayMetrics {
     pub repeated_forwards: u64,
     /// Bundles certified again because the validator set changed.
     pub certified_again: u64,
-    /// Transactions answered with an outcome.
+    /// Transactions for which an outcome was returned.
     pub answered: u64,
     /// Transactions rejected by validation.
     pub rejected: u64,
-    /// Transactions answered as unknown.
+    /// Transactions whose outcome was reported as unknown.
     pub unknown: u64,
-    /// Transactions answered as unknown because a signing policy did not admit them. They do not count as `unknown`.
+    /// Transactions reported as unknown because a signing policy did not authorise them. Not included in `unknown`.
     pub unauthorised: u64,
 }
 
@@ -191,7 +193,7 @@ struct GatewayCounters {
 /// The gateway's dependencies.
 #[derive(Debug, Clone)]
 pub struct GatewayDependencies {
-    /// Orders certified bundles, and knows the leader.
+    /// Sequences certified bundles and tracks the leader.
     pub sequencer: Sequencer,
     /// This replica's state.
     pub state: Arc<LedgerState>,
@@ -209,14 +211,14 @@ pub struct GatewayDependencies {
     pub attestations: watch::Receiver<u64>,
     /// The metrics that the gateway shares with the state machine.
     pub metrics: Arc<TransactionMetrics>,
-    /// Held by the leader while it proposes a signed change, or changes the members. Replicas stop at members that the governors
-    /// have not signed, so neither may overtake the other.
+    /// Held by the leader while it proposes a signed change or changes the membership. The two must not be reordered,
+    /// because replicas stop if they see members that the governors have not signed.
     pub settings_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Holds back bundles on a restored node that may not be the only restore.
+    /// Holds back bundles on a restored node while a conflicting restore may exist.
     pub restore_guard: RestoreGuard,
-    /// Sizes the window.
+    /// The measured round-trip times, which determine the size of the window.
     pub round_trips: RoundTrips,
-    /// The bundles on their way into the log.
+    /// Tracks the bundles that are being delivered to the log.
     pub deliveries: Deliveries,
 }
 
@@ -241,7 +243,7 @@ struct GatewayInner {
     awaited_attestations: Arc<Semaphore>,
 }
 
-/// The permits that a submission holds; dropping them returns them.
+/// The admission permits that a submission holds, which are released when dropped.
 pub type GatewayPermits = Box<dyn fmt::Debug + Send + Sync>;
 
 /// A submission whose outcomes are still awaited.
@@ -250,13 +252,13 @@ struct PendingSubmission {
     stamp: Sequence,
     members: Vec<Bytes>,
     work: PolicyWork,
-    /// When it was admitted.
+    /// When the submission was admitted.
     arrived: Instant,
     deadline: Instant,
     reply: oneshot::Sender<Vec<Decision>>,
-    /// Open until the answer is sent.
+    /// The trace span, which stays open until the response is sent.
     span: Span,
-    /// Held until the answer is sent: a client that disconnects does not free permits that are still in use.
+    /// Held until the response is sent, so that a client that disconnects does not free permits that are still in use.
     _permits: Option<GatewayPermits>,
 }
 
@@ -266,7 +268,7 @@ impl PendingSubmission {
     }
 }
 
-/// If the gateway has ended by then, the dropped `reply` informs the caller.
+/// Sends a submission to its lane at `due`. If the gateway has stopped by then, dropping `reply` informs the caller.
 fn send_at(due: Instant, pending: PendingSubmission, lane: mpsc::UnboundedSender<PendingSubmission>) {
     drop(seams::tasks::spawn(async move {
         sleep_until(due).await;
@@ -304,7 +306,7 @@ impl Gateway {
         gateway
     }
 
-    /// Follows the round trips, the validators and the leader, until the sequencer ends.
+    /// Adjusts the window as round-trip times, validator load and leadership change, until the sequencer stops.
     async fn adjust_window(self) {
         let GatewayInner { dependencies, options, window, pace, .. } = &*self.0;
         let (mut leadership, mut paced) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);
@@ -330,11 +332,11 @@ impl Gateway {
         *self.0.window.borrow()
     }
 
-    /// Admits one transaction, or an atomic group in order, as canonical bytes. The answers arrive in the order of the members,
-    /// by the deadline at the latest. `span` and `permits` are held until then.
+    /// Admits one transaction or an atomic group, given as canonical bytes. The decisions arrive in the order of
+    /// `members`, by the deadline at the latest. `span` and `permits` are held until then.
     ///
     /// # Errors
-    /// If the submission is not admitted. Then it has no effect.
+    /// Fails if the submission is not admitted, in which case it has no effect.
     pub fn submit(
         &self,
         lane: Lane,
@@ -387,7 +389,7 @@ impl Gateway {
         pool.lacks_policy_support(&state.configuration().validators)
     }
 
-    /// Refuses all members, because a group is atomic and one of them is too large.
+    /// Rejects every transaction in an atomic group because one of them is too large.
     fn answer_too_large(&self, members: &[Bytes], bytes: usize) -> oneshot::Receiver<Vec<Decision>> {
         let bytes_max = self.0.dependencies.state.limits().transaction_bytes_max;
         let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
@@ -420,13 +422,13 @@ impl Gateway {
         assert!(queued_transactions >= transactions && queued_bytes >= bytes, "a submission leaves the queue once");
     }
 
-    /// Transactions that are admitted and not yet answered.
+    /// Returns the number of admitted transactions that are awaiting an outcome.
     #[must_use]
     pub fn queued_transactions(&self) -> usize {
         self.0.queued_transactions.load(Ordering::Acquire)
     }
 
-    /// Bytes of the transactions that are admitted and not yet answered.
+    /// Returns the total size of the admitted transactions that are awaiting an outcome.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
         self.0.queued_bytes.load(Ordering::Acquire)

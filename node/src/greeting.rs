@@ -1,7 +1,8 @@
-//! The greetings that nodes exchange before the cluster knows them: [`Method::Status`].
+//! The handshake that nodes exchange through [`Method::Status`] before they are members of a cluster.
 //!
-//! A node with an empty disk learns from them whether the cluster already knows it. If so, its disk was lost, and voting again
-//! under its old number could lose acknowledged transactions. A greeting is for whoever asks, so it has no envelope.
+//! A node with an empty disk uses handshakes to learn whether the cluster already knows it. If so, its disk was lost,
+//! and voting again under its old id could lose acknowledged transactions. Any caller may request a handshake, so it
+//! has no envelope.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,19 +12,19 @@ use bytes::Bytes;
 use ledger::{ClusterId, Party};
 use seams::{Address, Method, Transport};
 
-/// How long a node may take to answer with its greeting.
+/// How long to wait for a node's handshake response.
 pub(crate) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The progress of a node's start.
+/// How far a node has progressed in starting up.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum StartupStage {
-    /// The disk was empty, and the node does not take part yet.
+    /// The node started with an empty disk and does not participate in consensus yet.
     Fresh,
     /// The node is opening its disk.
     Opening,
     /// The node runs and belongs to no cluster.
     Uninitialized,
-    /// The node has written the first members and has not heard of a leader since.
+    /// The node has written the initial membership and has not yet seen a leader.
     Founded,
     /// The node is or was a member.
     Member {
@@ -34,23 +35,23 @@ pub enum StartupStage {
     },
 }
 
-/// A node's answer to [`greet`].
+/// A node's response to [`request_handshake`].
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Greeting {
-    /// The node's number.
+    /// The node id.
     pub node: u64,
     /// The ledger's id.
     pub cluster: ClusterId,
-    /// The progress of the node's start.
+    /// How far the node has progressed in starting up.
     pub stage: StartupStage,
     /// The address of the node's HTTP server.
     pub http_address: Option<String>,
 }
 
-/// Asks whoever is at an address for its greeting.
+/// Requests a handshake from the node at `address`, regardless of its id.
 ///
 /// # Errors
-/// A message if there is no valid greeting.
+/// Returns an error message if no valid handshake is received.
 pub async fn greet(transport: &dyn Transport, address: &Address) -> Result<Greeting, String> {
     let answer = transport.call(address, Method::Status, Bytes::new(), GREETING_TIMEOUT).await;
     let answer = answer.map_err(|fault| fault.to_string())?;

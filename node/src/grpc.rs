@@ -1,4 +1,5 @@
-//! gRPC: the services of a node or a validator, all on one address. This module only translates; [`crate::api`] has the answers.
+//! The gRPC services of a node or a validator, all served on one address. This module only translates requests, and
+//! [`crate::api`] handles them.
 
 mod addressee;
 mod admin;
@@ -36,15 +37,17 @@ use addressee::OwnLedgerOnly;
 
 pub(crate) use addressee::misaddressed_calls;
 
-/// A connection that is silent for interval plus timeout is closed.
+/// The interval between keep-alive pings. A connection that is silent for this interval plus `KEEP_ALIVE_TIMEOUT` is
+/// closed.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Concurrent calls and streams of one connection. A client that needs more opens a stream and sends batches.
+/// The maximum number of concurrent calls and streams per connection. A client that needs more should open a stream and
+/// send batches.
 pub(crate) const STREAMS_MAX: u32 = 1_024;
 const _: () = assert!(SUBSCRIPTIONS_PER_CONNECTION_MAX < STREAMS_MAX, "subscriptions leave streams for calls");
-/// Calls of one connection that the client cancelled before the server accepted them. A client with more of them is attacking
-/// (CVE-2023-44487), and its connection is closed. A node that stalled for some seconds finds many cancelled heartbeats of its
-/// leader, and must not lose the snapshot on the same connection.
+/// The maximum number of calls per connection that a client may cancel before the server accepts them. More is treated
+/// as an attack (CVE-2023-44487), and the connection is closed. The limit is high because a node that stalled for a few
+/// seconds finds many cancelled heartbeats from its leader, and must not lose a snapshot on the same connection.
 const ABANDONED_CALLS_MAX: usize = 2_048;
 /// Length of the HTTP/2 preface, with which every connection begins, in bytes (RFC 9113, section 3.4).
 pub(crate) const PREFACE_BYTES: usize = 24;
@@ -56,7 +59,7 @@ const LEDGER_SERVICE: &str = "seriatim.v1.Ledger";
 /// The gRPC services of a node.
 ///
 /// # Errors
-/// Never with the descriptors that are built into this program.
+/// Fails only if the service descriptors built into the binary are invalid.
 pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
     let (reporter, health) = health_reporter();
     drop(seams::tasks::spawn(report_health(api.clone(), reporter)));
@@ -106,7 +109,7 @@ pub fn proofs_service(api: &Api) -> impl Proofs + use<> {
     proofs::ProofsService::new(api.clone())
 }
 
-/// The gRPC services of a validator. It counts as healthy as long as it answers.
+/// Returns the gRPC services of a validator. A validator counts as healthy as long as it responds.
 #[must_use]
 pub fn validator_routes(service: Arc<dyn Service>) -> Routes {
     let (_reporter, health) = health_reporter();

@@ -1,13 +1,13 @@
 //! Nodes compare and sign heads. This reveals a divergence at the batch where it happens, and gives receipts several signatures.
 //!
-//! In each round, a node sends its newest head and its signature to every peer. A peer answers with its own signed head of the same
-//! batch. From protocol 6 on, a peer that lacks this batch answers with its newest, and both say how many batches their log has
-//! made so far. From protocol 11 on, they also compare their signing policies.
-//! Rounds go on while the ledger is idle. A node stops if a majority of the voters contradict it.
-//! If only some do, it serves clients as long as a majority confirms it.
+//! In each round, a node sends its newest head and its signature to every peer. A peer responds with its own signed
+//! head for the same batch. From protocol 6, a peer that does not have that batch responds with its newest head, and
+//! both nodes report how many batches their log has produced. From protocol 11, they also compare their signing
+//! policies. Rounds continue while the ledger is idle. A node stops if a majority of the voters contradict it. If only
+//! a minority do, the node serves clients as long as a majority confirms its head.
 //!
-//! A round publishes its head as soon as [enough members](collection) have signed, and still compares the late answers. A receipt
-//! starts its own round without waiting for those in flight.
+//! A round publishes its head as soon as [enough members](collection) have signed, and still compares late responses. A
+//! receipt request starts its own round without waiting for the rounds in flight.
 
 mod collection;
 mod statements;
@@ -40,13 +40,13 @@ use crate::round_trips::RoundTrips;
 
 /// Time between two rounds while the ledger changes.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(200);
-/// Time between two rounds while it does not.
+/// Time between two rounds while the ledger is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// Shortest time between the starts of two overlapping rounds, which bounds their number.
 const ROUND_SPACING: Duration = Duration::from_millis(10);
 /// How long a lagging peer may take to reach the requested batch.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// Number of rounds whose signed heads are kept for receipts.
+/// The number of rounds whose signed heads are retained for receipts.
 const SIGNED_HEADS_MAX: usize = 64;
 
 /// A node's signed head for one batch.
@@ -57,35 +57,37 @@ struct HeadStatement {
     signature: HeadSignature,
 }
 
-/// How a replica differs from others.
+/// A divergence between this replica and other replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeadDifference {
-    /// Where it differs, and what to do.
+    /// A description of the divergence and the remedy.
     pub message: String,
-    /// Whether a voter contradicts it, and no majority confirms it. It then serves no clients.
+    /// Whether a voter contradicts this replica and no majority confirms it. If so, the replica serves no clients.
     pub is_undecided: bool,
 }
 
-/// How far a replica is: the index of its last log entry, and its last batch.
+/// A replica's progress: the index of its last applied log entry, and its last batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct ReplicaProgress {
     index: u64,
     batch: u64,
-    /// From protocol 11 on. It is encoded only if present, because older binaries refuse trailing bytes.
+    /// The checkpoint of the signing policies, from protocol 11. Encoded only if present, because older binaries refuse
+    /// trailing bytes.
     #[borsh(skip)]
     policies: Option<PolicyCheckpoint>,
 }
 
-/// The result of a round.
+/// The result of one round of head comparison.
 struct Comparison {
     voters: BTreeMap<u64, Address>,
-    /// The nodes that answered without a difference.
+    /// The nodes whose responses agreed with this replica.
     agreeing: Vec<u64>,
     differences: BTreeMap<u64, String>,
 }
 
 impl HeadStatement {
-    /// Programs before protocol 6 refuse a statement with anything behind it.
+    /// Encodes the statement and, optionally, the progress. Binaries older than protocol 6 refuse a statement with
+    /// trailing bytes.
     fn encode(&self, progress: Option<ReplicaProgress>) -> Bytes {
         let policies = progress.and_then(|it| it.policies).as_ref().map(canonical_bytes).unwrap_or_default();
         [canonical_bytes(self), progress.as_ref().map(canonical_bytes).unwrap_or_default(), policies].concat().into()
@@ -100,7 +102,8 @@ impl HeadStatement {
 }
 
 impl ReplicaProgress {
-    /// Finds a replica that has missed batches and never catches up, or has other policies, although all its heads are right.
+    /// Detects a divergence that heads do not reveal: a replica that has skipped batches and will never catch up, or
+    /// that has different policies.
     fn contradiction(self, other: Self) -> Option<String> {
         if let Some(difference) = self.policies.zip(other.policies).and_then(|(own, other)| own.contradiction(&other)) {
             return Some(difference);
@@ -128,7 +131,7 @@ pub struct Heads {
     round_trips: RoundTrips,
     /// The members that rounds do not wait for, because they were late.
     overdue: Mutex<BTreeSet<u64>>,
-    /// Changes whenever a signed head is kept.
+    /// Notified whenever a signed head is stored.
     published: watch::Sender<()>,
     /// The largest size of the ledger that a receipt has waited for.
     wanted: watch::Sender<Sequence>,
@@ -166,7 +169,7 @@ impl Heads {
         heads
     }
 
-    /// Why this replica found its own state wrong, once it has.
+    /// Returns a watch that holds the reason once this replica finds that its own state has diverged.
     #[must_use]
     pub fn diverged(&self) -> watch::Receiver<Option<String>> {
         self.diverged.subscribe()
@@ -212,7 +215,7 @@ impl Heads {
         timeout(time_limit, wait).await.ok().flatten()
     }
 
-    /// The kept head that covers `size` and has the most signatures. The oldest wins a tie.
+    /// Returns the stored head that covers `size` and has the most signatures. The oldest head wins a tie.
     fn kept_covering(&self, size: Sequence) -> Option<SignedHead> {
         let signed = self.signed();
         let covering = signed.iter().filter(|signed| signed.head.size >= size);
@@ -269,14 +272,14 @@ impl Heads {
             && (last != Some(head.batch) || self.lacks_signatures(&head) || is_due || self.difference().is_some())
     }
 
-    /// Whether the head still lacks signatures of some voters.
+    /// Whether the head is still missing some voters' signatures.
     fn lacks_signatures(&self, head: &Head) -> bool {
         let voters = self.sequencer.status().members.voters.len();
         let signed = self.signed();
         !signed.iter().any(|signed| signed.head == *head && signed.signatures.len() >= voters)
     }
 
-    /// The newest head, and the progress with which it is the newest.
+    /// Returns this replica's newest head and the corresponding progress.
     fn own_progress(&self) -> (Head, ReplicaProgress) {
         let (position, head) = self.state.position_and_head();
         let index = position.and_then(|position| Applied::decode(&position)).map_or(0, |applied| applied.last.index);
@@ -311,14 +314,15 @@ impl Heads {
         Comparison { voters: status.members.voters.clone(), agreeing, differences }
     }
 
-    /// A statement counts if it is signed with the key that is registered for the node.
+    /// Whether a statement is signed with the key that is registered for `node`.
     fn is_authentic(&self, node: u64, statement: &HeadStatement) -> bool {
         let registered: Option<Party> = self.state.configuration().nodes.get(&node).copied();
         let signed = SignedHead { head: statement.head, signatures: vec![statement.signature] };
         statement.node == node && registered.is_some_and(|key| signed.signers_among(&[key]) == 1)
     }
 
-    /// How another node's head differs from this replica's of the same batch, if it has that batch.
+    /// Describes how another node's head differs from this replica's head for the same batch. Returns `None` if they
+    /// agree or this replica does not have the batch.
     fn contradiction(&self, newest: &Head, other: &Head) -> Option<String> {
         let own = if other.batch == newest.batch { *newest } else { self.state.batch(other.batch).ok()??.head };
         (own != *other).then(|| {
@@ -363,7 +367,7 @@ impl Heads {
         }
     }
 
-    /// Answers a peer's round with this node's head for the same batch, once it has applied that batch.
+    /// Responds to a peer's round with this node's head for the same batch, after waiting for that batch to be applied.
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallError> {
         if let Some(description) = body.strip_prefix(FirstDescription::TAG) {
             return self.serve_statement::<FirstDescription>(description).await;
@@ -375,7 +379,7 @@ impl Heads {
         let (asked, theirs) = HeadStatement::decode(body).ok_or_else(|| refused("not a head statement"))?;
         let batch = asked.head.batch;
         let mut newest = self.newest.clone();
-        // a replica that does not get there in time answers with what it has
+        // A replica that does not reach the batch in time responds with its newest head.
         drop(timeout(CATCH_UP_TIMEOUT, newest.wait_for(|head| head.batch >= batch)).await);
         let (newest, progress) = self.own_progress();
         let progress = theirs.map(|_| progress).filter(|_| !is_planted(Flaw::HeadsComparedAtOneBatch));

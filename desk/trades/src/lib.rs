@@ -1,17 +1,17 @@
-//! Reads files of trades as people have them, CSV, workbooks and ISO 20022, and writes the answer as a file of the same kind.
-//! Also writes statements.
+//! Reads firms' existing trade files (CSV, workbooks and ISO 20022), and writes the response as a file in the same
+//! format. Also writes statements.
 //!
 //! ```text
 //! bytes ─► review: encoding, layout, conventions ─► questions, or a FileReview ─► lines ─► (the caller settles) ─► answer
 //! ```
 //! Invariants:
-//! 1. No line is given out before the whole file has been read once. A file that is damaged or ambiguous gives none.
-//! 2. Nothing is guessed and nothing is rounded. A value with two readings is decided by the file or by an option. So is a column
-//!    that is not read, if it could change what happens.
-//! 3. Memory does not grow with the file: each pass holds one row or one message, and both have a largest size. A workbook
-//!    also keeps its shared texts, up to a limit.
+//! 1. No line is returned before the whole file has been read once. A corrupt or ambiguous file yields no lines.
+//! 2. Nothing is guessed or rounded. An ambiguous value must be resolved by the rest of the file or by an option. The
+//!    same applies to an unmapped column that could affect settlement.
+//! 3. Memory use does not grow with the file: each scan holds one row or one message, and both have a size limit. A
+//!    workbook also holds its shared strings, up to a limit.
 //!
-//! Deliberately absent: the network, clocks, and what names mean. Parties and assets stay text.
+//! This crate deliberately has no network access, clock or name resolution. Parties and assets remain text.
 
 mod encoding;
 mod text;

@@ -1,69 +1,71 @@
-//! What a line of a file asks for, whatever the kind of file.
+//! The format-independent representation of a line in a trade file.
 
 use std::fmt;
 
 use crate::date::CalendarDay;
 use crate::fault::LineFault;
 
-/// A row of a table, or one message.
+/// One entry of a trade file: a table row or an ISO 20022 message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileLine {
-    /// The line of the file on which it begins, from 1.
+    /// The line number at which the row or message begins, starting at 1.
     pub number: u64,
-    /// The reference under which it settles.
+    /// The reference under which the line settles.
     pub reference: Option<String>,
-    /// The references that earlier releases formed of the same line, where they differ. It may have settled under one of them.
+    /// The references that earlier releases derived from the same line, where they differ. The line may already have
+    /// settled under one of these references.
     pub earlier_references: Vec<String>,
-    /// Whether it is to be settled now.
+    /// Whether the line is due for settlement.
     pub due: LineDue,
-    /// What it asks for.
+    /// The operation that the line requests, or the reason why the line is invalid.
     pub order: Result<LineOrder, LineFault>,
-    /// What a message has besides. `None` for a row.
+    /// The additional identifiers of an ISO 20022 message. `None` for a table row.
     pub message: Option<MessageKeys>,
-    /// What counts if it is kept.
+    /// The terms that apply if the line is queued.
     pub kept: KeptTerms,
 }
 
-/// What a line says beyond its order, for a reader that keeps it until it can settle.
+/// The additional terms of a line that apply when it is queued until it can settle.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeptTerms {
-    /// Its settlement date, also one that has come.
+    /// The settlement date, even if it is today or in the past.
     pub date: Option<CalendarDay>,
-    /// In milliseconds since 1970, if that date has a time with a zone.
+    /// The settlement time in milliseconds since the Unix epoch, if the settlement date has a time and a time zone.
     pub instant: Option<u64>,
-    /// The last day on which it may settle.
+    /// The last day on which the line may settle.
     pub last_day: Option<CalendarDay>,
-    /// From 1, which gets funds first, to 9.
+    /// The funding priority, from 1 (funded first) to 9.
     pub priority: Option<u8>,
-    /// Whether it replaces what its reference has stood for.
+    /// Whether the line replaces the earlier instruction with the same reference.
     pub is_amendment: bool,
 }
 
-/// What tells a message from the others of its trade.
+/// The fields that distinguish an ISO 20022 message from other messages about the same trade.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MessageKeys {
-    /// Its sender's name for the instruction that it is, or is about. The line's reference names the trade.
+    /// The sender's id for the instruction that the message contains or refers to. The line's reference identifies the
+    /// trade instead.
     pub instruction: String,
-    /// Whether it names its trade. Otherwise the line's reference is that of the instruction.
+    /// Whether the message has a common id for the trade. If not, the line's reference is the instruction's id.
     pub has_common_id: bool,
     /// The settlement date, on which both sides have to agree.
     pub date: Option<CalendarDay>,
-    /// Whether the quantity is a face amount, on which they have to agree, too.
+    /// Whether the quantity is a face amount. Both sides of the trade must agree on this.
     pub is_face_amount: bool,
-    /// All that has to name the same parties and security as its order.
+    /// Other names in the message, which must identify the same parties and security as the order.
     pub further_names: Vec<FurtherName>,
-    /// The id of its party's safekeeping account or wallet.
+    /// The id of the instructing party's safekeeping account or wallet.
     pub account: Option<String>,
-    /// Present if it is a cancellation, even one that is not understood.
+    /// The instruction to cancel. Present for every cancellation message, even an invalid one.
     pub cancelled: Option<Box<CancelledInstruction>>,
 }
 
-/// What a cancellation states about its instruction, besides the reference.
+/// The details, other than the reference, that a cancellation gives about the instruction to cancel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CancelledInstruction {
     /// The account owner.
     pub party: Option<String>,
-    /// Whether that party delivers the securities.
+    /// Whether the account owner delivers the securities.
     pub delivers: Option<bool>,
     /// The security and its quantity.
     pub securities: Option<WrittenAmount>,
@@ -71,64 +73,66 @@ pub struct CancelledInstruction {
     pub cash: Option<WrittenAmount>,
 }
 
-/// Another name for something in an order, such as a party's account. Only an address book knows whether they agree.
+/// An additional name for a party or security in an order, such as a party's account. Checking that both names agree
+/// requires an address book.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FurtherName {
-    /// The element.
+    /// The path of the element that contains the name.
     pub field: String,
-    /// Its text.
+    /// The name as written in the element.
     pub name: String,
-    /// What it has to stand for.
+    /// The party or security that the name must identify.
     pub thing: NamedThing,
-    /// Whether a name that nobody knows may send something elsewhere.
+    /// Whether the name must be in the address book, because an unknown name could indicate a different destination.
     pub must_be_known: bool,
 }
 
-/// What a name in an order stands for.
+/// The role in an order that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NamedThing {
-    /// The party whose order it is.
+    /// The instructing party.
     Party,
     /// The other party.
     Counterparty,
-    /// One of the assets that move.
+    /// One of the transferred assets.
     Security,
 }
 
-/// Whether a line is to be settled now. If not, no line with its reference is, and a proposal of it is withdrawn.
+/// Whether a line is due for settlement. If it is not, no other line with the same reference is settled either, and an
+/// open proposal for it is withdrawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineDue {
-    /// It has no settlement date, or one that has come.
+    /// The line has no settlement date, or the date has been reached.
     Now,
-    /// Its settlement date is in the future.
+    /// The line is due on this future date.
     On(CalendarDay),
-    /// It is due from this instant on, in milliseconds since 1970, which may have come.
+    /// The line is due from this time, in milliseconds since the Unix epoch. The time may be in the past.
     At(u64),
-    /// Its sender has put it on hold. If its order is a fault, nothing is withdrawn.
+    /// The sender has put the line on hold. If the line's order is invalid, no proposal is withdrawn.
     Held,
-    /// Its sender has called it off for good. That counts even if its order is a fault.
+    /// The sender has permanently cancelled the line. This applies even if the line's order is invalid.
     Cancelled,
 }
 
-/// What a line asks for.
+/// The operation that a line of a trade file requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LineOrder {
     /// One action of one party, such as a payment.
     Instruction(WrittenInstruction),
-    /// A swap, whichever side proposes it.
+    /// A swap, which either side may propose.
     Trade(WrittenTrade),
-    /// A party expects a delivery for which it gives nothing.
+    /// A party expects to receive a delivery free of payment.
     Receipt {
         /// The party that receives.
         party: String,
         /// The party that delivers.
         counterparty: String,
-        /// What is delivered.
+        /// The asset and quantity to be received.
         receive: WrittenAmount,
     },
-    /// It only names what it cancels.
+    /// The line only identifies an instruction to cancel.
     Cancellation {
-        /// The party whose instruction it is, if the line says so.
+        /// The party that sent the instruction to cancel, if the line specifies it.
         party: Option<String>,
     },
 }
@@ -142,54 +146,54 @@ pub struct WrittenInstruction {
     pub party: String,
     /// The other party.
     pub counterparty: Option<String>,
-    /// What the party gives.
+    /// The amount that the party delivers.
     pub deliver: Option<WrittenAmount>,
-    /// What the party gets.
+    /// The amount that the party receives.
     pub receive: Option<WrittenAmount>,
     /// How long a proposal stays open.
     pub expires_in: Option<String>,
-    /// The counterparty's reference, if it has another one.
+    /// The counterparty's reference, if it differs from the party's.
     pub counterparty_reference: Option<String>,
     /// The id of proposed terms.
     pub terms: Option<String>,
 }
 
-/// A swap as one of its parties sees it. If the file names a buyer and a seller, that is the seller.
+/// A swap from the perspective of one party. If the file names a buyer and a seller, `party` is the seller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WrittenTrade {
     /// The party that gives `deliver`.
     pub party: String,
     /// The party that gives `receive`.
     pub counterparty: String,
-    /// What the party gives.
+    /// The amount that the party delivers.
     pub deliver: WrittenAmount,
-    /// What the party gets.
+    /// The amount that the party receives.
     pub receive: WrittenAmount,
     /// How long a proposal stays open.
     pub expires_in: Option<String>,
-    /// The counterparty's reference, if it has another one.
+    /// The counterparty's reference, if it differs from the party's.
     pub counterparty_reference: Option<String>,
-    /// For whom the line speaks.
+    /// Which sides of the trade the line instructs.
     pub scope: TradeScope,
 }
 
-/// For whom a trade's line speaks.
+/// Which sides of a trade a line instructs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TradeScope {
-    /// For both parties, as far as the reader may act for them.
+    /// The line instructs each side that the caller is authorised to act for.
     BothSides,
-    /// Only for its party. The other side sends a line of its own.
+    /// The line instructs only its party's side. The counterparty sends a separate line.
     OwnSide,
-    /// For both parties, or for neither.
+    /// The line instructs both sides together, or neither side.
     Swap,
 }
 
-/// A number above zero, and an asset.
+/// A positive quantity of an asset, as text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WrittenAmount {
-    /// Digits, and perhaps a decimal point between them.
+    /// The quantity as decimal digits, with an optional decimal point.
     pub number: String,
-    /// As the file names it.
+    /// The asset's name as written in the file.
     pub asset: String,
 }
 

@@ -1,4 +1,4 @@
-//! A firm's answers to the questions about its files, and the list of how a file was read.
+//! Mappings, which resolve the ambiguities in a firm's files, and the report of how a file was interpreted.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
@@ -7,65 +7,67 @@ use crate::conventions::{DateOrder, DecimalMark};
 use crate::fault::quoted;
 use crate::table::{ColumnMeaning, header_keys, key_of};
 
-/// What the names in a file stand for, which only the caller knows.
+/// Resolves the party and asset names in a file. The caller provides the implementation.
 pub trait KnownNames: Debug + Send + Sync {
-    /// The same text for all names of one party; `None` if the name is unknown.
+    /// Returns an identifier that is the same for all names of a party, or `None` if the name is unknown.
     fn party(&self, name: &str) -> Option<String>;
 
-    /// The same text for all names of one asset; `None` if the name is unknown.
+    /// Returns an identifier that is the same for all names of an asset, or `None` if the name is unknown.
     fn asset(&self, name: &str) -> Option<String>;
 }
 
-/// Answers to questions. What is `None` or absent is left to the file.
+/// Settings that resolve the ambiguities in a file. A setting that is `None` or absent is inferred from the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FileMapping {
-    /// Meanings by heading. A heading that is empty or repeated is called `column_4`.
+    /// The meaning of each column, by heading. A column with an empty or repeated heading is named by its number, as in
+    /// `column_4`.
     pub columns: BTreeMap<String, ColumnMeaning>,
-    /// What stands before the decimals.
+    /// The decimal separator.
     pub decimal_mark: Option<DecimalMark>,
-    /// What comes first in a date.
+    /// Whether the day or the month comes first in a date.
     pub date_order: Option<DateOrder>,
-    /// The sheet of a workbook.
+    /// The name of the workbook sheet to read.
     pub sheet: Option<String>,
-    /// What becomes of a sheet's hidden rows.
+    /// Whether a sheet's hidden rows are read or skipped.
     pub hidden_rows: Option<HiddenRows>,
-    /// Which number counts if a sheet shows another one than it has stored.
+    /// Which value to use if a cell's displayed number differs from its stored number.
     pub number_cells: Option<NumberCells>,
-    /// Whether titles and remarks between the rows are passed over, whatever they say.
+    /// Whether titles and remarks between the rows are ignored regardless of their content.
     pub ignores_titles: bool,
 }
 
-/// What becomes of rows that are hidden or filtered out.
+/// How to treat rows that are hidden or filtered out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HiddenRows {
-    /// They are lines, as in the sheet's CSV.
+    /// Hidden rows are read as lines, as in a CSV export of the sheet.
     Read,
-    /// They are left out, also from the answer.
+    /// Hidden rows are skipped, and omitted from the response file.
     Skip,
 }
 
-/// Which number of a cell counts.
+/// Whether to use the stored or the displayed value of a numeric cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NumberCells {
-    /// With all its digits.
+    /// The stored value, at full precision.
     Stored,
-    /// Rounded by its format, as in the sheet's CSV.
+    /// The displayed value, rounded by the cell's format as in a CSV export of the sheet.
     Shown,
 }
 
-/// A mapping that is kept for further files.
+/// A mapping that is saved under a name for use with later files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NamedMapping {
-    /// By which a file asks for it.
+    /// The name by which an upload selects the mapping.
     pub name: String,
-    /// A file with exactly these headings gets it without asking. Empty for none.
+    /// The mapping applies automatically to files with exactly these headings. If empty, it never applies
+    /// automatically.
     pub header: Vec<String>,
-    /// What it says.
+    /// The settings of the mapping.
     pub answers: FileMapping,
 }
 
 impl NamedMapping {
-    /// Whether both were saved for the same header.
+    /// Whether this mapping and `other` were saved for the same header.
     #[must_use]
     pub fn has_header_of(&self, other: &Self) -> bool {
         !self.header.is_empty() && header_keys(&self.header) == header_keys(&other.header)
@@ -73,16 +75,16 @@ impl NamedMapping {
 }
 
 impl FileMapping {
-    /// How many headings one mapping names at most.
+    /// The maximum number of headings in one mapping.
     pub const COLUMNS_MAX: usize = 1_024;
-    /// The options that [`Self::answer`] takes.
+    /// The options that [`Self::set_option`] accepts.
     pub const OPTIONS: [&str; 7] =
         ["columns", "decimal_mark", "date_order", "sheet", "hidden_rows", "number_cells", "titles"];
 
-    /// Takes the answer to a question. That to `columns` is a list such as `Account:party,Fee:ignore`.
+    /// Sets an option from its text form. The value of `columns` is a list such as `Account:party,Fee:ignore`.
     ///
     /// # Errors
-    /// Says what the option takes.
+    /// Returns a message that describes the values that the option accepts.
     pub fn answer(&mut self, option: &str, value: &str) -> Result<(), String> {
         match (option, value.trim().to_ascii_lowercase().as_str()) {
             ("columns", _) => {
@@ -135,7 +137,7 @@ impl FileMapping {
         self.columns.extend(by_key.into_values());
     }
 
-    /// These answers, and where there is none, those of `base`.
+    /// Returns this mapping with every missing setting taken from `base`.
     #[must_use]
     pub fn over(&self, base: &Self) -> Self {
         let mut all = Self {
@@ -151,7 +153,7 @@ impl FileMapping {
         all
     }
 
-    /// The value of an option other than `columns`, as [`Self::answer`] takes it.
+    /// Returns the value of an option other than `columns`, in the form that [`Self::set_option`] accepts.
     #[must_use]
     pub fn value(&self, option: &str) -> Option<&str> {
         match option {
@@ -166,26 +168,26 @@ impl FileMapping {
     }
 }
 
-/// How a table was read, or the messages of a file.
+/// A report of which table columns or message elements of a file were read, and with what meaning.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableReading {
     /// The headings that were read, each with its meaning.
     pub read: Vec<(String, &'static str)>,
-    /// The other headings.
+    /// The headings that were not read.
     pub not_read: Vec<String>,
-    /// Whether these are the elements of messages. One that is not read comes with the reason.
+    /// Whether the report lists message elements instead of columns. Each ignored element is listed with the reason.
     pub is_of_elements: bool,
     /// The name of the saved mapping that was used.
     pub mapping: Option<String>,
     /// The sheet of a workbook that was read.
     pub sheet: Option<String>,
-    /// Its other sheets.
+    /// The names of the workbook's sheets that were not read.
     pub sheets_not_read: Vec<String>,
-    /// What would read further files with this header in the same way. It has no name yet.
+    /// An unnamed mapping that would read later files with this header in the same way.
     pub to_save: NamedMapping,
 }
 
-/// One line without a comma or semicolon of its own, so that it needs no quotation marks in CSV.
+/// Formats the report as one line without adding commas or semicolons, so that it needs no quoting in CSV.
 impl fmt::Display for TableReading {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let read: Vec<String> = self.read.iter().map(|(heading, meaning)| format!("{heading} as {meaning}")).collect();

@@ -1,11 +1,12 @@
-//! Numbers as spreadsheets write them. They stay digits, so they are exact.
+//! Parses numbers as spreadsheets write them. Numbers remain strings of digits, so no precision is lost.
 
 use crate::currency;
 
-/// What separates groups of digits in every country that uses it.
+/// Characters that separate digit groups and are not a decimal mark in any locale.
 const GROUP_SEPARATORS: [char; 7] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '\u{2019}', '_'];
 
-/// The number with a decimal point and without groups, if it is well-formed with this decimal mark.
+/// Rewrites a number with a decimal point and without group separators. Returns `None` if it is not well-formed with
+/// `mark` as the decimal mark.
 pub(crate) fn with_mark(text: &str, mark: char) -> Option<String> {
     let (whole, fraction) = text.split_once(mark).map_or((text, None), |(whole, rest)| (whole, Some(rest)));
     let whole = if whole.is_empty() && fraction.is_some() { "0".to_owned() } else { ungrouped(whole)? };
@@ -15,7 +16,8 @@ pub(crate) fn with_mark(text: &str, mark: char) -> Option<String> {
     }
 }
 
-/// Groups have three digits. In India, those before the last one have two.
+/// Removes the group separators from an integer. Groups must have three digits, except in the Indian format, where the
+/// groups before the last have two.
 fn ungrouped(whole: &str) -> Option<String> {
     let Some(separator) = whole.chars().find(|character| !character.is_ascii_digit()) else {
         return is_digits(whole).then(|| whole.to_owned());
@@ -39,9 +41,9 @@ pub(crate) fn is_zero(number: &str) -> bool {
     number.bytes().all(|byte| matches!(byte, b'0' | b'.'))
 }
 
-/// What a spreadsheet has done to a value, if it has destroyed it.
+/// Describes the problem if a spreadsheet has replaced the value with scientific notation or an error code.
 pub(crate) fn damage(text: &str) -> Option<&'static str> {
-    // without a sign in the exponent, it may be a reference such as 12E45
+    // Without a sign in the exponent, the text may be a reference such as 12E45.
     let is_scientific = text.split_once(['E', 'e']).is_some_and(|(mantissa, exponent)| {
         let digits = mantissa.split_once(['.', ',']);
         let has_fraction = digits.is_some_and(|(one, rest)| one.len() == 1 && is_digits(one) && is_digits(rest));
@@ -60,7 +62,8 @@ pub(crate) fn damage(text: &str) -> Option<&'static str> {
     is_error.then_some("is a spreadsheet error, not a value")
 }
 
-/// The number and the asset of `5 USD@Bank 24` or `USD@Société Générale 5`: the name of an issuer may have spaces.
+/// Splits text such as `5 USD@Bank 24` or `USD@Société Générale 5` into the number and the asset. The issuer's name may
+/// contain spaces.
 fn split_at_issuer(text: &str) -> Option<(&str, &str)> {
     let (head, _) = text.split_once('@')?;
     if let Some((number, _)) = head.trim_end().rsplit_once(char::is_whitespace) {
@@ -86,7 +89,7 @@ pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
     {
         return (number.trim(), Some(unit));
     }
-    // such as US$
+    // A dollar sign with a country prefix, such as US$.
     if let Some((country, number)) = text.split_once('$')
         && (1..=2).contains(&country.len())
         && country.bytes().all(|letter| letter.is_ascii_uppercase())
@@ -120,7 +123,7 @@ pub(crate) fn product(one: &str, other: &str, shift: usize) -> Option<String> {
     let digits = "0".repeat((decimals + 1).saturating_sub(digits.len())) + &digits;
     let (whole, fraction) = digits.split_at(digits.len() - decimals);
     Some(match fraction.trim_end_matches('0') {
-        // the point says that these are no minor units
+        // The decimal point shows that the amount is not in minor units.
         "" if has_point => format!("{whole}.0"),
         "" => whole.to_owned(),
         fraction => format!("{whole}.{fraction}"),

@@ -1,22 +1,22 @@
-//! What became of a line.
+//! The outcome of processing a line of a trade file.
 
-/// What became of a line.
+/// The status of a line after its file has been processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LineStatus {
-    /// In a dry run: it would be carried out.
+    /// A dry run found that the line would be executed.
     Understood,
-    /// It is done.
+    /// The line has settled.
     Settled,
-    /// It waits for the counterparty.
+    /// The line is waiting for the counterparty.
     Open,
-    /// Its date has not come, or it is on hold or cancelled. Nobody can settle it.
+    /// The line cannot settle, because it has a future date, is on hold or is cancelled.
     NotDue,
-    /// It has a problem.
+    /// The line failed with an error.
     Failed,
 }
 
 impl LineStatus {
-    /// As people read it.
+    /// Returns the human-readable name of the status.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -29,75 +29,75 @@ impl LineStatus {
     }
 }
 
-/// Why a line has not settled, as far as ISO 20022 has a code for it.
+/// The reason why a line has not settled. Covers only reasons that have an ISO 20022 code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineReason {
-    /// Its date has not come.
+    /// The settlement date is in the future.
     Later,
-    /// It is on hold.
+    /// The line is on hold.
     Held,
-    /// It is cancelled.
+    /// The line is cancelled.
     Cancelled,
-    /// Its reference is used otherwise, or names nothing.
+    /// The line's reference is already used for something else, or is unknown.
     Reference,
-    /// Its party lacks what it has to deliver.
+    /// The line's party has insufficient funds.
     Lacks,
-    /// The counterparty lacks what it has to deliver.
+    /// The counterparty has insufficient funds.
     CounterpartyLacks,
-    /// The counterparty states the same trade under another reference.
+    /// The counterparty instructed the same trade under a different reference.
     OtherReference,
-    /// The counterparty states something else.
+    /// The counterparty instructed different terms.
     Differs(TradeDifference),
 }
 
-/// The first thing in which the two sides of a trade differ, as the line's party sees it.
+/// The first difference between the two sides of a trade, from the perspective of the line's party.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TradeDifference {
-    /// Who trades with whom.
+    /// The two sides name different parties.
     Counterparty,
-    /// Whether anything is given in return.
+    /// One side is against payment and the other is free of payment.
     Payment,
-    /// Who delivers and who receives.
+    /// The sides disagree on which party delivers and which receives.
     Direction,
-    /// The asset that the party gives.
+    /// The sides disagree on the asset that the party delivers.
     GivenAsset,
-    /// The asset that the party gets.
+    /// The sides disagree on the asset that the party receives.
     ReceivedAsset,
-    /// How much the party gives, and how much it gets.
+    /// The sides disagree on both the delivered and the received quantity.
     BothQuantities,
-    /// How much the party gives.
+    /// The sides disagree on the quantity that the party delivers.
     GivenQuantity,
-    /// How much the party gets.
+    /// The sides disagree on the quantity that the party receives.
     ReceivedQuantity,
-    /// Whether the quantity is a face amount.
+    /// The sides disagree on whether the quantity is a face amount.
     QuantityKind,
-    /// The settlement date.
+    /// The sides disagree on the settlement date.
     Date,
 }
 
-/// Where a line stands that was kept, and has not settled.
+/// The status of a queued line that has not settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeptStatus {
-    /// A second person has to approve it.
+    /// The instruction needs approval by a second user.
     AwaitingApproval,
-    /// It waits for a release.
+    /// The instruction is on hold until it is released.
     OnHold,
-    /// It settles on its date.
+    /// The instruction is waiting for its settlement date.
     NotDue,
-    /// It waits for the counterparty's side.
+    /// The instruction is waiting for the counterparty's matching instruction.
     Unmatched,
-    /// It settles when the funds come.
+    /// The instruction has insufficient funds, and settles when they arrive.
     LackingFunds,
-    /// It is under way.
+    /// Settlement is in progress.
     Settling,
-    /// It was called off.
+    /// The instruction was cancelled.
     Cancelled,
-    /// Its last day has passed.
+    /// The instruction's last settlement day has passed.
     Expired,
 }
 
 impl KeptStatus {
-    /// In the order of a life.
+    /// All statuses, in lifecycle order.
     pub const ALL: [Self; 8] = [
         Self::AwaitingApproval,
         Self::OnHold,
@@ -109,7 +109,7 @@ impl KeptStatus {
         Self::Expired,
     ];
 
-    /// As people read it.
+    /// Returns the human-readable name of the status.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -125,45 +125,46 @@ impl KeptStatus {
     }
 }
 
-/// What the answer says about a line that was kept, and has not settled.
+/// The details that the response file reports for a queued line that has not settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeptOutcome {
-    /// Where it stands.
+    /// The status of the queued instruction.
     pub status: KeptStatus,
-    /// Whether the counterparty's side is found. `None` if it needs none.
+    /// Whether the counterparty's matching instruction has been found. `None` if no match is required.
     pub is_matched: Option<bool>,
-    /// Whether it is the counterparty that holds it or lacks the funds.
+    /// Whether the hold or the shortfall of funds is on the counterparty's side.
     pub is_counterpartys: bool,
 }
 
-/// What the answer says about a line.
+/// The outcome that the response file reports for a line.
 #[derive(Debug, Clone)]
 pub struct LineOutcome {
-    /// What became of it.
+    /// The status of the line.
     pub status: LineStatus,
-    /// If it was kept, this counts instead of `status`.
+    /// The queue status, if the line was queued. Takes precedence over `status`.
     pub kept: Option<KeptOutcome>,
-    /// What was understood, or the problem.
+    /// A description of how the line was interpreted, or the error message.
     pub detail: String,
-    /// The number of the problem.
+    /// The error code.
     pub code: Option<u16>,
-    /// Why it has not settled.
+    /// The reason why the line has not settled.
     pub reason: Option<LineReason>,
-    /// Whether it may have happened although it failed.
+    /// Whether the line may have taken effect even though it is reported as failed.
     pub is_unknown: bool,
-    /// Whether its reference may have settled before, and be forgotten. Then the detail ends with a warning.
+    /// Whether the reference may have settled earlier and since been pruned. If so, `detail` ends with a warning.
     pub may_repeat: bool,
-    /// The transaction of its last event, and that event's time in RFC 3339.
+    /// The transaction id of the line's latest event, and the event's time in RFC 3339 format.
     pub transaction: Option<(String, String)>,
-    /// What the ledger has recorded, if the line's reference has settled. The line itself may have failed.
+    /// The amounts that the ledger recorded, if the line's reference has settled. The line itself may still have
+    /// failed.
     pub settled: Option<SettledAmounts>,
 }
 
 /// The legs of a settlement as the line's party sees them. Assets are named by their symbols.
 #[derive(Debug, Clone, Default)]
 pub struct SettledAmounts {
-    /// What the party has delivered.
+    /// The amount that the party delivered.
     pub given: Option<crate::WrittenAmount>,
-    /// What it has received.
+    /// The amount that the party received.
     pub received: Option<crate::WrittenAmount>,
 }

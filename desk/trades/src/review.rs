@@ -1,4 +1,4 @@
-//! The first pass over a file, without which its lines cannot be read.
+//! The review of a trade file: an initial scan that must succeed before any line can be read.
 
 use std::fmt;
 use std::io::{Read, Seek};
@@ -12,34 +12,35 @@ use crate::table::{self, TableLayout, TableRows};
 use crate::text::{TextForm, TextReader};
 use crate::workbook::Workbook;
 
-/// A file that was read to its end and left no question. It fits only the bytes that it was made from.
+/// The result of scanning a whole file without finding an ambiguity. Valid only for the bytes that were scanned.
 #[derive(Debug, Clone)]
 pub struct FileReview {
     pub(crate) form: TextForm,
-    /// `None` for ISO 20022.
+    /// The layout of the table, or `None` for an ISO 20022 file.
     pub(crate) layout: Option<TableLayout>,
     pub(crate) conventions: Conventions,
     pub(crate) lines: u64,
     pub(crate) reading: Option<TableReading>,
 }
 
-/// Why a file gives no lines.
+/// The reason why a file failed its review.
 #[derive(Debug, thiserror::Error)]
 pub enum ReviewFault {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error(transparent)]
     Unreadable(#[from] UnreadableFile),
-    /// It can be read in several ways.
+    /// The file is ambiguous.
     #[error("{0}")]
     Questions(Box<FileQuestions>),
 }
 
-/// What has to be answered before a file gives lines.
+/// The ambiguities that the user must resolve before a file's lines can be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileQuestions {
-    /// At most one for each option, but one for each column in doubt. An answer may raise others.
+    /// One question for each ambiguous column, and at most one for each other option. Resolving a question may raise
+    /// new questions.
     pub questions: Vec<FileQuestion>,
-    /// How the columns are read so far, if there is a header.
+    /// The provisional interpretation of the columns, if the file has a header.
     pub reading: Option<TableReading>,
 }
 
@@ -49,10 +50,11 @@ impl fmt::Display for FileQuestions {
     }
 }
 
-/// Reads a whole file, and finds out how to understand it.
+/// Scans a whole file to determine its format, layout and conventions.
 ///
 /// # Errors
-/// If it is no file of trades, is damaged, or has a value that neither the rest of the file nor an option decides.
+/// Fails if the file is not a trade file, is corrupt, or has an ambiguous value that neither the rest of the file nor
+/// an option resolves.
 pub fn review<R: Read + Seek>(mut source: R, options: ReadingOptions) -> Result<FileReview, ReviewFault> {
     let form = TextForm::of(&mut source)?;
     if !form.is_markup {
@@ -79,33 +81,30 @@ pub fn review<R: Read + Seek>(mut source: R, options: ReadingOptions) -> Result<
 }
 
 impl Workbook {
-    /// Like [`review`], for one of its sheets. `unpacked` is what [`crate::unpack`] has written, and so is the source of all that the
-    /// review does later.
+    /// Reviews one sheet of the workbook, like [`review`]. `unpacked` is the output of [`crate::unpack`], which must
+    /// also be the source for all later operations on the review.
     ///
     /// # Errors
-    /// As there, and if several sheets may be meant.
+    /// Fails in the same cases as [`review`], and if the choice of sheet is ambiguous.
     pub fn review<R: Read + Seek>(&self, unpacked: R, options: ReadingOptions) -> Result<FileReview, ReviewFault> {
         table::examine_workbook(unpacked, &self.sheets, options)
     }
 }
 
 impl FileReview {
-    /// How its columns or elements are read.
+    /// Returns the report of how the file's columns or elements are interpreted.
     #[must_use]
     pub const fn reading(&self) -> Option<&TableReading> {
         self.reading.as_ref()
     }
 
-    /// How many lines [`Self::read`] gives. Titles, empty rows and totals do not count.
+    /// Returns the number of lines that [`Self::read`] yields, which excludes titles, empty rows and totals.
     #[must_use]
     pub const fn lines(&self) -> u64 {
         self.lines
     }
 
     /// Reads the file again, from its start.
-    ///
-    /// # Errors
-    /// If the source fails.
     pub fn read<R: Read + Seek>(&self, source: R) -> Result<FileLines<R>, UnreadableFile> {
         Ok(FileLines { items: self.items(source)?, conventions: self.conventions.clone() })
     }
@@ -127,7 +126,7 @@ pub(crate) enum FileItems<R> {
     Iso(Box<IsoMessages<R>>),
 }
 
-/// The lines of a file, in their order. Do not go on after an error.
+/// An iterator over the lines of a file. Do not continue iterating after an error.
 #[derive(Debug)]
 pub struct FileLines<R> {
     items: FileItems<R>,

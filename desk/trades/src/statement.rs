@@ -1,4 +1,5 @@
-//! A party's statement as text, and as CSV or xlsx. Its numbers are decimals with a point, of any size, and its times are in RFC 3339.
+//! A party's statement with its values formatted as text, and its export to CSV and xlsx. Numbers are decimals of any
+//! size with a decimal point, and times are in RFC 3339 format.
 
 use crate::csv_writer::CsvCell::{Number, Text};
 use crate::csv_writer::{CsvCell, CsvWriter};
@@ -22,50 +23,50 @@ const HEADINGS: [&str; 15] = [
     "date",
 ];
 
-/// What a party held at two moments, and what has moved between them.
+/// A party's opening and closing balances for a period, and the movements between them.
 #[derive(Debug, Clone, Default)]
 pub struct WrittenStatement {
-    /// Its name.
+    /// The party's name.
     pub party: String,
-    /// Its address.
+    /// The party's address.
     pub address: String,
-    /// The moment of the opening balances.
+    /// The time of the opening balances.
     pub from: String,
-    /// The moment of the closing balances.
+    /// The time of the closing balances.
     pub to: String,
     /// The business dates of the opening and the closing balances.
     pub dates: [String; 2],
-    /// Its place in the whole statement.
+    /// Identifies this page within the whole statement.
     pub page: StatementPage,
-    /// The signed head that it holds for.
+    /// The signed head that the statement is based on.
     pub head: WrittenHead,
-    /// One for each asset that was held or has moved.
+    /// One account for each asset that had a balance or a movement.
     pub accounts: Vec<WrittenAccount>,
-    /// What a reader has to know, such as a gap: sentences of the program's own.
+    /// Notices for the reader that the desk generates, for example about a gap in the history.
     pub remarks: Vec<String>,
-    /// Whether the period was cut short, and another statement goes on.
+    /// Whether the period was truncated and continues on another page.
     pub has_more: bool,
 }
 
 /// One page of a statement. All pages have the same id and period.
 #[derive(Debug, Clone, Default)]
 pub struct StatementPage {
-    /// Differs between any two statements that differ.
+    /// The statement's id. Statements with different content have different ids.
     pub id: String,
-    /// From 1.
+    /// The page number, starting at 1.
     pub number: u32,
-    /// The first and the last millisecond, with the offset of the desk's time zone.
+    /// The first and the last millisecond of the period, with the offset of the desk's time zone.
     pub period: [String; 2],
 }
 
 /// A signed head of the ledger.
 #[derive(Debug, Clone, Default)]
 pub struct WrittenHead {
-    /// The number of its batch.
+    /// The number of the head's batch.
     pub batch: u64,
-    /// The time of that batch.
+    /// The time of the head's batch.
     pub time: String,
-    /// Its hash, in hexadecimal.
+    /// The head's hash, in hexadecimal.
     pub hash: String,
     /// The head with its signatures, in hexadecimal.
     pub canonical: String,
@@ -76,43 +77,44 @@ pub struct WrittenHead {
 pub struct WrittenAccount {
     /// The asset as the desk names it.
     pub asset: String,
-    /// Its symbol alone, which may be an ISIN.
+    /// The asset's symbol without the issuer. May be an ISIN.
     pub symbol: String,
-    /// Its symbol with its issuer's key.
+    /// The asset's symbol together with the issuer's key.
     pub identifier: String,
-    /// The balance at the beginning.
+    /// The balance at the start of the period.
     pub opening: WrittenBalance,
-    /// In the ledger's order.
+    /// The movements, in log order.
     pub movements: Vec<WrittenMovement>,
-    /// The balance at the end.
+    /// The balance at the end of the period.
     pub closing: WrittenBalance,
 }
 
-/// A balance, or a change of it.
+/// A balance or a balance change, formatted as text.
 #[derive(Debug, Clone, Default)]
 pub struct WrittenBalance {
-    /// Free and locked together.
+    /// The sum of the free and locked amounts.
     pub total: String,
-    /// What can be paid.
+    /// The amount available for payments.
     pub free: String,
-    /// What open proposals lock.
+    /// The amount locked by open proposals.
     pub locked: String,
 }
 
-/// One change of a balance. What is not known is empty.
+/// One change to a balance. Fields whose value is unknown are empty.
 #[derive(Debug, Clone, Default)]
 pub struct WrittenMovement {
-    /// Its cause in one word. ISO 20022 has codes for `swap` and `issue`.
+    /// The cause of the movement, in one word. ISO 20022 has codes for `swap` and `issue`.
     pub kind: &'static str,
-    /// The time of its batch.
+    /// The time of the batch that contains the movement.
     pub time: String,
-    /// The same with the offset of the desk's time zone, so that it begins with the business date.
+    /// The batch time with the offset of the desk's time zone, so that the text begins with the business date.
     pub local_time: String,
-    /// Whether its transaction offsets it against other settlements. The total after it may then be negative.
+    /// Whether the transaction nets this movement against other settlements. If so, the running balance may be
+    /// negative.
     pub is_netted: bool,
-    /// What it adds.
+    /// The amount that the movement adds to the balance.
     pub change: WrittenBalance,
-    /// The total after it.
+    /// The total balance after the movement.
     pub balance: String,
     /// The party's own reference.
     pub reference: String,
@@ -120,18 +122,19 @@ pub struct WrittenMovement {
     pub counterparty: String,
     /// The other party's reference.
     pub counterparty_reference: String,
-    /// The symbol and the amount of the other leg, if it is one of a swap of two.
+    /// The symbol and amount of the other leg, if the movement is part of a two-leg swap.
     pub against: Option<(String, String)>,
-    /// The id of its transaction.
+    /// The id of the transaction that caused the movement.
     pub transaction: String,
-    /// The transaction's place in the order.
+    /// The transaction's log position.
     pub sequence: u64,
-    /// The number of its batch.
+    /// The number of the batch that contains the transaction.
     pub batch: u64,
 }
 
 impl WrittenStatement {
-    /// One table. Each asset has a row `opening`, its movements and a row `closing`. Rows `remark` and `head` follow.
+    /// Writes the statement as one CSV table. Each asset has an `opening` row, its movements and a `closing` row. The
+    /// `remark` and `head` rows come last.
     #[must_use]
     pub fn csv(&self) -> String {
         let mut table = CsvWriter::new(&HEADINGS);
@@ -142,10 +145,10 @@ impl WrittenStatement {
         table.finish()
     }
 
-    /// The same table as a workbook.
+    /// Writes the table of [`Self::csv`] as a workbook.
     ///
     /// # Errors
-    /// If it exceeds the limits of a sheet.
+    /// Fails if the table exceeds the size limits of a sheet.
     pub fn xlsx(&self) -> Result<Vec<u8>, impl std::error::Error + use<>> {
         let mut table = XlsxWriter::new("Statement", &HEADINGS)?;
         self.rows(|row| table.row(row))?;

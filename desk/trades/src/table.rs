@@ -1,4 +1,4 @@
-//! CSV as spreadsheets save it, and the sheets of workbooks.
+//! Reads tables of trades from CSV files and workbook sheets.
 
 mod rows;
 mod words;

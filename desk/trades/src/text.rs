@@ -1,4 +1,4 @@
-//! From bytes to text and back: what is no text at all, encodings, and line ends.
+//! Decodes and encodes the text of a file: detects non-text formats, the character encoding and line endings.
 
 use std::io::{self, BufRead, Read, Seek, SeekFrom, Take};
 use std::ops::Range;
@@ -9,10 +9,10 @@ use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 use crate::encoding;
 use crate::fault::UnreadableFile;
 
-/// How much is read at once, and how much of the start decides the kind of file.
+/// The size of each read, and of the prefix that is used to detect the file's format.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// How a file's text is written as bytes.
+/// The character encoding, byte order mark and line ending of a file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TextForm {
     encoding: &'static Encoding,
@@ -24,7 +24,7 @@ pub(crate) struct TextForm {
 }
 
 impl TextForm {
-    /// Reads the whole file: one byte at its end can show that it is not UTF-8.
+    /// Detects the format. Reads the whole file, because even the last byte can show that it is not UTF-8.
     pub(crate) fn of(source: &mut (impl Read + Seek)) -> Result<Self, UnreadableFile> {
         let mut start = Vec::new();
         source.rewind()?;
@@ -52,7 +52,7 @@ impl TextForm {
         Ok(Self { encoding, has_byte_order_mark: marked.is_some(), line_end, is_markup, sheet: None })
     }
 
-    /// Its answer is CSV as a spreadsheet opens it.
+    /// Returns the format of an unpacked sheet. The response is written as CSV that spreadsheets open correctly.
     pub(crate) fn of_sheet(bytes: &Range<u64>) -> Self {
         let sheet = Some((bytes.start, bytes.end));
         Self { encoding: UTF_8, has_byte_order_mark: true, line_end: "\r\n", is_markup: false, sheet }
@@ -62,7 +62,7 @@ impl TextForm {
         self.sheet.is_some()
     }
 
-    /// Whether it is in a code page, of which its bytes do not say which.
+    /// Whether the file uses a single-byte code page, which cannot be identified from its bytes.
     pub(crate) fn is_legacy(&self) -> bool {
         self.encoding.is_single_byte()
     }
@@ -72,7 +72,7 @@ impl TextForm {
     }
 
     pub(crate) fn encode(&self, text: &str, bytes: &mut Vec<u8>) {
-        // the library writes no UTF-16
+        // `encoding_rs` cannot encode UTF-16.
         if self.encoding == UTF_16LE {
             bytes.extend(text.encode_utf16().flat_map(u16::to_le_bytes));
         } else if self.encoding == UTF_16BE {
@@ -106,14 +106,14 @@ fn unmarked_utf16(start: &[u8]) -> Option<&'static Encoding> {
     }
 }
 
-/// The encoding in an XML declaration, if it is one of single bytes.
+/// Returns the encoding in the XML declaration, if it is a single-byte encoding.
 fn declared_encoding(start: &[u8]) -> Option<&'static Encoding> {
     let text = String::from_utf8_lossy(start.strip_prefix(b"<?xml")?);
     let label = text.split_once("?>")?.0.split_once("encoding")?.1.split(['"', '\'']).nth(1)?;
     Encoding::for_label(label.as_bytes()).filter(|encoding| encoding.is_single_byte())
 }
 
-/// A file as UTF-8 in which every line ends with `\n`, also the last one.
+/// A reader that converts a file to UTF-8 and ends every line, including the last, with a line feed.
 #[derive(Debug)]
 pub(crate) struct TextReader<R> {
     decoded: DecodeReaderBytes<Take<R>, Vec<u8>>,
@@ -137,7 +137,7 @@ impl<R: Read + Seek> TextReader<R> {
 }
 
 impl<R> TextReader<R> {
-    /// The line of the next byte, from 1.
+    /// Returns the line number of the next byte, starting at 1.
     pub(crate) const fn line(&self) -> u64 {
         self.line
     }

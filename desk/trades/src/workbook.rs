@@ -1,10 +1,11 @@
-//! Workbooks (xlsx, xls, ods). Their sheets are unpacked into one text, of which one sheet is then read like CSV.
+//! Reads workbooks (xlsx, xls, ods). All sheets are unpacked into one text stream, from which one sheet is then read
+//! like CSV.
 //!
-//! Invariant: what a workbook says about its own size is never believed. Whatever is unpacked is counted.
+//! Invariant: the sizes that a workbook declares are never trusted. All unpacked bytes are counted.
 //!
 //! Libraries open the containers, and the cells are read here (docs/decisions/0014-workbooks-are-read-as-streams.md).
 //!
-//! Deliberately absent: computing formulas. A cell has the value that was saved with it.
+//! Formulas are deliberately not evaluated. A cell has the value that was saved with it.
 
 mod format;
 mod numbers;
@@ -26,21 +27,21 @@ pub(crate) use sheets::{CellKind, HIDDEN_ROW, MergedCells, UnpackedSheet, take_k
 use crate::fault::UnreadableFile;
 
 const MIB: u64 = 1024 * 1024;
-/// The largest xlsx or ods, in bytes.
+/// The maximum size of an xlsx or ods file, in bytes.
 const PACKED_BYTES_MAX: u64 = 256 * MIB;
 /// A workbook unpacks to at most this many times its size. Deflate reaches 1,000.
 const EXPANSION_MAX: u64 = 200;
-/// What even the smallest workbook may unpack to, and what none may exceed, in bytes.
+/// The lower and upper bounds of the limit on a workbook's unpacked size, in bytes.
 const UNPACKED_BYTES: (u64, u64) = (16 * MIB, 2048 * MIB);
 
-/// A limit of workbooks.
+/// A named limit on the size of workbooks.
 #[derive(Debug, Clone, Copy)]
 pub struct WorkbookLimit {
-    /// It has `_bytes` in it if the value counts bytes.
+    /// The limit's name, which contains `_bytes` if the value is in bytes.
     pub name: &'static str,
-    /// For people.
+    /// A human-readable description of the limit.
     pub meaning: &'static str,
-    /// The most that is taken.
+    /// The maximum accepted value.
     pub value: usize,
 }
 
@@ -71,16 +72,13 @@ pub fn workbook_limits() -> Vec<WorkbookLimit> {
     limits.map(|(name, meaning, value)| WorkbookLimit { name, meaning, value }).to_vec()
 }
 
-/// The sheets of a workbook, as places in the text that [`unpack`] has written.
+/// The sheets of a workbook, as byte ranges in the text that [`unpack`] wrote.
 #[derive(Debug, Clone)]
 pub struct Workbook {
     pub(crate) sheets: Vec<UnpackedSheet>,
 }
 
-/// Whether a file begins as workbooks do.
-///
-/// # Errors
-/// If the source fails.
+/// Whether a file starts with the signature of a workbook format.
 pub fn is_workbook(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFile> {
     Ok(matches!(signature(source)?.as_slice(), [b'P', b'K', 3, 4] | [0xD0, 0xCF, 0x11, 0xE0]))
 }
@@ -88,7 +86,7 @@ pub fn is_workbook(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFi
 /// Writes the cells of all sheets as text, which [`Workbook::review`] reads.
 ///
 /// # Errors
-/// If the file is no workbook, is damaged or encrypted, or exceeds a limit.
+/// Fails if the file is not a workbook, is corrupt or encrypted, or exceeds a limit.
 pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Workbook, UnreadableFile> {
     let is_zip = signature(&mut source)?.starts_with(b"PK");
     let bytes = source.seek(SeekFrom::End(0))?;

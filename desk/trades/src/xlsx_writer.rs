@@ -6,7 +6,8 @@ use crate::csv_writer::CsvCell;
 
 /// The media type of an xlsx.
 pub const XLSX_MEDIA_TYPE: &str = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet";
-/// A spreadsheet would round a number with more significant digits, so that is written as text.
+/// The maximum number of significant digits in a numeric cell. Longer numbers are written as text, because a
+/// spreadsheet would round them.
 const DIGITS_MAX: usize = 15;
 const COLUMN_PIXELS_MAX: u32 = 300;
 
@@ -45,7 +46,8 @@ impl XlsxWriter {
         Ok(())
     }
 
-    /// The columns of numbers get a fixed width, because the library's estimate ignores their formats.
+    /// Returns the finished workbook. Numeric columns get a fixed width, because the library's estimate ignores number
+    /// formats.
     pub(crate) fn finish(mut self, numbers: std::ops::RangeInclusive<u16>) -> Result<Vec<u8>, XlsxError> {
         self.sheet.set_autofit_max_width(COLUMN_PIXELS_MAX).autofit().set_column_range_width(
             *numbers.start(),

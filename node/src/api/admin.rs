@@ -1,4 +1,5 @@
-//! Changes of the cluster. The leader makes them; other nodes return the leader's address.
+//! Administrative changes to the cluster. The leader makes membership changes, and other nodes return the leader's
+//! address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,26 +21,26 @@ use crate::leadership::{HandoverReason, hand_over};
 use crate::peers::CandidateHistory;
 use crate::replica::Replica;
 
-/// How long a change may take.
+/// The time limit for a membership or configuration change.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two checks for a leader.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long a learner may take to report how far it is.
+/// How long to wait for a learner to report its applied index.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A change that only the leader can make.
+/// A membership or leadership change, which only the leader can make.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberChange {
     /// Adds a node that receives the log and does not vote.
     AddLearner {
-        /// The node's number.
+        /// The learner's node id.
         node: NodeId,
-        /// The node's address for others.
+        /// The learner's advertised address.
         address: Address,
     },
-    /// Gives a learner a vote.
+    /// Promotes a learner to a voter.
     Promote(NodeId),
     /// Removes a node. A leader that is to be removed first transfers leadership.
     Remove(NodeId),
@@ -47,16 +48,16 @@ pub enum MemberChange {
     TransferLeader(NodeId),
 }
 
-/// The result of a change.
+/// The result of a membership change request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeResult {
-    /// The change is made; holds a description.
+    /// The change was applied. Holds a summary for the operator.
     Made(String),
-    /// Another node leads: send the request there.
+    /// Another node is the leader, and the request must be sent to that node.
     Redirect(Leader),
 }
 
-/// One of the cluster's sets of keys: how to change it, and what its required number of keys means.
+/// The configuration changes that modify a key set (validators or provers), and the wording for its threshold.
 struct KeyKind {
     add: fn(Vec<Party>) -> ConfigurationChange,
     require: fn(u16) -> ConfigurationChange,
@@ -64,7 +65,7 @@ struct KeyKind {
     agreement: &'static str,
 }
 
-/// The requested changes of a set of keys.
+/// The requested changes to a set of keys.
 struct KeyChange {
     add: Vec<Party>,
     remove: Vec<Party>,
@@ -75,7 +76,7 @@ impl Api {
     /// Initializes a new cluster with these members.
     ///
     /// # Errors
-    /// If the cluster is initialized already.
+    /// Fails if the cluster is already initialised.
     pub async fn initialize(&self, members: BTreeMap<NodeId, Address>) -> Result<String, Problem> {
         if members.is_empty() {
             return Err(Problem::bad_request("members", "missing"));
@@ -90,7 +91,7 @@ impl Api {
         Ok(format!("initialized with {count} members"))
     }
 
-    /// Makes a change if this node leads.
+    /// Applies a membership change if this node is the leader, and otherwise redirects to the leader.
     ///
     /// # Errors
     /// If the change would be unsafe, or there is no leader.
@@ -111,7 +112,7 @@ impl Api {
             match made.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
                 Ok(summary) => return Ok(ChangeResult::Made(summary)),
                 Err(MemberFault::NotLeader { leader: Some(leader) }) => return Ok(ChangeResult::Redirect(leader)),
-                // leadership is changing, and nothing was done
+                // Leadership is changing and the attempt had no effect, so retry.
                 Err(MemberFault::NotLeader { leader: None }) if Instant::now() + PAUSE < deadline => sleep(PAUSE).await,
                 Err(fault) => return Err(faults::member(&fault)),
             }
@@ -153,10 +154,11 @@ impl Api {
         self.change_keys(&kind, &set.keys, set.required, KeyChange { add, remove, required }).await
     }
 
-    /// Sets how long history is kept; `None` means for ever. It also limits how long transactions may be valid.
+    /// Sets the history retention period, which also limits how long transactions may be valid. `None` retains history
+    /// indefinitely.
     ///
     /// # Errors
-    /// If the time is too short, or no leader confirms the change.
+    /// Fails if the period is too short, or no leader confirms the change.
     pub async fn keep_history(&self, keep: Option<Duration>) -> Result<String, Problem> {
         self.initialized()?;
         self.refuse_clock_leap()?;
@@ -228,12 +230,12 @@ impl Api {
         Ok(self.replica()?.state().configuration().validators)
     }
 
-    /// Orders a change that sets a value. It is no fault if that is set already.
+    /// Commits a change that sets a configuration value. Succeeds if the value is already set.
     pub(super) async fn ensure(&self, change: ConfigurationChange) -> Result<(), Problem> {
         self.refuse_unsigned()?;
         match self.replica()?.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
             Ok(()) => Ok(()),
-            // also void if governors were appointed meanwhile
+            // The change also has no effect if governors were appointed in the meantime.
             Err(ConfigureFault::Void) => {
                 self.await_freshness(Consistency::Linearizable).await?;
                 self.refuse_unsigned()
@@ -250,7 +252,7 @@ impl Api {
     }
 }
 
-/// The leader, if it is another node. Waits for an election.
+/// Returns the leader if it is another node. Waits for an election if there is no leader.
 async fn leader_elsewhere(sequencer: &Sequencer) -> Result<Option<Leader>, Problem> {
     let mut watch = sequencer.watch();
     let known = timeout(ELECTION_TIMEOUT, watch.wait_for(|status| status.leader.is_some())).await;
@@ -309,8 +311,8 @@ async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Re
     }
 }
 
-/// Rejects a new member that holds the data of another cluster. A node may be added before it is started. It cannot be checked then,
-/// and this returns a note for the operator.
+/// Refuses a new member that holds another cluster's data. A node that has not started yet cannot be checked, so it is
+/// accepted and a note for the operator is returned.
 async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> Result<&'static str, MemberFault> {
     let MemberChange::AddLearner { node, address } = change else { return Ok("") };
     if replica.sequencer().status().members.address(*node).is_some() || is_planted(Flaw::JoinUnchecked) {
@@ -366,7 +368,7 @@ async fn retire_key(replica: &Replica, node: NodeId) -> Result<&'static str, Mem
     }
 }
 
-/// Rejects the number of a removed node: log entries refer to it, and votes were cast under it.
+/// Refuses the id of a removed node, because log entries refer to that id and votes were cast under it.
 fn refuse_used(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
     let members = replica.sequencer().status().members;
     let is_member = members.voters.contains_key(&node) || members.learners.contains_key(&node);
@@ -377,7 +379,8 @@ fn refuse_used(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
     Ok(())
 }
 
-/// Rejects a vote for a node whose key is not registered yet. Only a registered key tells a node that its disk was lost.
+/// Refuses to promote a learner whose key is not registered yet. A node needs a registered key to detect that its disk
+/// was lost.
 fn refuse_unknown(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
     let is_learner = replica.sequencer().status().members.learners.contains_key(&node);
     if is_learner && !replica.state().configuration().nodes.contains_key(&node) {
@@ -393,7 +396,8 @@ fn refuse_unknown(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
     Ok(())
 }
 
-/// Rejects a vote for a learner that has not applied the log. The leader knows only how much it has stored, so it asks.
+/// Refuses to promote a learner that has not applied the log. The leader knows only how much the learner has stored, so
+/// it requests the learner's status.
 async fn refuse_lagging(api: &Api, sequencer: &Sequencer, node: NodeId) -> Result<(), MemberFault> {
     let status = sequencer.status();
     let Some(address) = status.members.learners.get(&node) else { return Ok(()) };

@@ -1,7 +1,7 @@
-//! Backups: a durable copy of the ledger, streamed at the reader's pace.
+//! Serves backups by streaming a durable snapshot of the ledger at the client's pace.
 //!
-//! Any member can serve one. It costs the sequencer as much as a snapshot; the files are read in the background. The copy stays
-//! on disk until the reader has it or has disconnected.
+//! Any member can serve a backup. The cost to the sequencer is that of a snapshot, and the files are read in the
+//! background. The snapshot stays on disk until the client has received it or has disconnected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,16 +18,17 @@ use super::status::role_name;
 use super::streams::{send, until_disconnected};
 use super::{Api, faults};
 
-/// Bytes that are read and sent at once. With one more piece waiting, this bounds the memory of a backup.
+/// The size of each piece that is read and sent. Together with the one buffered piece, this bounds a backup's memory
+/// use.
 const PIECE_BYTES: usize = 1024 * 1024;
-/// Pieces that wait for the reader.
+/// The maximum number of pieces buffered for the client.
 const PIECES_WAITING_MAX: usize = 1;
 
 type Sender = mpsc::Sender<Result<wire::BackupPart, Problem>>;
 
 impl Api {
-    /// The parts of a backup, in order, until it is complete, it fails, or the receiver is dropped. Files with a `known` hash
-    /// are only listed.
+    /// Streams the parts of a backup until it completes or fails, or the receiver is dropped. Files whose hash is in
+    /// `known_hashes` are listed but not sent.
     ///
     /// # Errors
     /// If the node belongs to no cluster yet, or is already sending a backup.

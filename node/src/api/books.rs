@@ -1,4 +1,4 @@
-//! The linearizable reads with which applications reconcile: balances, log positions, and many references at once.
+//! Linearizable reads that applications use for reconciliation: balances, log positions and bulk reference lookups.
 
 use ledger::LogTime;
 use proto::convert::{self, Balances, Consistency, REFERENCES_MAX};
@@ -7,7 +7,7 @@ use state::BalanceScan;
 
 use super::{Api, Reader};
 
-/// The most assets in one response, which then has about a megabyte.
+/// The maximum number of assets in one response, which limits its size to about a megabyte.
 const ASSETS_MAX: usize = 10_000;
 
 impl Api {
@@ -20,7 +20,7 @@ impl Api {
         let asset = request.asset.as_ref().map(|asset| convert::asset(Some(asset))).transpose()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let mut scan = BalanceScan::new(&owner, asset.as_ref(), LogTime::from_unix_millis(request.now_ms));
-        // each page is a job of its own, so that a long scan ends when its caller leaves
+        // Each page is a separate job, so that a long scan stops when the caller disconnects.
         loop {
             let head;
             (head, scan) = self.read(reader, move |state| Ok((state.scan_balances(&owner, &mut scan)?, scan))).await?;

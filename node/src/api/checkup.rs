@@ -1,5 +1,5 @@
-//! What `seriatim doctor` reads through one node: the status of every member, and the latest reports of the backup process and the
-//! provers.
+//! The diagnostics that `seriatim doctor` reads through one node: every member's status, and the latest reports from
+//! the backup process and the provers.
 //!
 //! Reports are held in memory only. Each process repeats its report every few seconds, so a restarted node soon has one again.
 
@@ -16,12 +16,12 @@ use super::Api;
 
 /// How often a backup process reports to the nodes.
 pub const BACKUP_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// A process that has not reported for this long counts as stopped. It allows for several lost reports.
+/// A backup process that has not reported for this long counts as stopped. The limit allows for several lost reports.
 pub const BACKUP_REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 /// How long a member may take to send its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most useful report that a node has received, and when it arrived.
+/// The report of the backup process with the most recent backup, and when the report arrived.
 #[derive(Debug, Default)]
 pub(super) struct BackupReports(Mutex<Option<(wire::BackupReport, Instant)>>);
 
@@ -119,7 +119,8 @@ impl Api {
         Ok(wire::ClusterStatus { node: own.node, members: join_all(members).await })
     }
 
-    /// What any client may know about the cluster's health. It omits the repository and the backup process's messages.
+    /// Returns the health summary that any client may read. It omits the backup repository and the backup process's
+    /// messages.
     pub(crate) fn overview(&self) -> Result<wire::NodeOverview, Problem> {
         let backup = self.backup_report();
         Ok(wire::NodeOverview {
@@ -133,7 +134,7 @@ impl Api {
         })
     }
 
-    /// This node's health, in a form that programs can evaluate.
+    /// Returns this node's health in machine-readable form.
     pub(super) fn health_details(&self) -> wire::HealthDetails {
         health_details(&self.health_monitor().report(), self.channels().identity())
     }

@@ -24,7 +24,7 @@ impl Api {
                 report.not_ready(name, Some(state.to_string()));
             }
             let notices = api.replica().map(|replica| api.notices(replica)).unwrap_or_default();
-            // the notices may quote heads and keys, which only the status shows
+            // The notices may contain heads and keys, so they appear only in the node status.
             let summary = "the node has warnings about its cluster: `seriatim admin status` shows them";
             report.warning("cluster_warning", (!notices.is_empty()).then(|| summary.to_owned()));
         })
@@ -39,11 +39,12 @@ impl Api {
         }
     }
 
-    /// The warnings of the node's status.
+    /// Returns the warnings to include in the node's status.
     pub(super) fn warnings(&self) -> Vec<String> {
         let (node, mut warnings) = (self.info().node, self.replica().map(|it| self.notices(it)).unwrap_or_default());
         warnings.extend(self.faults().active().map(|condition| format!("node {node}: {}", condition.message)));
-        // these concern the whole ledger, so they name no node, and the status shows each only once
+        // These conditions concern the whole ledger. They name no node, so that the cluster status shows each only
+        // once.
         let mut shared = HealthReport::default();
         self.check_proofs(&mut shared);
         self.check_hold(&mut shared);
@@ -62,7 +63,8 @@ impl Api {
         fault.map_or(Ok(()), |fault| Err(faults::no_leader(fault.message)))
     }
 
-    /// Refuses a submission during a sustained lack of certificates, instead of leaving its outcome unknown at the deadline.
+    /// Refuses a submission while validator certificates have been unavailable for some time, instead of letting it
+    /// time out with an unknown outcome.
     pub(super) fn refuse_uncertifiable(&self) -> Result<(), Problem> {
         let replica = self.replica()?;
         let fault = replica.paths().faults().certificates;
@@ -76,8 +78,9 @@ impl Api {
         report
     }
 
-    /// The conditions of this node besides its state in the cluster. The status shows the first that fails readiness as the
-    /// node's health, and every active one as a warning. None fails the liveness or the startup probe.
+    /// Reports this node's health conditions other than its state in the cluster. The status shows the first condition
+    /// that fails readiness as the node's health, and every active condition as a warning. No condition fails the
+    /// liveness or startup probe.
     fn check_faults(&self, report: &mut HealthReport) {
         let replica = self.replica().ok();
         report.not_ready("replication_stalled", self.stall().map(|stall| stall.to_string()));
@@ -129,7 +132,8 @@ fn wrong_key(replica: &Replica) -> Option<String> {
     })
 }
 
-/// A node normally validates bundles itself when no validator is available. It cannot do that with an unregistered key.
+/// Reports that bundles cannot be validated. A node normally validates them itself when no validator is available, but
+/// cannot do so with an unregistered key.
 fn no_validator(replica: &Replica) -> Option<String> {
     wrong_key(replica)?;
     let set = &replica.state().configuration().validators;

@@ -1,4 +1,5 @@
-//! The calls that keep the record complete: proof gaps, the archive's progress, and the settings that let pruning wait for both.
+//! API calls for proof and archive coverage: proof gaps, the archive's progress, and the settings that make pruning
+//! wait for both.
 
 use ledger::Hash;
 use ledger::coverage::{BatchSet, Coverage};
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use super::admin::CHANGE_TIMEOUT;
 use super::{Api, Reader, faults};
 
-/// The limit of subtrees in one request. A proof needs at most three for each of the tree's 56 levels.
+/// The maximum number of subtrees in one request. A proof needs at most three for each of the tree's 56 levels.
 const SUBTREES_MAX: usize = 256;
 
 impl Api {
@@ -30,7 +31,7 @@ impl Api {
     /// The roots of complete subtrees of the Merkle log, or `None` for those that are pruned or not complete yet.
     ///
     /// # Errors
-    /// If there are too many, the reader may not read evidence, or the disk fails.
+    /// Fails if too many subtrees are requested, the reader may not read evidence, or the disk fails.
     pub async fn subtrees(&self, reader: &Reader, subtrees: Vec<Subtree>) -> Result<Vec<Option<Hash>>, Problem> {
         if subtrees.len() > SUBTREES_MAX {
             return Err(Problem::bad_request("subtrees", format!("request at most {SUBTREES_MAX} at a time")));
@@ -88,7 +89,8 @@ impl Api {
         Ok(format!("acknowledged as unproved: {batches}. Status and audits will always list this gap"))
     }
 
-    /// Refuses a mistaken acknowledgement. Replicas cannot check this, because a batch must not depend on attestations.
+    /// Refuses an invalid acknowledgement of a proof gap. Replicas cannot check this when they apply it, because a
+    /// batch must not depend on attestations.
     pub(super) fn check_acknowledgement(&self, batches: &BatchSet) -> Result<(), Problem> {
         let state = self.replica()?.state();
         let (gaps, acknowledged) = (state.coverage().gaps, state.governance([]).settings.acknowledged_gaps);

@@ -1,4 +1,4 @@
-//! Converts errors of the node's parts to numbered problems.
+//! Converts the errors of the node's components to `Problem` responses.
 
 use std::time::Duration;
 

@@ -21,8 +21,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Api {
-    /// Reports this node as forming until its first cluster is complete. Call it before [`Self::started`]. It has no effect on a
-    /// node that is already a member.
+    /// Reports this node as forming until its first cluster is complete. Must be called before [`Self::set_replica`].
+    /// Has no effect on a node that is already a member.
     pub(crate) fn track_formation(&self, replica: &Replica) {
         if has_members(replica) {
             return;
@@ -42,8 +42,8 @@ impl Api {
         });
     }
 
-    /// Starts a new ledger with the newest version that all its members support. Nothing is lost by that, because there is no
-    /// older state to return to.
+    /// Raises a new ledger to the newest protocol version that all its members support. This is safe because there is
+    /// no older state to roll back to.
     pub(crate) async fn activate_newest_protocol(self) {
         let Ok(replica) = self.replica() else { return };
         wait_for_first_leader(replica).await;
@@ -63,12 +63,12 @@ impl Api {
 
     /// Whether this node's first cluster is still incomplete.
     pub(super) fn is_forming(&self) -> bool {
-        // the flag is cleared up to one pause late
+        // The flag is cleared up to `RETRY_PAUSE` late, so check the state directly as well.
         self.0.forming.load(Ordering::Acquire) && !self.replica().is_ok_and(is_complete)
     }
 
     /// # Errors
-    /// If the node is not a member of a cluster yet.
+    /// Fails if the node is not a member of a cluster yet.
     pub(super) fn initialized(&self) -> Result<(), Problem> {
         if has_members(self.replica()?) {
             return Ok(());
@@ -85,7 +85,7 @@ impl Api {
     /// Delays a request that depends on the protocol version or on the members' keys.
     ///
     /// # Errors
-    /// As [`Self::initialized`], or if the cluster does not finish forming in time.
+    /// Fails like [`Self::require_initialized`], or if the cluster does not finish forming in time.
     pub(crate) async fn await_formation(&self) -> Result<(), Problem> {
         self.initialized()?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -124,7 +124,7 @@ fn has_members(replica: &Replica) -> bool {
 
 async fn wait_for_first_leader(replica: &Replica) {
     let mut status = replica.sequencer().watch();
-    // fails only when the node stops
+    // The wait fails only when the node stops.
     drop(status.wait_for(|status| status.leader.is_some() && !status.members.voters.is_empty()).await);
 }
 

@@ -1,4 +1,4 @@
-//! Changes that governors have signed, and the refusal of all others on a ledger that has governors.
+//! Accepts configuration changes that governors have signed, and refuses unsigned changes on a governed ledger.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use super::admin::{CHANGE_TIMEOUT, MemberChange};
 use super::{Api, Reader, faults};
 use crate::gateway::{ConfigureFault, misstates_members};
 
-/// How long a client waits before it asks a restored ledger again.
+/// The retry delay suggested to clients while a restored ledger awaits its governors' approval.
 const APPROVAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// Who submits a signed change.
+/// The kind of caller that submits a signed change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Submitter {
-    /// Somebody who may administer the cluster, and so appoint its first governors.
+    /// A caller that may administer the cluster, and can therefore appoint the first governors.
     Operator,
     /// Any client.
     Anybody,
 }
 
 impl Api {
-    /// The active settings, and a page of the signed changes from number `first` on, if that is given.
+    /// Returns the active settings and, if `first` is given, a page of signed changes starting at that number.
     ///
     /// # Errors
     /// If the requested freshness is not reached.
@@ -56,10 +56,10 @@ impl Api {
         Ok(replica.state().governance(replica.sequencer().status().members.voters.keys().copied()))
     }
 
-    /// Orders a signed change. Safe to repeat.
+    /// Commits a signed change. Safe to repeat.
     ///
     /// # Errors
-    /// If it would have no effect, or no leader confirms it.
+    /// Fails if the change would have no effect, or no leader confirms it.
     pub async fn submit_change(&self, signed: &SignedChange, submitter: Submitter) -> Result<String, Problem> {
         self.await_formation().await?;
         self.refuse_clock_leap()?;
@@ -68,7 +68,7 @@ impl Api {
             return Ok(done);
         }
         let replica = self.replica()?;
-        // before the signatures, so that `--prepare` finds the mistake
+        // Checked before the signatures, so that `--prepare` reports an invalid acknowledgement.
         self.check_acknowledgement(&signed.change.after.acknowledged_gaps)?;
         replica.state().check_change(signed).map_err(refused)?;
         let (before, after) = (&signed.change.before, &signed.change.after);
@@ -86,7 +86,7 @@ impl Api {
         if let Err(fault @ ConfigureFault::Unconfirmed) = ordered {
             return Err(faults::configure(&fault));
         }
-        // void also if an earlier attempt has taken effect
+        // The entry also has no effect if an earlier attempt already committed the change, so check the state.
         let unknown = |problem: Problem| Problem::new(ProblemKind::OutcomeUnknown, problem.message);
         self.await_freshness(Consistency::Linearizable).await.map_err(unknown)?;
         self.effect_of(signed).await?.ok_or_else(|| match replica.state().check_change(signed) {
@@ -95,7 +95,7 @@ impl Api {
         })
     }
 
-    /// Says so, if the change is among the newest that have taken effect.
+    /// Returns a confirmation message if the change is among the most recently applied changes.
     async fn effect_of(&self, signed: &SignedChange) -> Result<Option<String>, Problem> {
         let status = self.governance_status()?;
         if signed.change.epoch >= status.head.epoch || signed.change.after.incarnation != status.incarnation {
@@ -111,7 +111,8 @@ impl Api {
         }))
     }
 
-    /// Replicas cannot check these conditions: they know neither the caller nor, without governors, the voters.
+    /// Checks the appointment of the first governors. Replicas cannot do this when they apply it, because they know
+    /// neither the caller nor, on an ungoverned ledger, the voters.
     fn check_appointment(&self, signed: &SignedChange, submitter: Submitter) -> Result<(), Problem> {
         if submitter != Submitter::Operator {
             return Err(Problem::new(ProblemKind::Forbidden, "only an operator can appoint the first governors"));
@@ -134,7 +135,7 @@ impl Api {
         }
     }
 
-    /// Refuses a change of the members that does not lead to the voters that the governors have signed.
+    /// Refuses a membership change that is inconsistent with the voter set that the governors have signed.
     pub(super) fn refuse_unsigned_members(&self, change: &MemberChange) -> Result<(), MemberFault> {
         let Some(settings) = self.replica().ok().and_then(|replica| replica.state().governed_settings()) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Answers [greetings](crate::greeting), and passes the other calls between roles to the replica.
+//! Responds to [handshakes](crate::greeting), and forwards all other internal calls to the replica.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::greeting::{GREETING_TIMEOUT, Greeting, StartupStage};
 use crate::peer_request::PeerRequest;
 use crate::replica::{Freshness, Replica};
 
-/// How long a greeting waits for a majority to confirm its content.
+/// How long a handshake waits for a majority to confirm that its content is current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const _: () = assert!(
     CONFIRM_TIMEOUT.as_millis() < GREETING_TIMEOUT.as_millis(),
@@ -31,13 +31,13 @@ impl Api {
     }
 }
 
-/// The stage of a node whose replica runs.
+/// Returns the startup stage of a node whose replica is running.
 async fn stage(replica: &Replica) -> StartupStage {
     let status = replica.sequencer().status();
     if status.members.voters.is_empty() {
         return StartupStage::Uninitialized;
     }
-    // the entry with the first members is the first one of the log
+    // The initial membership is the first entry of the log.
     let begins = status.last_log.is_none_or(|last| last == 0);
     if begins && status.leader.is_none() && status.members.voters.contains_key(&status.id) {
         return StartupStage::Founded;
@@ -46,7 +46,7 @@ async fn stage(replica: &Replica) -> StartupStage {
     StartupStage::Member { registered: replica.state().configuration().nodes, confirmed }
 }
 
-/// Serves the calls of other roles: answers greetings itself, and passes everything else to the replica once it runs.
+/// Serves internal calls. Handshakes are handled here, and all other calls go to the replica once it is running.
 impl Service for Api {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let refused = match (PeerRequest::decode(method, &body), self.replica()) {

@@ -1,6 +1,7 @@
 //! The [restore hold](state::RestoreHold): what a restored cluster refuses, and how an operator opens it.
 //!
-//! Clients cannot relay policy changes for a held party, because whoever has its revoked key would race the lost rotation.
+//! Clients cannot relay policy changes for a held party, because an attacker with the revoked key could act before the
+//! lost key rotation is reapplied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +26,10 @@ use crate::gateway::Lane;
 
 const CLOSED: &str = "the ledger was restored from a backup, which may have revived revoked keys, and is closed to all parties. \
     An operator must relay the lost policy changes with `seriatim admin reapply`, and then run `seriatim admin resume`";
-/// How long a client should wait before it asks a closed cluster again.
+/// The retry delay suggested to clients while the cluster is closed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const RELAY_VALIDITY_MS_MAX: u64 = 60_000;
-/// The most blocked parties that a status lists.
+/// The maximum number of blocked parties listed in a status.
 const LISTED_MAX: usize = 100;
 
 /// The result of relaying one change.
@@ -39,12 +40,13 @@ enum RelayOutcome {
 }
 
 impl Api {
-    /// Relays those of one party's changes that the ledger lacks, in their original order. Stops at the first that does not apply.
-    /// If that is a recovery within its delay, a held party stays blocked until its last change has committed. After a
-    /// refusal, it stays blocked until an operator unblocks it. Safe to repeat.
+    /// Relays a party's policy changes that are missing from the ledger, in their original order, and stops at the
+    /// first change that does not apply. If that change is a recovery whose delay has not elapsed, a held party stays
+    /// blocked until its last change has committed. After a refusal, the party stays blocked until an operator unblocks
+    /// it. Safe to repeat.
     ///
     /// # Errors
-    /// If the changes are not those of one party, or the cluster cannot commit them now.
+    /// Fails if the changes do not all belong to one party, or the cluster cannot commit them now.
     pub async fn reapply(&self, mut changes: Vec<SignedPolicyChange>) -> Result<wire::ReapplyResponse, Problem> {
         let party = changes.first().map(|signed| signed.change.party);
         let party = party.filter(|party| changes.iter().all(|signed| signed.change.party == *party));
@@ -64,7 +66,8 @@ impl Api {
         let mut response = self.relay_in_order(party, changes).await?;
         let is_held = self.replica()?.state().restore_hold().is_some_and(|hold| hold.blocks(&party));
         if is_held && has_lost_changes && !response.refusal.is_empty() {
-            // Anyone may relay an awaited change, and a refused one may be a thief's. So await one that can never commit.
+            // Any client may relay an awaited change, and a refused change may come from an attacker. Block the party
+            // by awaiting a change that can never commit.
             let impossible = PolicyChange::new(cluster, party, None, PolicyAction::Veto { attempt: 0 });
             response.is_blocked = self.update_hold(HoldUpdate::Await(Box::new(impossible))).await?.blocks(&party);
         }
@@ -131,14 +134,14 @@ impl Api {
     /// Opens a held cluster. Blocked parties stay blocked, except those in `unblock`. Safe to repeat.
     ///
     /// # Errors
-    /// If a member runs a binary that does not know the hold, or no leader confirms the change.
+    /// Fails if a member runs a binary that does not support the restore hold, or no leader confirms the change.
     pub async fn resume(&self, unblock: Vec<Party>) -> Result<String, Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let state = self.replica()?.state();
         if state.restore_hold().is_none() {
             return Ok("the cluster is not held: nothing to resume".to_owned());
         }
-        // an approval is needed first, or the cluster would open before any change could be reapplied
+        // The governors must approve the restore first, or the cluster would open before any change could be reapplied.
         self.refuse_unapproved_restore()?;
         if state.protocol() < Protocol::POLICIES {
             self.require_support_of(Protocol::POLICIES).await.map_err(|problem| {
@@ -153,7 +156,7 @@ impl Api {
             .map_or("the cluster is open".to_owned(), |warning| format!("the cluster is open, but {warning}")))
     }
 
-    /// Returns the hold after the update.
+    /// Commits an update to the restore hold and returns the resulting hold.
     async fn update_hold(&self, update: HoldUpdate) -> Result<Arc<RestoreHold>, Problem> {
         let replica = self.replica()?;
         replica
@@ -190,7 +193,8 @@ impl Api {
         }
     }
 
-    /// A joining node can learn that it is a member before it has the snapshot that contains the hold.
+    /// Returns the restore hold, or fails if this node cannot know it yet. A joining node can become a member before it
+    /// has the snapshot that contains the hold.
     fn known_hold(&self) -> Result<Option<Arc<RestoreHold>>, Problem> {
         let replica = self.replica()?;
         if replica.state().head().batch == 0 && !replica.sequencer().status().members.voters.contains_key(&replica.id())
@@ -200,7 +204,8 @@ impl Api {
         Ok(replica.state().restore_hold())
     }
 
-    /// A held node stays ready, because operators, provers and joining nodes must reach it through load balancers.
+    /// Reports the restore hold as warnings. The node stays ready, because operators, provers and joining nodes must
+    /// reach it through load balancers.
     pub(super) fn check_hold(&self, report: &mut HealthReport) {
         let hold = self.replica().ok().and_then(|replica| replica.state().restore_hold()).unwrap_or_default();
         report.warning("restore_held", hold.is_closed.then(|| CLOSED.to_owned()));
@@ -237,7 +242,7 @@ fn blocked_warning(hold: &RestoreHold) -> Option<String> {
     ))
 }
 
-/// Orders a party's changes. Only one of two changes with the same position can commit.
+/// Returns the sort key for a party's policy changes. At most one change with a given key can commit.
 fn chain_position(change: &PolicyChange) -> (Option<u64>, u64, bool) {
     let version = change.previous.map(|id| id.version);
     let (PolicyAction::StartRecovery { attempt, .. } | PolicyAction::Veto { attempt }) = change.action else {

@@ -1,4 +1,4 @@
-//! Scrubbing on request, and what a node reports about corruption, including while it has no replica because of a repair.
+//! On-demand scrubbing and corruption reporting, including during a repair, when the node has no replica.
 
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind, wire};
@@ -10,7 +10,8 @@ use crate::integrity::Integrity;
 use crate::peers::AppliedCluster;
 
 impl Api {
-    /// Reports on this disk from now on, and answers the probes of peers during a repair.
+    /// Sets the disk's integrity monitor, which supplies corruption reports and responds to peers' probes during a
+    /// repair.
     ///
     /// # Panics
     /// If called twice.
@@ -43,7 +44,7 @@ impl Api {
             .is_some_and(|it| it.is_repairing() || failure().is_some_and(|why| it.can_repair(&(&why).into())))
     }
 
-    /// Findings only warn, because the node can still serve most requests.
+    /// Reports corruption as warnings only, because the node can still serve most requests.
     pub(super) fn check_integrity(&self, report: &mut HealthReport) {
         report.warning("corrupt_tables", self.integrity().and_then(Integrity::tables_warning));
         report.warning("corrupt_log", self.integrity().and_then(Integrity::log_warning));

@@ -1,4 +1,4 @@
-//! Logs why commits pause: the stage that the oldest pending work is in, and every step of this process that is taking long.
+//! Logs why commits have paused: the stage of the oldest pending work, and every slow step in this process.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// A pause is logged after this time, and again whenever its length has quadrupled.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// Never returns.
+/// Samples the replica's progress and logs pauses in commits. Never returns.
 pub(super) async fn log_pauses(replica: &Replica) {
     let (mut applied, mut pending_since, mut due) = (None, None::<Instant>, PAUSE_MIN);
     loop {

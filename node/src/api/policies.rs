@@ -1,4 +1,5 @@
-//! Reads of signing policies. They are public also on a private ledger, because counterparties and recovery keys need them.
+//! Reads signing policies. Policies are public even on a private ledger, because counterparties and holders of recovery
+//! keys need them.
 
 use std::sync::Arc;
 
@@ -9,16 +10,17 @@ use proto::convert::Consistency;
 
 use super::{Api, Reader};
 
-/// The most parties in one request.
+/// The maximum number of parties in one request.
 const PARTIES_MAX: usize = 256;
-/// The most changes in one page.
+/// The maximum number of policy changes in one page.
 const CHANGES_MAX: usize = 64;
 
-/// The state of each requested party that has a policy, with the head and the clock that they reflect.
+/// The policy state of each requested party, if it has a policy, with the head and recovery clock at the time of the
+/// read.
 pub(super) type Policies = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
 
 impl Api {
-    /// The current policies of these parties, in their order.
+    /// Returns the current policies of `parties`, in the same order.
     ///
     /// # Errors
     /// If there are too many parties, or the requested freshness is not reached.
@@ -53,7 +55,7 @@ impl Api {
     /// The policy that applied to a party at a log position, with the signatures of the members. `None` if it had none.
     ///
     /// # Errors
-    /// If this node does not reach that position in time.
+    /// Fails if this node does not reach the log position in time.
     pub async fn policy_statement(
         &self,
         party: Party,

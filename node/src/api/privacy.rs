@@ -1,4 +1,5 @@
-//! Makes a ledger private, and refuses the one kind of transaction whose outcome would tell a party about another.
+//! Makes a ledger private, and refuses the only kind of transaction whose outcome could reveal one party's data to
+//! another.
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
@@ -11,10 +12,11 @@ use proto::{Problem, ProblemKind};
 use super::Api;
 
 impl Api {
-    /// Makes the ledger private. Safe to repeat. `is_confirmed` is needed once it has transactions.
+    /// Makes the ledger private. Safe to repeat. `is_confirmed` is required if the ledger already has transactions.
     ///
     /// # Errors
-    /// If the node has no TLS, protocol 9 is not active, it needs a confirmation or governors, or no leader confirms it.
+    /// Fails if the node has no TLS, protocol 9 is not active, the change needs confirmation or governors' signatures,
+    /// or no leader confirms it.
     pub async fn make_private(&self, is_confirmed: bool) -> Result<String, Problem> {
         self.await_formation().await?;
         self.refuse_clock_leap()?;
@@ -44,7 +46,8 @@ impl Api {
         Ok("the ledger is private: each party can read only its own data".to_owned())
     }
 
-    /// Members with and without TLS do not understand each other, so this node answers for all.
+    /// Fails unless the cluster uses TLS. Checking this node is enough, because members with and without TLS cannot
+    /// communicate.
     pub(super) fn require_tls(&self) -> Result<(), Problem> {
         match self.channels().identity() {
             Some(_) => Ok(()),
@@ -57,8 +60,8 @@ fn unsafe_change(why: impl Into<String>) -> Problem {
     Problem::new(ProblemKind::MembershipUnsafe, why)
 }
 
-/// Refuses a command with several signers. If one of them lacks funds, the outcome has its balance (error 210), and an outcome
-/// cannot be shown in part.
+/// Refuses a command with several signers. If a signer has insufficient funds, the outcome contains that signer's
+/// balance (error 210), and an outcome cannot be partly redacted.
 pub(super) fn refuse_joint_commands(members: &[Bytes]) -> Result<(), Problem> {
     let is_joint = |bytes: &Bytes| {
         // both transaction formats begin with the body

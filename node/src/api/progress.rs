@@ -1,8 +1,8 @@
-//! Detects that this node no longer receives what the cluster commits, so that it fails readiness and ends its streams.
+//! Detects when this node stops receiving the cluster's commits, so that it fails readiness and closes its streams.
 //!
-//! Heartbeats do not prove that a quorum can store entries: a follower with a hung disk still answers them. So the node also
-//! checks that entries which it knows of get applied. Time is counted in samples, so that a pause of this process is not
-//! mistaken for a stall.
+//! Heartbeats do not prove that a quorum can store entries, because a follower with a hung disk still responds to them.
+//! The node therefore also checks that known entries are applied. Time is counted in samples, so that a pause of this
+//! process is not mistaken for a stall.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use super::Api;
 use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Consecutive samples without a leader after which streams end: longer than an election.
+/// The number of consecutive samples without a leader after which streams are closed. Spans more than an election.
 const LEADERLESS_SAMPLES: u32 = 10;
 /// Consecutive samples with pending entries and no progress after which replication counts as stalled.
 const STALLED_SAMPLES: u32 = 16;
 /// How often a follower that receives no entries asks whether the leader has any.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Why this node does not advance.
+/// The reason why this node is not making progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outage {
     NoQuorum,
@@ -69,7 +69,7 @@ impl OutageDetector {
         let leader_end = (leader.term == status.term).then_some(leader.last_index);
         let known = status.last_log.max(leader_end).unwrap_or_default().max(committed);
         let is_waiting = std::mem::replace(&mut self.applied, applied) == applied && known > applied;
-        // elections do not reset this count, because a cluster that cannot store entries may keep holding them
+        // Elections do not reset this count, because a cluster that cannot store entries may hold elections repeatedly.
         self.stalled_samples = if is_waiting { self.stalled_samples.saturating_add(u32::from(is_led)) } else { 0 };
         self.leaderless_samples = if is_led { 0 } else { self.leaderless_samples.saturating_add(1) };
         if self.leaderless_samples >= LEADERLESS_SAMPLES {
@@ -95,7 +95,8 @@ impl Api {
         tokio::join!(sampling, self.poll_leader(&replica, &leader), super::pauses::log_pauses(&replica));
     }
 
-    /// A follower that gets heartbeats but no entries cannot tell an idle cluster from a stalled one without asking.
+    /// Polls the leader for the end of its log. Otherwise, a follower that gets heartbeats but no entries could not
+    /// distinguish an idle cluster from a stalled cluster.
     async fn poll_leader(&self, replica: &Replica, log: &watch::Sender<LeaderLog>) {
         loop {
             let before = replica.sequencer().status().last_log;
@@ -110,7 +111,8 @@ impl Api {
         }
     }
 
-    /// The outage of a voter that has a leader. A learner is expected to wait, for example for a snapshot.
+    /// Returns the replication stall, if this node is a voter with a leader. Learners are excluded because they are
+    /// expected to wait, for example for a snapshot.
     pub(super) fn stall(&self) -> Option<Outage> {
         let outage = self.0.outage.borrow().filter(|outage| *outage != Outage::NoQuorum)?;
         self.replica().ok()?.sequencer().status().members.voters.contains_key(&self.info().node).then_some(outage)
@@ -126,7 +128,7 @@ impl Api {
     /// Waits until a stream that has sent everything has more to send.
     ///
     /// # Errors
-    /// If this node no longer advances, or is stopping.
+    /// Fails if this node has stopped making progress or is shutting down.
     pub(super) async fn wait_for_more<T>(&self, source: &mut watch::Receiver<T>) -> Result<(), Problem> {
         let mut outages = self.0.outage.subscribe();
         let outage = async { outages.wait_for(Option::is_some).await.ok().and_then(|outage| *outage) };

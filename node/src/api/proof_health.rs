@@ -15,15 +15,15 @@ use super::Api;
 const WAITING_AGE_MAX: Duration = Duration::from_secs(300);
 const RUNBOOK: &str = "docs/runbooks/proof-alarms.md";
 
-/// The oldest waiting batch as of the last check. Probes must not wait for the disk, so its log time is read in the background.
-/// The health monitor checks once per second.
+/// A cache of the oldest unattested or unarchived batch. The batch's log time is loaded in the background, because
+/// probes must not wait for the disk. The health monitor refreshes the cache once per second.
 #[derive(Debug, Default)]
 pub(super) struct WaitingBatch {
     batch: Option<(u64, LogTime)>,
     is_loading: bool,
 }
 
-/// What a batch waits for.
+/// The process that a batch is waiting for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Awaited {
     Proofs,
@@ -42,7 +42,8 @@ impl Api {
         report.warning("pruning_held_back", state.and_then(|state| held_back(state)));
     }
 
-    /// The oldest retained batch that is waiting, and its age, which also grows while the ledger is idle.
+    /// Returns the oldest retained batch that is unattested or unarchived, and its age. The age grows even while the
+    /// ledger is idle.
     pub(crate) fn oldest_waiting(&self, awaited: Awaited) -> Option<(u64, Duration)> {
         let replica = self.replica().ok()?;
         let oldest = match awaited {
@@ -57,7 +58,7 @@ impl Api {
         if cache.batch.is_none_or(|(batch, _)| batch != oldest) && !std::mem::replace(&mut cache.is_loading, true) {
             let (api, replica, state) = (self.clone(), replica.clone(), Arc::clone(replica.state()));
             self.spawn(async move {
-                // a failing disk has conditions of its own
+                // Ignore read errors, because a failing disk is reported by other conditions.
                 let record = offload(replica.compute(), move || state.evidence(oldest)).await.ok().flatten();
                 *api.waiting_batch(awaited) =
                     WaitingBatch { batch: record.map(|it| (oldest, it.head.log_time)), is_loading: false };
@@ -90,9 +91,9 @@ impl Api {
 
     fn overdue(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
         let oldest = self.oldest_waiting(Awaited::Proofs);
-        // a ledger that gets its first prover after pruning has begun has lost nothing
+        // No warning is needed if the ledger got its first prover only after pruning had begun.
         let may_be_stranded = state.prunes_unattested() || proofs.attested_batch > 0;
-        // from protocol 12 on, `proof_gap` reports this
+        // From protocol 12, the `proof_gap` condition reports pruned unattested batches instead.
         if may_be_stranded
             && state.protocol() < Protocol::COVERAGE
             && state.oldest_unattested()? > proofs.attested_batch + 1
@@ -111,7 +112,7 @@ impl Api {
     }
 }
 
-/// Health probes need no credentials, so the message does not quote the prover.
+/// Returns the warning for a refuted batch. It does not quote the prover, because health probes need no credentials.
 fn refuted(proofs: &ProofProgress) -> Option<String> {
     let alarms = proofs.provers.values().flatten().filter_map(|progress| Some(progress.alarm.as_ref()?.batch));
     let batch = alarms.chain(proofs.gaps.values().filter(|gap| gap.is_refuted).map(|gap| gap.first_batch)).min()?;

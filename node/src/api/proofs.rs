@@ -22,7 +22,7 @@ const EVIDENCE_WAITING_MAX: usize = 1;
 const ATTESTATIONS_WAITING_MAX: usize = 16;
 /// Attestations read from the state at once.
 const ATTESTATIONS_PER_READ: usize = 64;
-/// How long ordering an attestation may take.
+/// The time limit for committing an attestation.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A batch's number and its record as canonical bytes.
@@ -78,8 +78,8 @@ impl Api {
         found.ok_or_else(|| Problem::not_found("batch", batch.to_string()))
     }
 
-    /// Orders an attestation. Succeeds if it is already its prover's latest one, because an earlier attempt may have been ordered
-    /// although its response was lost.
+    /// Commits an attestation. Also succeeds if it is already the prover's latest attestation, because the response to
+    /// an earlier attempt may have been lost.
     ///
     /// # Errors
     /// If the attestation is refused, with the reason, or no leader confirms it in time.
@@ -148,7 +148,7 @@ impl Api {
     /// Streams attestations, starting at a number (0 means the next one), until an error occurs or the receiver is dropped.
     ///
     /// # Errors
-    /// While the node is starting.
+    /// Fails while the node is starting.
     pub fn watch_attestations(
         &self,
         from: u64,
@@ -186,7 +186,7 @@ impl Api {
         }
     }
 
-    /// How far the ledger is proved.
+    /// Returns the progress of the provers.
     ///
     /// # Errors
     /// If the requested freshness is not reached.

@@ -1,16 +1,17 @@
-//! Rate limits: how much one client may submit, if the node's settings limit it.
+//! Optional per-client rate limits on submissions.
 //!
-//! A client is identified by its certificate's subject, over all its connections, or by its address if it has no certificate. Its
-//! allowance refills evenly up to a burst (the generic cell rate algorithm). Beyond it, a single request is refused with the time
-//! after which it fits, and a stream is read more slowly.
+//! A client is identified across all its connections by its certificate's subject, or by its address if it has no
+//! certificate. Its allowance refills evenly up to the burst size (the generic cell rate algorithm). When the allowance
+//! is exhausted, a single request is refused with a retry delay, and a stream is read more slowly.
 //!
-//! The allowance is charged per turn, in pieces of a transaction or 4 KiB. This costs one look-up for up to 64 transactions, and
-//! none without a limit.
+//! The allowance is charged once per fair queue slot, in pieces of one transaction or 4 KiB. This costs one lookup for
+//! up to 64 transactions, and none if no limit is set.
 //!
-//! Invariants: no client uses another's allowance. A refused request consumes nothing. A client whose allowance is full is not
-//! kept in memory.
+//! Invariants: no client uses another client's allowance. A refused request consumes nothing. A client whose allowance
+//! is full is evicted from memory.
 //!
-//! Deliberately absent: limits on reads, and one allowance for all nodes. Each node counts only what it receives.
+//! There are deliberately no limits on reads and no cluster-wide allowance. Each node counts only the submissions that
+//! it receives.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -34,12 +35,13 @@ use crate::gateway::ClientRate;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// A rate-limited client is logged at most once in this time.
 const LOG_INTERVAL_MIN: Duration = Duration::from_secs(60);
-/// Pause between two removals of inactive clients. A client takes about a hundred bytes, and each one needs a connection.
+/// The interval between evictions of idle clients. Each client uses about a hundred bytes, and needs a connection to be
+/// added.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Length of the IPv6 prefix that identifies a site. Its owner chooses the remaining bits (RFC 4291, section 2.5.4).
 const SITE_BITS: u32 = 64;
 
-/// The owner of an allowance.
+/// The identity of a client for rate limiting.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Subject {
     /// The subject of the client's certificate.
@@ -49,7 +51,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The client that sent a request over a connection.
+    /// Identifies the client from a request's extensions.
     #[must_use]
     pub fn of(extensions: &Extensions) -> Option<Self> {
         extensions.get().map(Self::calling)
@@ -113,14 +115,14 @@ impl ByKind {
     }
 }
 
-/// The effects of the rate limits since the start.
+/// The rate limiter's metrics since the node started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RateMetrics {
     /// Clients whose allowance is not full.
     pub(crate) clients: usize,
     /// Refused submissions, by how the client is identified.
     pub(crate) refused: [(&'static str, u64); 2],
-    /// Delayed turns of streams, by how the client is identified.
+    /// The number of times that a stream was delayed, by how the client is identified.
     pub(crate) delayed: [(&'static str, u64); 2],
 }
 
@@ -161,7 +163,7 @@ struct RateCounters {
 }
 
 impl Rates {
-    /// Without a rate, clients have no limit.
+    /// Creates the rate limiter. If `rate` is `None`, clients are not limited.
     pub(super) fn new(rate: Option<ClientRate>) -> Self {
         Self { limits: rate.map(|rate| Arc::new(RateLimits::new(rate))), counts: Arc::default() }
     }
@@ -169,7 +171,7 @@ impl Rates {
     /// Takes `pieces` from a client's allowance. Submissions from within the process have no client and no limit.
     ///
     /// # Errors
-    /// If too little is left, with the time after which there is enough.
+    /// Fails if the remaining allowance is insufficient. The error includes the retry delay.
     pub(super) fn take(&self, client: Option<&Subject>, pieces: u32) -> Result<(), Problem> {
         let (Some(limits), Some(client)) = (&self.limits, client) else { return Ok(()) };
         limits.take(client, pieces).map_err(|pause| limits.problem(client, pause))
@@ -214,7 +216,6 @@ impl Rates {
         }
     }
 
-    /// The effects of the limits so far.
     pub(super) fn metrics(&self) -> RateMetrics {
         RateMetrics {
             clients: self.limits.as_ref().map_or(0, |limits| limits.allowances.len()),
@@ -249,7 +250,8 @@ impl RateLimits {
         }
     }
 
-    /// A request larger than a burst takes a full burst.
+    /// Consumes `pieces` of the allowance, or returns the time to wait. A request larger than the burst size consumes
+    /// one full burst.
     fn take(&self, client: &Subject, pieces: u32) -> Result<(), Duration> {
         let pieces = NonZeroU32::new(pieces).unwrap_or(NonZeroU32::MIN).min(self.rate.burst_max);
         let taken = self.allowances.check_key_n(client, pieces).expect("it is no more than a burst");
@@ -303,7 +305,7 @@ mod tests {
         let refused = rates.take(Some(&one), 16).unwrap_err();
         assert_eq!((refused.kind, refused.retry_after), (ProblemKind::RateLimited, Some(Duration::from_millis(1_600))));
         rates.take(Some(&other), 64).unwrap();
-        // the refusal consumed nothing, so the promised time is enough
+        // The refusal consumed nothing, so waiting for the suggested retry delay is enough.
         advance(Duration::from_millis(1_599)).await;
         assert_eq!(rates.take(Some(&one), 16).unwrap_err().retry_after, Some(PAUSE_MIN));
         advance(PAUSE_MIN).await;

@@ -1,4 +1,5 @@
-//! Who reads: a caller's role, and the parties whose read credentials it has shown. [`super::visible`] decides what it sees.
+//! Identifies a reader by its role and by the parties whose read credentials it has presented. [`super::visible`]
+//! decides which data the reader may see.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +21,8 @@ use tokio::time::Instant;
 
 use super::{Api, faults};
 
-/// The most read credentials in one call. Verifying them costs about as much as two of the largest submissions.
+/// The maximum number of read credentials in one call. Verifying them costs about as much as two of the largest
+/// submissions.
 pub const PASSES_MAX: usize = 16_384;
 /// The number of verified credentials at which the cache is cleared. They take about 16 MB.
 const VERIFIED_MAX: usize = 4 * PASSES_MAX;
@@ -30,10 +32,10 @@ const VERIFIED_MAX: usize = 4 * PASSES_MAX;
 pub struct Reader {
     pub(super) peer: Peer,
     pub(super) parties: Arc<BTreeSet<Party>>,
-    /// When the first of its credentials expires.
+    /// The earliest expiry time of the reader's credentials.
     pub(super) until: Option<Instant>,
     credentials: Arc<[ReadCredential]>,
-    /// The credentials are known to be current while the ledger has this many policy changes.
+    /// The ledger's count of policy changes when the credentials were last known to be current.
     current_at: Option<u64>,
 }
 
@@ -59,7 +61,7 @@ impl Reader {
         Self { peer, parties: Arc::default(), until: None, credentials: Arc::default(), current_at: None }
     }
 
-    /// For reads of what everybody may see.
+    /// Returns an anonymous reader, for reading public data.
     pub(super) fn anybody() -> Self {
         Self::of(Peer::Unknown)
     }
@@ -93,7 +95,8 @@ impl Reader {
     }
 }
 
-/// The credentials whose signatures this node has verified, because callers show the same ones for minutes. They may be revoked.
+/// A cache of credentials with verified signatures, because callers reuse a credential for minutes. A cached credential
+/// may have been revoked since.
 #[derive(Debug, Default)]
 pub(super) struct VerifiedCredentials(Mutex<HashSet<ReadCredential>>);
 
@@ -117,10 +120,11 @@ impl VerifiedCredentials {
 }
 
 impl Api {
-    /// The reader that a peer is with these read credentials, given as canonical bytes.
+    /// Verifies a peer's read credentials, given as canonical bytes, and returns the authenticated reader.
     ///
     /// # Errors
-    /// If any of them is invalid, there are too many, or this node may not have applied their policies yet.
+    /// Fails if a credential is invalid, there are too many credentials, or this node may not have applied their
+    /// policies yet.
     pub async fn reader(&self, peer: Peer, passes: &[Bytes]) -> Result<Reader, Problem> {
         if passes.is_empty() || reads_everything(peer) {
             return Ok(Reader::of(peer));
@@ -160,7 +164,7 @@ impl Api {
     /// Compares the reader's credentials with the policies, unless no policy has changed since the last comparison.
     pub(super) async fn check_policies(&self, reader: &mut Reader) -> Result<Option<UnusableCredential>, Problem> {
         let replica = self.replica()?;
-        // counted first, so that a change during the comparison causes another one
+        // Read the count first, so that a policy change during the comparison triggers another comparison.
         let Some(changes) = reader.unchecked_changes(replica.state()) else { return Ok(None) };
         let (state, checked) = (Arc::clone(replica.state()), reader.clone());
         let unusable = offload(replica.compute(), move || checked.unusable(&state)).await?;

@@ -29,7 +29,7 @@ impl Api {
     /// Waits until reads on this node are as fresh as requested.
     ///
     /// # Errors
-    /// If that cannot be confirmed in time.
+    /// Fails if the requested freshness cannot be confirmed in time.
     pub async fn await_freshness(&self, consistency: Consistency) -> Result<(), Problem> {
         let replica = self.replica()?;
         let consistency = match consistency {
@@ -47,7 +47,7 @@ impl Api {
             let time_limit = deadline.saturating_duration_since(Instant::now());
             match replica.await_freshness(consistency, time_limit).await {
                 Ok(()) => return Ok(()),
-                // An election is under way, or the leader was just lost. Reads are safe to retry.
+                // An election is in progress, or the leader was just lost. Reads are safe to retry.
                 Err(FreshnessFault::Read(fault)) if is_transient(&fault) && time_limit > ELECTION_PAUSE => {
                     sleep(ELECTION_PAUSE).await;
                 }
@@ -69,17 +69,19 @@ impl Api {
     ) -> Result<TransactionStatus, Problem> {
         self.await_freshness(consistency).await?;
         self.read(reader, move |state| {
-            // The head is read first. A batch found later may be newer, and is then not part of the answer.
+            // Read the head first. A transaction found afterwards may be in a newer batch, and is then omitted from the
+            // response.
             let head = state.head();
             let found = state.transaction(&id, with_body)?.filter(|found| found.batch <= head.batch);
             let (sequenced, body) = found.map_or((None, None), |found| (Some((found.record, found.batch)), found.body));
-            // read after the look-up: a transaction that was not found may have been pruned since
+            // Read the pruning boundary after the lookup, because a transaction that was not found may just have been
+            // pruned.
             Ok(TransactionStatus { sequenced, body, head, forgotten_until: state.forgotten_until() })
         })
         .await
     }
 
-    /// The problem for a transaction without a position in the order or in the history that is kept.
+    /// Returns the error for a transaction that is not in the log or has been pruned.
     #[must_use]
     pub fn no_transaction(&self, id: &TransactionId) -> Problem {
         let unknown = Problem::not_found("transaction", id.to_string());
@@ -99,12 +101,12 @@ impl Api {
     /// A receipt: the proof of a transaction's outcome.
     ///
     /// # Errors
-    /// If the transaction has no position in the order, or no signed head covers it in time.
+    /// Fails if the transaction is not in the log, or no signed head covers it in time.
     pub async fn receipt(&self, reader: &Reader, id: TransactionId) -> Result<Receipt, Problem> {
         let replica = self.replica()?;
         let is_known = || self.read(reader, move |state| Ok(state.transaction(&id, false)?.is_some()));
         if !is_known().await? {
-            // another node may have answered for the transaction before this one has applied it
+            // Another node may have returned the transaction's outcome before this node applied it.
             self.await_freshness(Consistency::Linearizable).await?;
             if !is_known().await? {
                 return Err(self.no_transaction(&id));
@@ -202,7 +204,7 @@ impl Api {
         Ok(Proposals { proposals: found.into_iter().map(proposal).collect(), head, next: None, settled_by, refund })
     }
 
-    /// The event to which a party has given a reference, and the head after its batch.
+    /// Returns the event that a party's reference identifies, and the head after the event's batch.
     ///
     /// # Errors
     /// If the requested freshness is not reached.
@@ -257,9 +259,6 @@ impl Api {
     }
 
     /// The terms with this id, if this node knows them from a settlement.
-    ///
-    /// # Errors
-    /// If the node's state cannot be read.
     pub async fn settled_terms(&self, reader: &Reader, terms: TermsId) -> Result<Option<Terms>, Problem> {
         self.read(reader, move |state| state.settled_terms(&terms)).await
     }
@@ -269,13 +268,13 @@ fn proposal(open: OpenProposal) -> Proposal {
     Proposal { terms: open.terms, allocations: open.allocations }
 }
 
-/// The requested size, where 0 asks for the largest page.
+/// Caps the requested page size at `max`. A request for 0 selects `max`.
 fn page_size(requested: u32, max: usize) -> usize {
     let requested = usize::try_from(requested).unwrap_or(max);
     if requested == 0 { max } else { requested.min(max) }
 }
 
-/// Whether the error may pass, so that a retry helps.
+/// Whether the error may be temporary, so that a retry can succeed.
 fn is_transient(fault: &ReadFault) -> bool {
     match fault {
         ReadFault::NotLeader { .. } | ReadFault::NoMajority(_) | ReadFault::Call(_) => true,

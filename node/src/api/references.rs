@@ -1,4 +1,4 @@
-//! The ledger's memory of references: what it has, and how long it keeps them.
+//! Looks up settlement references and sets their retention period.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,7 +12,8 @@ use proto::convert::Consistency;
 use super::{Api, Reader};
 
 impl Api {
-    /// What the ledger knows about a party's reference. Without one, only what it has forgotten.
+    /// Returns the status of a party's reference. If no reference is given, reports only how far references have been
+    /// pruned.
     ///
     /// # Errors
     /// If the requested freshness is not reached.
@@ -30,7 +31,7 @@ impl Api {
         self.read(reader, move |state| state.reference_status(&party, &reference)).await
     }
 
-    /// What the ledger knows about the reference of an open proposal.
+    /// Returns the status of an open proposal's reference.
     ///
     /// # Errors
     /// If the requested freshness is not reached.
@@ -44,7 +45,7 @@ impl Api {
         self.read(reader, move |state| state.proposal_reference(&terms)).await
     }
 
-    /// The problem for a reference that is not found.
+    /// Returns the error for a reference that is unknown or has been pruned.
     #[must_use]
     pub fn no_reference(reference: String, status: &ReferenceStatus) -> Problem {
         let unknown = Problem::not_found("reference", reference);
@@ -57,11 +58,11 @@ impl Api {
         Problem { message, earliest_batch: Some(forgotten.before_batch), ..unknown }
     }
 
-    /// Sets how long references are remembered; `None` means for ever.
+    /// Sets how long references are retained. `None` retains them indefinitely.
     ///
     /// # Errors
-    /// If protocol 7 is not active, the period is shorter than that of history, it is shorter than before without
-    /// `allow_repeats`, or no leader confirms the change.
+    /// Fails if protocol 7 is not active, the period is shorter than the history retention period, the period is
+    /// reduced without `allow_repeats`, or no leader confirms the change.
     pub async fn keep_references(&self, keep_ms: Option<u64>, allow_repeats: bool) -> Result<String, Problem> {
         self.await_formation().await?;
         self.refuse_clock_leap()?;

@@ -1,4 +1,4 @@
-//! A node's report on itself and its cluster.
+//! Reports the status of a node and its cluster.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ use super::{Api, faults};
 use crate::clocks::ClockLeap;
 use crate::replica::Replica;
 
-/// The version of this program.
+/// The version of this binary.
 pub(super) const SOFTWARE_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// A follower that lags by more committed entries than this is not ready.
 pub(super) const LAG_MAX: u64 = 1_000;
@@ -42,13 +42,13 @@ pub enum Health {
     Registering,
     /// The node is the only voter, and its clock is too far ahead.
     ClockLeap(ClockLeap),
-    /// A voter's ledger differs from this node's, and no majority says which is right.
+    /// A voter's ledger differs from this node's, and neither version has a majority.
     Disputed,
-    /// The ledger was restored, and its governors have not approved that.
+    /// The ledger was restored, and its governors have not approved the restore.
     Unapproved,
     /// The node does not vote yet.
     Learner,
-    /// The health condition of this name keeps the node from serving.
+    /// The named health condition prevents the node from serving clients.
     Impaired(&'static str),
     /// The node serves clients and is up to date.
     Ready,
@@ -175,7 +175,7 @@ impl Api {
     /// A description of the cluster.
     ///
     /// # Errors
-    /// While the node is starting.
+    /// Fails while the node is starting.
     pub fn cluster(&self) -> Result<wire::ClusterInfo, Problem> {
         let info = self.info();
         let replica = self.replica()?;
@@ -197,11 +197,12 @@ impl Api {
         })
     }
 
-    /// The log time that the next batch would get. On an idle ledger, the head's time stands still.
+    /// Returns the log time that the next batch would get. The head's time is not enough, because it does not advance
+    /// on an idle ledger.
     pub(crate) fn log_time(&self) -> Result<LogTime, Problem> {
         let replica = self.replica()?;
         let head = replica.state().head();
-        // clients must not sign for a day that the ledger does not believe
+        // Ignore a clock that the ledger would not accept, so that clients do not sign transactions for the wrong time.
         let now = replica.clocks().stamp(&head).map(|_| LogTime::from_unix_millis(replica.clocks().unix_millis()));
         Ok(now.unwrap_or(head.log_time).max(head.log_time))
     }
@@ -271,7 +272,7 @@ impl Api {
         self.replica().ok()?.peers().incarnation()
     }
 
-    /// The same on the wire.
+    /// Returns the cluster's incarnation in wire format, or empty bytes if it is unknown.
     pub(super) fn incarnation_bytes(&self) -> Bytes {
         self.incarnation().map(|incarnation| Bytes::copy_from_slice(incarnation.as_bytes())).unwrap_or_default()
     }
@@ -322,7 +323,7 @@ fn health_of(status: &Status, is_led: bool) -> Health {
     if status.role == RaftRole::Learner {
         return Health::Learner;
     }
-    // the log of a node that returns holds only part of what the cluster has committed
+    // After downtime, a node's own log holds only part of what the cluster has committed.
     let committed = status.committed.map(|id| id.index).max(status.cluster_committed).unwrap_or_default();
     match committed.saturating_sub(status.applied.map_or(0, |id| id.index)) {
         lag if lag > LAG_MAX => Health::Lagging(lag),

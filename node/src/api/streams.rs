@@ -1,4 +1,4 @@
-//! Streams to readers: each one at its own pace, with a limit on how long a slow reader is waited for.
+//! Sends server streams at each client's own pace, with a timeout for slow clients.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use proto::{Problem, ProblemKind};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// A reader that takes nothing for this long is disconnected. It can resume where it stopped.
+/// A client that reads nothing for this long is disconnected. It can resume where it stopped.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends until the reader leaves. An error that ends the stream is its last item.
+/// Runs `sending` until it finishes or the client disconnects. An error is sent as the last item of the stream.
 pub(super) async fn until_disconnected<T: Send, F>(
     sender: mpsc::Sender<Result<T, Problem>>,
     sending: impl FnOnce(mpsc::Sender<Result<T, Problem>>) -> F,
@@ -19,7 +19,7 @@ pub(super) async fn until_disconnected<T: Send, F>(
 {
     let streaming = async {
         if let Err(problem) = sending(sender.clone()).await {
-            // the reader may have left, or may not read
+            // The client may have disconnected or stopped reading.
             drop(timeout(READER_TIMEOUT, sender.send(Err(problem))).await);
         }
     };
@@ -32,7 +32,7 @@ pub(super) async fn until_disconnected<T: Send, F>(
 /// Sends one item.
 ///
 /// # Errors
-/// If the reader has left, or takes nothing for too long.
+/// Fails if the client has disconnected, or reads nothing within the timeout.
 pub(super) async fn send<T>(sender: &mpsc::Sender<Result<T, Problem>>, item: T) -> Result<(), Problem> {
     match timeout(READER_TIMEOUT, sender.send(Ok(item))).await {
         Ok(Ok(())) => Ok(()),

@@ -1,4 +1,4 @@
-//! Submissions: passes them to the gateway and returns their results.
+//! Passes submissions to the gateway and returns their results.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use super::turns::{RequestKind, Turn, TurnPermits, turns_of};
 use super::{Api, Subject, faults, privacy};
 use crate::gateway::{self, Lane};
 
-/// Submissions of one pipeline that wait for their outcomes. This is half of what a gateway admits, so one client leaves capacity for
-/// others. A client that sends more is slowed down, not refused.
+/// The maximum number of in-flight submissions per pipeline. This is half of what a gateway admits, so one client
+/// leaves capacity for others. A client that sends more is slowed down, not refused.
 const PIPELINE_SUBMISSIONS_MAX: usize = 8_192;
-/// The most results in one message of a pipeline.
+/// The maximum number of results in one pipeline message.
 const RESULTS_PER_MESSAGE_MAX: usize = 512;
 /// A pipeline reads no further requests while this many results wait for the client.
 const RESULTS_READY_MAX: usize = 2 * RESULTS_PER_MESSAGE_MAX;
@@ -58,7 +58,7 @@ impl Api {
                 loop {
                     tokio::select! {
                         permits = &mut permits => break permits,
-                        // answered submissions return their permits even while this waits for more
+                        // Completed submissions release their permits even while the request waits for more permits.
                         Some(result) = waiting.next(), if !waiting.is_empty() => results.push(result),
                     }
                 }
@@ -70,7 +70,8 @@ impl Api {
         Ok(results)
     }
 
-    /// The response with these results. Its head covers them, because a replica publishes a head before the outcomes of its batch.
+    /// Builds the response for `results`. The included head covers them, because a replica publishes a head before the
+    /// outcomes of its batch.
     #[must_use]
     pub fn submit_response(&self, results: &[SubmissionResult]) -> wire::SubmitResponse {
         let head = self.replica().map(|replica| *replica.watch_heads().borrow());
@@ -81,13 +82,13 @@ impl Api {
         }
     }
 
-    /// Waits for the permits of a single request's turn.
+    /// Acquires the permits for one queue slot of a unary request.
     async fn acquire_for_request(&self, client: Option<&Subject>, turn: &Turn) -> Result<TurnPermits, Problem> {
         self.rates().take(client, turn.pieces())?;
         self.turns().acquire_bounded(turn).await
     }
 
-    /// Waits for the permits of a stream's turn.
+    /// Acquires the permits for one queue slot of a stream.
     fn acquire_for_stream(
         &self,
         client: Option<&Subject>,
@@ -103,10 +104,10 @@ impl Api {
         .boxed()
     }
 
-    /// Accepts a client's submissions as they arrive and returns results as they become known. Ends when the requests end and all
-    /// are answered, or when the client stops reading results. Reads requests no faster than the client's rate limit allows, and
-    /// none while too many outcomes or unread results are pending. An answered submission returns its permits at once, even if
-    /// the client does not read the result.
+    /// Accepts a client's submissions as they arrive and returns results as they become known. Finishes when the
+    /// request stream has ended and every submission has a result, or when the client stops reading results. Reads
+    /// requests no faster than the client's rate limit allows, and pauses while too many outcomes or unread results are
+    /// pending. A completed submission releases its permits at once, even if the client does not read the result.
     pub async fn pipeline<E>(
         &self,
         client: Option<&Subject>,
@@ -128,8 +129,8 @@ impl Api {
                 next_turn = turns.pop_front().map(|turn| (self.acquire_for_stream(client, &turn, kind), turn));
             }
             let all_granted = next_turn.is_none();
-            // No branch loses anything when another one completes. A requested turn is polled until it is granted, because
-            // permits that are granted to an unpolled future are missing for other clients.
+            // Every branch is cancellation safe. A requested slot is polled until it is granted, because permits that
+            // are granted to an unpolled future are unavailable to other clients.
             tokio::select! {
                 Some(permits) = OptionFuture::from(next_turn.as_mut().map(|(permits, _)| permits)), if !all_granted => {
                     if let Some((_, turn)) = next_turn.take() {
@@ -158,8 +159,8 @@ impl Api {
         }
     }
 
-    /// Passes the submissions of a turn to the gateway, in order. The futures resolve to their outcomes. Without permits for the
-    /// turn, all its submissions are refused for that reason.
+    /// Passes the submissions of a queue slot to the gateway in order, and returns futures for their outcomes. If
+    /// `permits` is an error, every submission is refused with that error.
     fn submit_each(
         &self,
         client: Option<&Subject>,
@@ -188,7 +189,8 @@ impl Api {
         let admit = |submission: wire::Submission| {
             let part = permits.as_mut().and_then(|permits| permits.split_for(&submission));
             let answers = ready.clone().and_then(|()| self.admit(lane, &submission, &turn, part));
-            // the transactions of a refused submission are not kept in memory until the client reads the refusal
+            // Drop the transactions of a refused submission now, instead of holding them until the client reads the
+            // refusal.
             let transactions = if answers.is_ok() { submission.transactions } else { Vec::new() };
             finish(submission.tag, transactions, answers)
         };
@@ -240,7 +242,7 @@ impl Api {
             "{feature} need protocol version {needed}, which is not active yet: ask an operator to run `seriatim admin \
              raise-protocol`"
         );
-        // a new ledger activates the version by itself within moments, so its first client should try again
+        // A new ledger soon activates the version automatically, so its first client should retry.
         let is_new = self.is_forming() || state.head().size == Sequence::default();
         Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message))
     }
@@ -261,21 +263,22 @@ impl Api {
     }
 
     /// # Errors
-    /// If a voter's ledger differs from this node's, and no majority says which is right.
+    /// Fails if a voter's ledger differs from this node's, and neither version has a majority.
     pub(super) fn refuse_disputed(&self) -> Result<(), Problem> {
         let disputed = self.replica()?.difference().filter(|difference| difference.is_undecided);
         disputed.map_or(Ok(()), |difference| Err(Problem::new(ProblemKind::NoLeader, difference.message)))
     }
 
     /// # Errors
-    /// If this node is the only voter, and orders nothing because its clock has leapt.
+    /// Fails if this node is the only voter, and has stopped sequencing because its clock jumped ahead.
     pub(super) fn refuse_clock_leap(&self) -> Result<(), Problem> {
         let leap = self.replica()?.clock_leap();
         leap.map_or(Ok(()), |leap| Err(Problem::new(ProblemKind::NoLeader, leap.to_string())))
     }
 }
 
-/// Waits for the outcomes of an admitted submission. Keeps the transactions until then, because an answer may have to name them.
+/// Waits for the outcomes of an admitted submission. Retains the transactions until then, because a result may need
+/// their ids.
 async fn finish(
     tag: u64,
     transactions: Vec<Bytes>,

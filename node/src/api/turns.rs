@@ -1,8 +1,9 @@
-//! Turns: the order in which clients may pass submissions to a busy gateway.
+//! Fair queuing, which decides the order in which clients may pass submissions to a busy gateway.
 //!
-//! The gateway answers in the order in which it gets work. So it gets only as much as keeps it busy, and further submissions wait
-//! for a turn. Turns are short and clients alternate. When the gateway's bulk lane is busy, a client that sends little and waits
-//! for each answer overtakes the queue in the light lane, as long as there are few such clients.
+//! The gateway processes work in arrival order. It therefore receives only enough work to stay busy, and further
+//! submissions wait for a queue slot. Slots are small, so clients alternate. While the gateway's bulk lane is busy, a
+//! client that sends little and waits for each response bypasses the queue through the light lane, as long as there are
+//! few such clients.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,9 +20,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::gateway::window::{LIGHT_PIECES_MAX, PIECE_BYTES, PIECES_MAX, Window};
 use crate::gateway::{GatewayOptions, Lane};
 
-/// Pieces of one turn. The last submission of a turn may exceed it.
+/// The size of one queue slot, in pieces (a transaction or 4 KiB). The slot's last submission may exceed this limit.
 const TURN_PIECES_MAX: u32 = 64;
-/// The largest turn that may use the light lane, in pieces.
+/// The largest queue slot that may use the light lane, in pieces.
 const LIGHT_TURN_PIECES_MAX: u32 = 16;
 const _: () = assert!(TURN_PIECES_MAX < PIECES_MAX, "the gateway holds the turns of several clients at once");
 const _: () = assert!(
@@ -31,23 +32,23 @@ const _: () = assert!(
 /// The time allowed for a submission: the default, and the longest that a client may request.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MAX: Duration = Duration::from_secs(300);
-/// The retry time sent to clients that got no turn in time.
+/// The retry delay sent to clients that were not admitted in time.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// The permits for the gateway, granted in the order of the requests.
+/// Grants permits for the gateway in the order in which they are requested.
 #[derive(Debug)]
 pub(super) struct Turns {
     bulk: Arc<Semaphore>,
-    /// With this many permits left, the bulk lane holds as much as the light one can, and is busy. Until then there is no queue to
-    /// overtake, and one lane makes half as many bundles as two.
+    /// The number of free permits at which the bulk lane counts as busy, because it holds as much as the light lane
+    /// can. Until then there is no queue to bypass, and using one lane halves the number of bundles.
     bulk_busy_at: usize,
     light: Arc<Semaphore>,
-    /// The permits that the window has added to the bulk and the light lane.
+    /// The extra permits that the gateway's window has added to the bulk lane and the light lane.
     added: Mutex<[usize; 2]>,
-    /// Limits how many pieces of single requests may wait: as many as the gateway may hold transactions.
+    /// Limits the waiting pieces of unary requests to the number of transactions that the gateway may queue.
     waiting: Semaphore,
     waiting_max: usize,
-    /// Submissions refused for lack of permits.
+    /// Counts the submissions refused because no permits were available.
     refused: Counter,
 }
 
@@ -55,16 +56,16 @@ fn semaphore(pieces: u32) -> Semaphore {
     Semaphore::new(usize::try_from(pieces).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS))
 }
 
-/// The kind of request that asks for a turn.
+/// Whether the requester of a queue slot already has submissions in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RequestKind {
     /// A single request, or a pipeline without pending submissions.
     Idle,
-    /// A pipeline that already waits for answers.
+    /// A pipeline that already has submissions in flight.
     Busy,
 }
 
-/// A part of a request that is passed to the gateway at once.
+/// A part of a request that is admitted to the gateway as a unit.
 #[derive(Debug)]
 pub(super) struct Turn {
     pub(super) submissions: Vec<wire::Submission>,
@@ -72,7 +73,7 @@ pub(super) struct Turn {
     pub(super) arrived: Instant,
     /// The protocol and the trace context of the request.
     pub(super) arrival: Arrival,
-    /// When all of it must be answered.
+    /// The time by which every submission in the slot must have a result.
     pub(super) deadline: Instant,
 }
 
@@ -84,8 +85,8 @@ pub(super) struct TurnPermits {
 }
 
 impl TurnPermits {
-    /// Splits off the permits for one submission. If the turn weighs more than all permits there are, the last submissions get
-    /// what is left.
+    /// Splits off the permits for one submission. If the slot is larger than the lane's capacity, its last submissions
+    /// get only the remaining permits.
     pub(super) fn split_for(&mut self, submission: &wire::Submission) -> Option<Self> {
         let pieces = usize::try_from(pieces(submission)).unwrap_or(usize::MAX);
         Some(Self { permit: self.permit.split(pieces.min(self.permit.num_permits()))?, lane: self.lane })
@@ -98,7 +99,7 @@ impl TurnPermits {
 }
 
 impl Turns {
-    /// As many permits as keep this gateway busy.
+    /// Creates a queue with just enough permits to keep the gateway busy.
     pub(super) fn new(gateway: &GatewayOptions) -> Self {
         // a gateway that delays transactions for a benchmark does no work on them meanwhile, so it needs no limit
         let bulk = semaphore(if gateway.delays.is_some() { u32::MAX } else { PIECES_MAX });
@@ -128,20 +129,20 @@ impl Turns {
         }
     }
 
-    /// Pieces of single requests that wait for their turn.
+    /// Returns the number of pieces of unary requests that are waiting for permits.
     pub(super) fn waiting_pieces(&self) -> u64 {
         u64::try_from(self.waiting_max.saturating_sub(self.waiting.available_permits())).unwrap_or(u64::MAX)
     }
 
-    /// Submissions refused for lack of permits.
+    /// Returns the counter of submissions refused because no permits were available.
     pub(super) const fn refused(&self) -> &Counter {
         &self.refused
     }
 
-    /// Waits for the permits of a turn.
+    /// Waits for the permits of a queue slot.
     ///
     /// # Errors
-    /// If there are none by the turn's deadline.
+    /// Fails if the permits are not granted by the slot's deadline.
     pub(super) fn acquire(
         &self,
         turn: &Turn,
@@ -153,7 +154,7 @@ impl Turns {
         let light = is_light.then(|| Arc::clone(&self.light));
         let (bulk, busy_at) = (Arc::clone(&self.bulk), self.bulk_busy_at);
         async move {
-            // decided here, because the caller may wait for its rate limit first
+            // Choose the lane only when the future is polled, because the caller may wait for its rate limit first.
             let light = light.filter(|_| bulk.available_permits() <= busy_at);
             if let Some(permit) = light.and_then(|light| light.try_acquire_many_owned(pieces).ok()) {
                 return Ok(TurnPermits { permit, lane: Lane::Light });
@@ -168,13 +169,14 @@ impl Turns {
         }
     }
 
-    /// Waits for the permits of a single request. Unlike pipelines, there may be any number of these at once, so the queue is
-    /// limited.
+    /// Waits for the permits of a unary request. Unlike pipelines, these requests are unlimited in number, so their
+    /// queue is bounded.
     ///
     /// # Errors
     /// If too many requests wait already, or there are no permits by the deadline.
     pub(super) async fn acquire_bounded(&self, turn: &Turn) -> Result<TurnPermits, Problem> {
-        // the gateway limits transactions exactly, and a large group has to fit into a short queue as well
+        // Cap the weight so that a large group also fits in a short queue. The gateway enforces the exact transaction
+        // limit.
         let pieces = turn.pieces().min(u32::try_from(self.waiting_max).unwrap_or(u32::MAX));
         let _waiting = self.waiting.try_acquire_many(pieces).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
         self.acquire(turn, RequestKind::Idle).await
@@ -182,13 +184,13 @@ impl Turns {
 }
 
 impl Turn {
-    /// The weight of the turn, at most that of all permits.
+    /// Returns the slot's weight in pieces, capped at the lane's capacity.
     pub(super) fn pieces(&self) -> u32 {
         self.submissions.iter().map(pieces).fold(0, u32::saturating_add).min(PIECES_MAX)
     }
 }
 
-/// Splits a request into turns, in order. Its timeout starts now.
+/// Splits a request into consecutive queue slots, and starts the request's timeout.
 pub(super) fn turns_of(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<Turn> {
     let asked = Duration::from_millis(u64::from(request.timeout_ms));
     let time_limit = if asked.is_zero() { TIMEOUT_DEFAULT } else { asked.min(TIMEOUT_MAX) };
@@ -207,7 +209,7 @@ pub(super) fn turns_of(request: wire::SubmitRequest, arrival: &Arrival) -> VecDe
     turns
 }
 
-/// The weight of a submission, at most that of all permits.
+/// Returns a submission's weight in pieces, capped at the lane's capacity.
 fn pieces(submission: &wire::Submission) -> u32 {
     let bytes = submission.transactions.iter().map(Bytes::len).fold(0, usize::saturating_add);
     let by_bytes = u32::try_from(bytes.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);

@@ -1,6 +1,7 @@
-//! Updates: the changes of every batch, for any number of watchers.
+//! Streams the changes in each batch to any number of subscribers.
 //!
-//! Each watcher reads from the state at its own pace, so a slow one costs no memory. The [`feed`] tells it which batches to read.
+//! Each subscriber reads from the state at its own pace, so a slow subscriber uses no extra memory. The [`feed`] tells
+//! each subscriber which batches to read.
 
 mod decoded;
 mod index;
@@ -31,7 +32,8 @@ use super::{Api, Reader};
 /// Updates buffered for one watcher: each may be as large as a bundle, and there may be thousands of watchers.
 const UPDATES_WAITING_MAX: usize = 1;
 
-/// A watcher of events learns this often how far a search through old batches has come. So it can tell a search from a stall.
+/// How often an event subscriber receives a progress report while old batches are searched, so that it can distinguish
+/// a search from a stall.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The part of each batch that a watcher wants.
@@ -46,7 +48,7 @@ pub enum UpdateContent {
     Changes,
 }
 
-/// A batch as one watcher sees it.
+/// The part of a batch that one subscriber's filter selects.
 #[derive(Debug)]
 pub struct FilteredUpdate {
     /// The head, and what changed among the outputs.
@@ -64,9 +66,9 @@ pub struct UpdateFilter {
     pub from_batch: u64,
     /// The parties whose outputs and proposals to include; empty means all that the reader may see.
     pub parties: BTreeSet<Party>,
-    /// What to send of each batch.
+    /// Which content of each batch to send.
     pub content: UpdateContent,
-    /// Whether to include the refunds whose proposals are pruned, whoever may be their counterparties.
+    /// Whether to include refunds whose counterparties are unknown because their proposals were pruned.
     pub with_unattributed: bool,
     /// Whether to include the outcome records.
     pub with_records: bool,
@@ -74,15 +76,15 @@ pub struct UpdateFilter {
     pub with_progress: bool,
 }
 
-/// A filter that selects nothing but what its reader may see.
+/// A filter that has been restricted to the data that its reader may see.
 #[derive(Debug)]
 struct PermittedFilter {
     filter: UpdateFilter,
-    /// Whether batches in which nothing is selected are sent too.
+    /// Whether to send a batch even if the filter selects nothing in it.
     has_every_batch: bool,
-    /// Whether it is within the parties of a reader on a private ledger.
+    /// Whether the filter is scoped to the reader's parties on a private ledger.
     is_confined: bool,
-    /// Whether it is permitted only as long as the ledger is open.
+    /// Whether the filter is permitted only while the ledger is not private.
     needs_open_ledger: bool,
 }
 
@@ -127,11 +129,11 @@ impl Api {
         Ok(updates)
     }
 
-    /// Checks that a stream can start with this batch (0 means the next one): it is stored, or the next to come.
+    /// Checks that a stream can start at `batch`, which must be retained or be the next batch. 0 means the next batch.
     ///
     /// # Errors
-    /// If the batch is before `earliest`, or beyond the next one. In the latter case, the reader has followed another ledger. Also if
-    /// the batch is still to come and this node has lost its quorum.
+    /// Fails if the batch is before `earliest`, or after the next batch, which means that the client followed another
+    /// ledger. Also fails if the batch does not exist yet and this node has lost its quorum.
     pub(super) async fn expect_batch(&self, batch: u64, earliest: u64) -> Result<(), Problem> {
         let replica = self.replica()?;
         if (1..earliest).contains(&batch) {
@@ -155,7 +157,7 @@ impl Api {
         Err(Problem { earliest_batch: Some(earliest), ..beyond })
     }
 
-    /// `next` is always the first batch that is still to be sent, so this can be cancelled.
+    /// Sends updates until an error occurs. Cancellation safe, because `next` is always the first unsent batch.
     async fn send_updates(
         &self,
         mut reader: Reader,
@@ -173,7 +175,7 @@ impl Api {
             let mut batches = pin!(self.batches(first.max(*next), last, newest.batch));
             while let Some(decoded) = batches.next().await {
                 let decoded = decoded?;
-                // The batch has been read, so the policies are at least as new.
+                // Check access after reading the batch, so that the policies are at least as recent as the batch.
                 self.check_access(&mut reader, permitted, decoded.is_private, *next).await?;
                 if permitted.is_confined && watch.with_records {
                     decoded.audiences.get_or_try_init(|| self.audiences(&decoded)).await?;
@@ -263,7 +265,8 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
     concerns.then_some(FilteredUpdate { update: selected, events, changes: Vec::new() })
 }
 
-/// All records of a batch, or for a confined watcher those in whose audience a watched party is.
+/// Returns a batch's outcome records. A party-scoped subscriber gets only the records whose audience includes a watched
+/// party.
 fn records(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Vec<OutcomeRecord> {
     if !permitted.is_confined || is_planted(Flaw::OthersRecordsShown) {
         return decoded.record.records.clone();

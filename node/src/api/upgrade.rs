@@ -1,4 +1,4 @@
-//! Raises the protocol version once the programs of all members support the next one.
+//! Raises the protocol version once every member's binary supports the next version.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -20,13 +20,13 @@ impl Api {
     /// continues where it stopped.
     ///
     /// # Errors
-    /// If a member does not support the version or does not answer, or no leader confirms the change.
+    /// Fails if a member does not support the version or does not respond, or no leader confirms the change.
     pub async fn raise_protocol(&self) -> Result<String, Problem> {
         self.await_formation().await?;
         self.raise_to_newest().await
     }
 
-    /// As [`Self::raise_protocol`], but also while the cluster is forming.
+    /// Like [`Self::raise_protocol`], but does not wait for the cluster to finish forming.
     pub(super) async fn raise_to_newest(&self) -> Result<String, Problem> {
         let mut raised = None;
         while let Some(next) = self.raise_by_one().await? {
@@ -57,7 +57,7 @@ impl Api {
         Ok(Some(next))
     }
 
-    /// Checks that the programs of all members know this version.
+    /// Checks that every member's binary supports the given protocol version.
     pub(super) async fn require_support_of(&self, next: Protocol) -> Result<(), Problem> {
         let replica = self.replica()?;
         let members = replica.sequencer().status().members;
@@ -73,7 +73,7 @@ impl Api {
         Ok(())
     }
 
-    /// Why a member might not support this version; `None` if it does.
+    /// Returns the reason why a member may not support the protocol version, or `None` if it does.
     async fn objection(&self, node: u64, wanted: Protocol) -> Option<String> {
         let silent = |why: &dyn Display| {
             format!(
@@ -86,7 +86,7 @@ impl Api {
             Ok(Err(problem)) => return Some(silent(&problem)),
             Err(elapsed) => return Some(silent(&elapsed)),
         };
-        // programs of the first version leave the field empty
+        // Binaries that support only the first protocol version leave the field empty.
         let newest = status.protocol_newest.max(u32::from(Protocol::FIRST.number()));
         (newest < u32::from(wanted.number())).then(|| format!("node {node} supports only up to version {newest}"))
     }

@@ -1,12 +1,15 @@
 //! The ledger as one reader may see it. Every read of the state passes through here, and needs its [`Reader`].
 //!
-//! On an open ledger everybody sees everything. On a private one, some roles do, and a party sees the transactions in whose
-//! audience it is (`ledger::audience`).
+//! On an open ledger, every reader sees everything. On a private ledger, only certain roles do, and a party sees the
+//! transactions whose audience includes it (`ledger::audience`).
 //!
 //! Invariants:
-//! 1. What a reader may not see is answered exactly as if it did not exist, unless the question alone decides the refusal.
-//! 2. A caller without any pass is refused instead. It might take "unknown" for "never happened", and pay again.
-//! 3. Credentials are compared with the policies after the read, so a revoked one never sees state from after its revocation.
+//! 1. Data that a reader may not see is reported exactly as if it did not exist, unless the request can be refused
+//!    without reading the state.
+//! 2. A caller without any read credential is refused instead. It might mistake "unknown" for "never happened", and pay
+//!    again.
+//! 3. Credentials are compared with the policies after the read, so a revoked credential never sees state from after
+//!    its revocation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,26 +45,26 @@ use super::{Api, faults};
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Sight<'a> {
     Everything,
-    /// What concerns these parties, of which there is at least one.
+    /// Only data that concerns these parties. The set is never empty.
     Parties(&'a BTreeSet<Party>),
 }
 
-/// The state, for one reader.
+/// A view of the ledger state that enforces one reader's access rights.
 pub(super) struct VisibleLedger<'a> {
     state: &'a LedgerState,
     reader: &'a Reader,
     is_private: bool,
 }
 
-/// A transaction that has a place in the order.
+/// A sequenced transaction that the reader may see.
 pub(super) struct VisibleTransaction {
     pub(super) record: OutcomeRecord,
     pub(super) batch: u64,
-    /// Its canonical bytes, if they were asked for.
+    /// The transaction's canonical bytes, if requested.
     pub(super) body: Option<Bytes>,
 }
 
-/// What has become of terms.
+/// The state of a set of terms as the reader may see it: open, settled or refunded.
 #[derive(Default)]
 pub(super) struct VisibleTerms {
     pub(super) open: Option<OpenProposal>,
@@ -71,7 +74,7 @@ pub(super) struct VisibleTerms {
 
 impl Reader {
     /// # Errors
-    /// If it sees no transaction at all.
+    /// Fails if the reader may not see any transaction.
     pub(super) fn sight(&self, is_private: bool) -> Result<Sight<'_>, Problem> {
         if !is_private || reads_everything(self.peer) {
             Ok(Sight::Everything)
@@ -97,7 +100,7 @@ impl Sight<'_> {
     }
 
     /// # Errors
-    /// If the reader has no pass of this party.
+    /// Fails if the reader has no read credential for `party`.
     pub(super) fn expect(self, party: &Party) -> Result<(), Problem> {
         if self.includes_any([*party].into_iter()) {
             return Ok(());
@@ -135,7 +138,7 @@ impl Api {
     }
 }
 
-/// What depends on the reader.
+/// Reads whose results depend on the reader.
 impl VisibleLedger<'_> {
     fn sight(&self) -> Result<Sight<'_>, Problem> {
         self.reader.sight(self.is_private)
@@ -186,7 +189,7 @@ impl VisibleLedger<'_> {
         limit: usize,
     ) -> Result<HoldingsPage, Problem> {
         self.sight()?.expect(owner)?;
-        // the cursor is the caller's, and must not lead into another party's list
+        // The cursor comes from the caller, and must not point into another party's holdings.
         if after.is_some_and(|cursor| !cursor.as_bytes().starts_with(owner.as_bytes())) && self.is_private {
             return Err(Problem::bad_request("after", "is not a valid page cursor"));
         }
@@ -208,7 +211,8 @@ impl VisibleLedger<'_> {
         self.state.proposals(party, after, limit).map_err(faults::state)
     }
 
-    /// Once the transaction that has ended terms is pruned, nothing says whom they name.
+    /// Returns the state of a set of terms. Once their final transaction is pruned, their parties are unknown, so
+    /// party-scoped readers no longer see them.
     pub(super) fn terms(&self, terms: &TermsId) -> Result<VisibleTerms, Problem> {
         let sight = self.sight()?;
         let mut found = VisibleTerms {
@@ -227,7 +231,7 @@ impl VisibleLedger<'_> {
             Some(id) => self.transaction(&id, false).map(|visible| visible.is_none()),
             None => Ok(false),
         };
-        // without the settlement, an earlier refund would pass for the end
+        // If the settlement is hidden, an earlier refund would look like the final outcome, so hide that too.
         if is_hidden(found.settled_by)? {
             return Ok(VisibleTerms::default());
         }
@@ -237,7 +241,7 @@ impl VisibleLedger<'_> {
         Ok(found)
     }
 
-    /// Terms that have settled within the kept history.
+    /// Returns the terms if they settled within the retained history.
     pub(super) fn settled_terms(&self, terms: &TermsId) -> Result<Option<Terms>, Problem> {
         let sight = self.sight()?;
         let found = self.state.settlement(terms).map_err(faults::state)?;
@@ -303,7 +307,7 @@ pub(super) fn audience<'a>(
     record.audience(&received.transaction().body).chain(received.policy_change().map(|signed| signed.change.party))
 }
 
-/// What a refusal of evidence names.
+/// The name of the resource in the error for an unauthorised read of evidence.
 pub(super) const EVIDENCE: &str = "the evidence";
 
 fn visible_status(sight: Sight<'_>, status: ReferenceStatus) -> ReferenceStatus {
@@ -311,7 +315,7 @@ fn visible_status(sight: Sight<'_>, status: ReferenceStatus) -> ReferenceStatus 
     if is_visible { status } else { ReferenceStatus::absent(status.head, status.forgotten) }
 }
 
-/// What everybody may see: it has no amount, and names only issuers and the parties that the caller names.
+/// Reads that are public. They reveal no amounts, and name only issuers and the parties that the caller specifies.
 impl VisibleLedger<'_> {
     pub(super) fn head(&self) -> Head {
         self.state.head()
@@ -384,7 +388,7 @@ impl VisibleLedger<'_> {
         self.state.attestations_of(batch).map_err(faults::state)
     }
 
-    /// Why an attestation would not be kept, if it would not.
+    /// Returns the reason why an attestation would be refused, if any.
     pub(super) fn attestation_refusal(&self, attestation: &[u8]) -> Result<Option<AttestationRefusal>, Problem> {
         Ok(self.state.judge_attestation(attestation).err())
     }

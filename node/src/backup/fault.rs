@@ -7,7 +7,7 @@ use sequencer::SuccessionFault;
 use state::StateFault;
 use storage::StorageFault;
 
-/// An error, with a message that says what to do about it.
+/// An error in taking, verifying or restoring a backup. The message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupFault {
     /// A repository of backups cannot be used.
@@ -15,7 +15,7 @@ pub enum BackupFault {
     Repository {
         /// The cause in one word, for `--json`.
         name: &'static str,
-        /// The cause, and what to do.
+        /// A description of the cause and the remedy.
         message: String,
     },
     /// The files match the manifest, but were already corrupt when the node hashed them.
@@ -32,7 +32,7 @@ pub enum BackupFault {
     NotEmpty {
         /// The directory that already has files.
         directory: PathBuf,
-        /// One of the names in it.
+        /// The name of one entry in the directory.
         found: String,
     },
     /// The node did not send the whole backup.
@@ -82,16 +82,16 @@ pub enum BackupFault {
         /// The directory with the incomplete backup.
         directory: PathBuf,
     },
-    /// The manifest is invalid.
+    /// The manifest is corrupt.
     #[error("manifest.json is corrupt: {detail}. Use another backup")]
     ManifestDamaged {
-        /// The reason why it is invalid.
+        /// The reason why the manifest is invalid.
         detail: String,
     },
-    /// The manifest's format belongs to another version of the program.
+    /// The manifest's format belongs to another version of the binary.
     #[error("manifest.json is in a format that this version cannot read: \"{found}\". Use the version that wrote it")]
     FormatUnknown {
-        /// The format that it names.
+        /// The format that the manifest declares.
         found: String,
     },
     /// A file of the backup is missing.
@@ -110,12 +110,12 @@ pub enum BackupFault {
         /// Bytes according to the manifest.
         expected: u64,
     },
-    /// A file has the wrong content.
+    /// A file is corrupt: its hash differs from the hash in the manifest.
     #[error("file {name} is corrupt: its hash is {found} instead of {expected}. Use another backup")]
     FileDamaged {
         /// The file's name.
         name: String,
-        /// The hash of its content.
+        /// The hash of the file's content.
         found: String,
         /// The hash in the manifest.
         expected: String,
@@ -140,14 +140,14 @@ pub enum BackupFault {
     /// The state is not the one that the manifest describes.
     #[error("the state in this backup does not match manifest.json: {what} is {found} instead of {expected}")]
     StateDiffers {
-        /// A description of the difference.
+        /// The name of the property that differs.
         what: &'static str,
-        /// Its value in the state.
+        /// The property's value in the state.
         found: String,
-        /// Its value in the manifest.
+        /// The property's value in the manifest.
         expected: String,
     },
-    /// The signatures of a batch are false, or cannot be read.
+    /// The signatures in a batch are invalid or unreadable.
     #[error(
         "the signatures of batch {batch} in this backup are invalid: {why}. Either the source node corrupted them, or \
          the ledger ordered a forged transaction. To find out which, run `seriatim verify ledger` with the endpoints \
@@ -155,9 +155,9 @@ pub enum BackupFault {
         before = .batch.saturating_sub(1)
     )]
     SignatureFalse {
-        /// The first batch concerned.
+        /// The first batch with an invalid signature.
         batch: u64,
-        /// The transaction and the signer.
+        /// A description that identifies the transaction and the signer.
         why: String,
     },
     /// The given head contradicts the ledger in the backup.
@@ -170,7 +170,7 @@ pub enum BackupFault {
         size: u64,
         /// The log's root or the head's hash according to the backup.
         found: String,
-        /// The same according to the given head.
+        /// The log's root or the head's hash according to the given head.
         expected: String,
     },
     /// The given head is newer than the backup.
@@ -184,7 +184,7 @@ pub enum BackupFault {
         /// Number of transactions in the backup.
         held: u64,
     },
-    /// The given head is older than the history in the backup.
+    /// The given head refers to history that was pruned before the backup.
     #[error(
         "the given head covers {given} transactions, but the history in this backup begins later, with batch \
          {earliest_batch}, so the two cannot be compared. Specify a newer head"
@@ -204,15 +204,15 @@ pub enum BackupFault {
         /// The scratch directory that cannot be used.
         directory: PathBuf,
     },
-    /// The new node's number has been used before.
+    /// The new node's id has been used before.
     #[error(
         "node {node} was a member of the ledger in this backup: give the new node an id that was never used. Used \
          ids: {used}"
     )]
     NumberUsed {
-        /// The node number that was used before.
+        /// The node id that was used before.
         node: u64,
-        /// All numbers that are known to be used.
+        /// All node ids that are known to have been used.
         used: String,
     },
     /// An earlier restore into this directory did not finish.
@@ -244,7 +244,7 @@ pub enum BackupFault {
 }
 
 impl BackupFault {
-    /// The name of the variant, for programs.
+    /// Returns the stable error name for machine-readable output.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {

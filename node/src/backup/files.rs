@@ -1,4 +1,4 @@
-//! Creates directories and files so that they survive a crash whole or not at all.
+//! Crash-safe creation of directories and files.
 
 use std::fs::{self, File};
 use std::io;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::BackupFault;
 
-/// Created by the file system itself, so a directory that holds only this counts as empty.
+/// A directory that the file system creates. A directory that contains nothing else counts as empty.
 const LOST_AND_FOUND: &str = "lost+found";
 
 pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupFault {
@@ -43,7 +43,7 @@ pub(super) fn create(directory: &Path) -> Result<(), BackupFault> {
     let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     create(parent)?;
     match fs::create_dir(directory) {
-        // another process has just created it
+        // Another process has just created the directory.
         Err(_) if directory.is_dir() => {}
         created => created.map_err(io("creating the directory", directory))?,
     }

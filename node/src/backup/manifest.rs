@@ -1,4 +1,4 @@
-//! `manifest.json`: describes a backup for people and for programs.
+//! The `manifest.json` file, which describes a backup for both operators and tools.
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
@@ -18,9 +18,9 @@ const FORMAT: &str = "seriatim-backup 2";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupOrigin {
-    /// The node that sent it.
+    /// The id of the node that sent the backup.
     pub node: u64,
-    /// Its Raft role at that time.
+    /// The node's Raft role when the backup was taken.
     pub role: String,
     /// When the backup was complete, by the clock of the machine that wrote it (RFC 3339).
     pub taken_at: String,
@@ -36,7 +36,7 @@ pub struct BackupManifest {
     snapshot: Manifest,
 }
 
-/// The fields that are read from the file. All others are for people, and can be derived from these.
+/// The manifest fields that are parsed. All other fields are informational and can be derived from these.
 #[derive(Debug, Deserialize)]
 struct ManifestFields {
     cluster: String,
@@ -63,7 +63,7 @@ impl BackupManifest {
     /// Combines the parts of a manifest.
     ///
     /// # Errors
-    /// [`BackupFault::ManifestDamaged`] if they contradict each other.
+    /// Returns [`BackupFault::ManifestDamaged`] if the parts contradict each other.
     pub fn new(cluster: String, origin: BackupOrigin, head: Head, snapshot: Manifest) -> Result<Self, BackupFault> {
         if head.cluster != ClusterId::of_name(&cluster) {
             return Err(damaged(format!("its head does not belong to ledger \"{cluster}\"")));
@@ -72,10 +72,10 @@ impl BackupManifest {
         Ok(Self { cluster, origin, head, position, snapshot })
     }
 
-    /// The manifest of the backup that a node announces.
+    /// Builds the manifest from the first message of a node's backup stream.
     ///
     /// # Errors
-    /// As [`Self::new`].
+    /// Fails if the message cannot be decoded or its parts contradict each other.
     pub fn announced(begin: wire::BackupBegin, taken_at: String) -> Result<Self, BackupFault> {
         let wire::BackupBegin { cluster, node, role, head, manifest, .. } = begin;
         let head = Head::try_from_slice(&head).map_err(|_malformed| damaged("its head cannot be read"))?;
@@ -135,7 +135,7 @@ impl BackupManifest {
     /// Reads the content of a manifest file.
     ///
     /// # Errors
-    /// If it differs in any way from what [`Self::to_json`] writes.
+    /// Fails if the content differs in any way from what [`Self::to_json`] writes.
     pub fn read(content: &[u8]) -> Result<Self, BackupFault> {
         let value: Value = serde_json::from_slice(content).map_err(|fault| damaged(fault.to_string()))?;
         let format = value.get("format").and_then(Value::as_str).unwrap_or_default();
@@ -150,7 +150,7 @@ impl BackupManifest {
         let label: Bytes = unhex("label", &fields.label)?.into();
         let snapshot = Manifest::new(label, files).ok_or_else(|| damaged("a file is listed twice"))?;
         let manifest = Self::new(fields.cluster, fields.origin, head, snapshot)?;
-        // this ensures that no field is missing or added, and that the fields for people are correct
+        // This ensures that no field is missing or added, and that the informational fields are correct.
         if manifest.to_json() != value {
             return Err(damaged("its parts contradict one another"));
         }

@@ -1,4 +1,4 @@
-//! Makes a data directory from a backup: the first node of a new cluster that continues the ledger.
+//! Restores a backup into a data directory for the first node of a new cluster that continues the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -19,15 +19,15 @@ use crate::data_dir::{LEDGER, LOG, data_identity};
 
 /// A marker file that is present in a data directory until its restore is complete.
 const UNFINISHED: &str = "RESTORE.unfinished";
-/// The marker's content, for people.
+/// The human-readable content of the marker file.
 const NOTE: &[u8] = b"A restore into this directory is incomplete.\n";
 
 /// The new node that continues the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Successor {
-    /// The node's number, never used before.
+    /// The node id, which must never have been used before.
     pub node: NodeId,
-    /// The node's address for others.
+    /// The node's advertised address.
     pub address: Address,
     /// The data directory: empty, or not created yet.
     pub data_dir: PathBuf,
@@ -45,7 +45,7 @@ pub struct LostChanges {
 }
 
 impl LostChanges {
-    /// What the operator must know if the search was incomplete.
+    /// Returns a warning for the operator if the search for lost changes was incomplete.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         self.first_unreadable_batch.map(|batch| {
@@ -59,7 +59,7 @@ impl LostChanges {
 pub struct RestoreSummary {
     /// The content of the restored ledger.
     pub contents: Contents,
-    /// The index of the log entry after which the new order begins.
+    /// The index of the Raft entry after which the new cluster's log begins.
     pub index: u64,
     /// Whether the cluster stays closed until an operator resumes it.
     pub is_held: bool,
@@ -69,9 +69,6 @@ pub struct RestoreSummary {
 
 /// Makes a data directory in which `successor` is the only voter of the backup's ledger. The backup is verified in the process.
 /// If anything is wrong with it, the directory is left empty.
-///
-/// # Errors
-/// [`BackupFault`].
 pub fn restore(
     backup: &Backup,
     successor: &Successor,
@@ -94,9 +91,6 @@ pub fn restore(
 }
 
 /// Returns an error if a restore into this data directory did not finish.
-///
-/// # Errors
-/// [`BackupFault::RestoreUnfinished`].
 pub fn refuse_unfinished(data_dir: &Path) -> Result<(), BackupFault> {
     if data_dir.join(UNFINISHED).exists() {
         return Err(BackupFault::RestoreUnfinished { directory: data_dir.to_path_buf() });
@@ -104,7 +98,7 @@ pub fn refuse_unfinished(data_dir: &Path) -> Result<(), BackupFault> {
     Ok(())
 }
 
-/// Creates the marker before anything else. Of several concurrent restores, only one succeeds in this.
+/// Creates the marker file before anything else is written. If several restores run concurrently, only one succeeds.
 fn mark(data_dir: &Path) -> Result<(), BackupFault> {
     let path = data_dir.join(UNFINISHED);
     let mut file = match File::create_new(&path) {
@@ -150,11 +144,11 @@ fn hold_if_needed(state: &LedgerState, lost: &LostChanges, is_requested: bool) -
     Ok(())
 }
 
-/// Makes a restored state and an empty log those of a new cluster, with a new incarnation and `node` as its only voter. Returns
-/// the index of the log entry after which the new order begins. A ledger with signing policies is held closed.
+/// Starts a new cluster from a restored state and an empty log, with a new incarnation and `node` as the only voter.
+/// Returns the index of the Raft entry after which the new log begins. A ledger with signing policies is held closed.
 ///
 /// # Errors
-/// If the number was used before, or a disk fails.
+/// Fails if the node id was used before, or a disk fails.
 pub async fn continue_ledger(
     state: &LedgerState,
     log: &dyn LogEngine,
@@ -191,7 +185,7 @@ fn reincarnate(
 ) -> Result<u64, BackupFault> {
     state.reincarnate_reporting(Incarnation::draw(entropy), begun.encode(), progress)?;
     if state.governed_settings().is_some() {
-        // the second node gets this one, whose hash the governors sign
+        // The second node receives this snapshot, whose hash the governors sign.
         state.snapshot()?;
     }
     Ok(begun.last.index)

@@ -1,4 +1,5 @@
-//! The signatures of the transactions in a backup. No head covers them, so only verifying them shows that they are intact.
+//! Verifies the transaction signatures in a backup. No head commits to the signatures, so only verification shows that
+//! they are intact.
 
 use checker::signatures::screen;
 use ledger::batch::BatchRecord;
@@ -10,13 +11,13 @@ use super::{BackupFault, BackupProgress};
 
 /// Batches are verified together until they have about this many bytes.
 const GROUP_BYTES: usize = 1024 * 1024;
-/// What a record counts in addition to its bundle.
+/// The estimated size of a batch record without its bundle.
 const RECORD_BYTES: usize = 1024;
 
 /// Verifies the signatures of all transactions in these batches, and returns their number.
 ///
 /// # Errors
-/// The first batch with a false one.
+/// Reports the first batch with an invalid signature.
 pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
     let (mut signatures, mut rest) = (0, records);
     while !rest.is_empty() {
@@ -37,7 +38,7 @@ pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
     Ok(signatures)
 }
 
-/// Verifies the signatures in all the batches that a state retains. Progress is counted in parts of `total_bytes`.
+/// Verifies the signatures in every batch that a state retains. Progress is reported as a fraction of `total_bytes`.
 pub(super) fn verify_history(
     state: &LedgerState,
     total_bytes: u64,

@@ -18,21 +18,21 @@ use super::manifest::BackupManifest;
 use super::signatures::{verify_history, verify_policy_records};
 use super::{BackupFault, BackupProgress, FILES, LostChanges, MANIFEST};
 
-/// Bytes that are read at once.
+/// The size of each read from a backup file.
 const PIECE_BYTES: usize = 1024 * 1024;
 /// The scratch directory in which the state is opened; beside the backup by default.
 const SCRATCH: &str = "verify.partial";
 /// The owner of a scratch database, which belongs to no node.
 const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 
-/// The content of a backup that is no plain directory.
+/// A source of backup content, which need not be a plain directory.
 #[expect(clippy::missing_errors_doc, reason = "all methods fail if the source is unreadable or damaged")]
 pub trait BackupSource: std::fmt::Debug + Send + Sync {
-    /// The next bytes of a snapshot's file, which is read from its start. Empty at its end.
+    /// Returns the next bytes of a snapshot file, or nothing at the end of the file. Files are read sequentially.
     fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
-    /// Applies what happened after the snapshot, and returns the number of signatures that it verified in it.
+    /// Applies the batches after the snapshot, and returns the number of signatures verified in them.
     fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault>;
-    /// The policy changes after this head.
+    /// Returns the policy changes that were committed after the restored head.
     fn lost_changes(&self, _restored: &Head) -> Result<LostChanges, BackupFault> {
         Ok(LostChanges::default())
     }
@@ -70,11 +70,11 @@ pub struct Contents {
     pub head: Head,
     /// The number of unspent outputs, whose sum matches the head.
     pub live_outputs: u64,
-    /// The first batch of the history that is kept.
+    /// The first batch of the retained history.
     pub earliest_batch: u64,
-    /// All nodes that ever registered a key. Their numbers must not be used again.
+    /// The ids of all nodes that ever registered a key. These ids must not be reused.
     pub nodes: BTreeSet<u64>,
-    /// The keys of those nodes, and of the governors.
+    /// The keys of all registered nodes and of the governors.
     pub keys: BTreeSet<ledger::Party>,
     /// The number of configured validators.
     pub validators: usize,
@@ -84,9 +84,11 @@ pub struct Contents {
     pub provers: usize,
     /// The number of parties with a signing policy, whose rows match their digest.
     pub policies: u64,
-    /// The signatures of transactions that were verified: all that the backup holds. A restore does not count them.
+    /// The number of transaction signatures verified, which is all of those in the backup. A restore does not count
+    /// signatures.
     pub signatures: u64,
-    /// Under governors: the hash of all that decides outcomes, which they sign to approve a restore.
+    /// On a governed ledger, the hash of all state that determines outcomes. The governors sign this hash to approve a
+    /// restore.
     pub state: Option<ledger::Hash>,
 }
 
@@ -113,7 +115,7 @@ impl Backup {
         Ok(backup)
     }
 
-    /// A backup from elsewhere. By default, a verification works in `scratch`.
+    /// Creates a backup that is read from `source`. `scratch` is the default working directory for verification.
     #[must_use]
     pub const fn of_source(manifest: BackupManifest, source: Arc<dyn BackupSource>, scratch: PathBuf) -> Self {
         Self { directory: scratch, manifest, source }
@@ -152,9 +154,6 @@ impl Backup {
     }
 
     /// Returns an error if the backup belongs to another ledger.
-    ///
-    /// # Errors
-    /// [`BackupFault::OtherLedger`].
     pub fn require_ledger(&self, cluster: &str) -> Result<(), BackupFault> {
         let found = self.manifest.cluster();
         if found == cluster {
@@ -163,11 +162,9 @@ impl Backup {
         Err(BackupFault::OtherLedger { found: found.to_owned(), expected: cluster.to_owned() })
     }
 
-    /// Verifies everything: the files byte by byte, the state and the signatures in them, and whether `given`, a head known from elsewhere, belongs
-    /// to this ledger. Temporarily needs as much disk space as the backup, in `scratch` or beside the backup.
-    ///
-    /// # Errors
-    /// The first fault found.
+    /// Verifies every byte of the files, the state and signatures in them, and that `given`, an independently obtained
+    /// head, belongs to this ledger. Temporarily needs as much disk space as the backup, in `scratch` or beside the
+    /// backup.
     pub fn verify(
         &self,
         scratch: Option<&Path>,
@@ -177,10 +174,8 @@ impl Backup {
         Ok(self.verify_with(scratch, given, None, progress)?.0)
     }
 
-    /// As [`Self::verify`], and also returns whether the backup has the head `seen`. Unlike `given`, it may be too new or too old.
-    ///
-    /// # Errors
-    /// The first fault found.
+    /// Like [`Self::verify`], but also returns whether the backup contains the head `seen`. Unlike `given`, `seen` may
+    /// be outside the backup's history.
     pub fn verify_with(
         &self,
         scratch: Option<&Path>,
@@ -256,7 +251,7 @@ impl Backup {
         Ok((Contents { signatures, state: point.map(|point| point.state), ..contents(&state) }, has_seen))
     }
 
-    /// Reports the bytes of the state that are hashed, which are about as many as its files have.
+    /// Returns a progress callback for hashing the state, which uses the size of the files as the estimated total.
     pub(super) fn hashing<'a>(&self, progress: BackupProgress<'a>) -> impl Fn(u64) + 'a {
         let total = self.manifest.snapshot().total_bytes();
         move |done| progress(done, total.max(done))

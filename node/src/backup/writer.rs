@@ -21,7 +21,7 @@ pub struct BackupWriter {
     transfer: Option<BackupTransfer>,
 }
 
-/// The description that arrives with the first part, and the progress since.
+/// The state of a backup transfer: the metadata from the first part, and the progress so far.
 #[derive(Debug)]
 struct BackupTransfer {
     cluster: String,
@@ -62,7 +62,7 @@ impl BackupWriter {
     /// Prepares to write into an empty directory, which is created if it does not exist.
     ///
     /// # Errors
-    /// [`BackupFault::NotEmpty`], or an error of the disk.
+    /// Returns [`BackupFault::NotEmpty`] or a disk error.
     pub fn into_empty(directory: &Path) -> Result<Self, BackupFault> {
         require_empty(directory)?;
         create(directory)?;
@@ -72,7 +72,7 @@ impl BackupWriter {
     /// Writes the next part.
     ///
     /// # Errors
-    /// [`BackupFault::BrokenOff`] if it does not follow the previous part, or an error of the disk.
+    /// Returns [`BackupFault::BrokenOff`] if the part is out of sequence, or a disk error.
     pub fn take(&mut self, part: wire::BackupPart) -> Result<ReceivedSize, BackupFault> {
         self.part(part).map_err(|fault| not_written(&self.directory, fault))
     }
@@ -101,14 +101,14 @@ impl BackupWriter {
         }
     }
 
-    /// The error for a backup that ends early for this reason.
+    /// Returns the error for a transfer that `problem` interrupted.
     #[must_use]
     pub fn broken_off(&self, problem: Problem) -> BackupFault {
         let ReceivedSize { bytes, total } = self.received();
         BackupFault::BrokenOff { directory: self.directory.clone(), received: bytes, total, problem: Box::new(problem) }
     }
 
-    /// The number and role of the sending node, and the head of the backup; known from the first part on.
+    /// Returns the sending node's id and role, and the backup's head. `None` until the first part arrives.
     #[must_use]
     pub fn source(&self) -> Option<(u64, &str, &Head)> {
         self.transfer.as_ref().map(|transfer| (transfer.node, transfer.role.as_str(), &transfer.head))
@@ -123,7 +123,7 @@ impl BackupWriter {
     /// Completes the backup after the last part. Everything else is durable before the manifest is written.
     ///
     /// # Errors
-    /// [`BackupFault::BrokenOff`] if parts are missing, or an error of the disk.
+    /// Returns [`BackupFault::BrokenOff`] if parts are missing, or a disk error.
     pub fn finish(self, taken_at: String) -> Result<BackupManifest, BackupFault> {
         let directory = self.directory.clone();
         self.complete(taken_at).map_err(|fault| {
@@ -158,7 +158,7 @@ impl BackupWriter {
     }
 }
 
-/// Adds to an error of the disk what it means for the backup.
+/// Wraps a disk error to explain that the backup is incomplete.
 fn not_written(directory: &Path, fault: BackupFault) -> BackupFault {
     if matches!(fault, BackupFault::Io { .. }) {
         return BackupFault::NotWritten { directory: directory.to_path_buf(), fault: Box::new(fault) };
@@ -176,7 +176,8 @@ impl BackupTransfer {
         Ok(Self { cluster, node, role, head, snapshot, next: 0, partial: None, received: 0 })
     }
 
-    /// The outer result is that of the disk, the inner one that of the sender.
+    /// Writes one piece of a file. The outer error is a disk failure, and the inner error is invalid data from the
+    /// sender.
     fn take(&mut self, directory: &Path, piece: &wire::BackupPiece) -> Result<Result<(), Problem>, BackupFault> {
         let offset = self.partial.as_ref().map_or(0, |partial| partial.length);
         let entry = match self.snapshot.files().get(self.next) {

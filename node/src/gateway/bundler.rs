@@ -1,4 +1,4 @@
-//! Makes bundles of submissions, and answers submissions from applied bundles.
+//! Groups submissions into bundles, and responds to each submission when its bundle has been applied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,16 +26,17 @@ use super::pace::{LINGER, PAUSE_MAX, PAUSE_MIN};
 use super::window::Window;
 use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, Refusal, forward, traced, unauthorised};
 
-/// Waiting transactions are split among idle validators, but into at most this many parts of a full bundle, because signatures
-/// are cheaper to verify together.
+/// Waiting transactions are split among idle validators, but a full bundle is split into at most this many parts,
+/// because signatures are cheaper to verify together.
 const SHARES_MAX: usize = 4;
 
-/// A bundle of this size is closed without waiting for more submissions: its own content, about two dozen transactions, outweighs
-/// its fixed cost. If larger bundles wait as well, all clients end up in one, and validating no longer overlaps with ordering.
+/// A bundle of this size, about two dozen transactions, is closed without waiting for more submissions, because its
+/// content outweighs its fixed cost. If larger bundles also waited, all clients would end up in one bundle and
+/// validation would no longer overlap with sequencing.
 const LINGER_BYTES_MAX: usize = 16 * 1024;
 
-/// Makes the bundles of one lane, filling each while it waits for a permit. A small bundle also waits until the one before it is
-/// answered, and then briefly for the clients that got those answers. A lone client never waits.
+/// Builds the bundles of one lane, filling each while it waits for a permit. A small bundle also waits for the previous
+/// bundle to complete, and then briefly for that bundle's clients to submit again. A single client never waits.
 pub(super) async fn run(
     gateway: Gateway,
     mut arrivals: mpsc::UnboundedReceiver<PendingSubmission>,
@@ -62,7 +63,7 @@ pub(super) async fn run(
         // a submission close to its deadline does not wait for others
         let latest = first.deadline.checked_sub(2 * PAUSE_MAX).unwrap_or(previous_closed_at);
         let paced = previous_closed_at + gateway.0.pace.pause().max(window.spacing.unwrap_or_default());
-        // across sites, the previous bundle is not answered soon enough to wait for it
+        // Across sites, the previous bundle takes too long to be worth waiting for.
         let (wait_min, linger_bytes_max) =
             if window.spacing.is_some() { (LINGER, usize::MAX) } else { (PAUSE_MIN, LINGER_BYTES_MAX) };
         let due = latest.min(paced.max(Instant::now() + wait_min));
@@ -74,7 +75,7 @@ pub(super) async fn run(
             () = in_flight.wait_until_alone() => None,
         };
         if overflow.is_none() && in_flight.count() == 1 {
-            // clients that wait for their answers submit again at once, and would otherwise miss this bundle
+            // Closed-loop clients submit again as soon as they get a response, and would otherwise miss this bundle.
             let expected = previous + if follows_another { open.submissions.len() } else { 0 };
             overflow = open.fill(&mut arrivals, latest.min(Instant::now() + LINGER), expected, &gateway).await;
         }
@@ -104,15 +105,15 @@ impl InFlight {
         self.count.load(Ordering::Acquire)
     }
 
-    /// Waits until the caller's own permit is the only one.
+    /// Waits until the caller's bundle is the only bundle in flight.
     async fn wait_until_alone(&self) {
         while self.count() > 1 {
             self.ended.notified().await;
         }
     }
 
-    /// Waits until one more bundle may be sent. Returns the validators' capacity at that moment, and the bundle's permit. Only one
-    /// task may wait at a time.
+    /// Waits until another bundle may be sent. Returns the validators' capacity at that time, and the bundle's permit.
+    /// Only one task may wait at a time.
     async fn acquire(
         self: &Arc<Self>,
         options: &GatewayOptions,
@@ -205,7 +206,7 @@ impl OpenBundle {
     }
 }
 
-/// Processes one bundle and answers its submissions. Returns the permit once the bundle is applied or given up.
+/// Processes one bundle and responds to its submissions. Releases the permit when the bundle is applied or abandoned.
 async fn process(gateway: Gateway, open: OpenBundle, permit: Permit) {
     let queueing = &gateway.0.dependencies.metrics.stages.queueing;
     open.submissions.iter().for_each(|pending| queueing.record(pending.arrived.elapsed()));
@@ -216,7 +217,7 @@ async fn process(gateway: Gateway, open: OpenBundle, permit: Permit) {
     while let Err(refusal) = order(&gateway, builder, &mut answers, &span).await {
         let (unsupported, others) = answers.submissions.into_iter().partition(|pending| pending.work.uses_policies());
         let mut unsupported = BundleDecisions::new(unsupported);
-        // an earlier copy may be in the log
+        // The outcome is unknown, because an earlier attempt may already be in the log.
         unsupported.members.fill(Some(unknown(&refusal.to_string())));
         unsupported.send(&gateway);
         (answers, builder) = (BundleDecisions::new(others), BundleBuilder::new());
@@ -284,7 +285,7 @@ async fn order(
         }
         dependencies.state.note_verified(&certified.certificates);
         let certified = CertifiedBundle { bundle: ordered.into(), certificates: certified.certificates };
-        // dropping the forwarding loses nothing: the order decides, and this replica applies it
+        // Cancelling the forwarding is safe, because the outcome comes from applying the log on this replica.
         let ordering = Span::child("ordering", SpanKind::Internal, &span.parent());
         let forwarding = ordering.parent().carry(forward::until_applied(gateway, certified, deadline));
         let decided = tokio::select! {
@@ -327,7 +328,7 @@ async fn order(
     Ok(())
 }
 
-/// The responses to the members of an applied bundle that the signing policies did not admit.
+/// Returns the decisions for the transactions in an applied bundle that the signing policies did not authorise.
 async fn refused(
     gateway: &Gateway,
     bytes: &Bytes,
@@ -347,11 +348,11 @@ async fn refused(
     decided.inspect_err(|fault| tracing::warn!(%fault, "cannot look up unauthorised transactions")).unwrap_or_default()
 }
 
-/// How long copies of a transaction may still reach the order through any gateway, in milliseconds.
+/// How long a duplicate of a transaction may still reach the log through any gateway, in milliseconds.
 const COPIES_ARRIVE_MS: u64 = 60_000;
 
-/// The answer for a member that got no position because it is valid beyond `latest`. That limit moves with time, so a copy with a
-/// later timestamp may still get a position.
+/// Returns the decision for a transaction that was not sequenced because it is valid beyond `latest`. That limit
+/// advances with log time, so a later duplicate may still be sequenced.
 fn valid_for_too_long(member: &[u8], latest: LogTime) -> Option<Decision> {
     let received = ReceivedTransaction::decode(member).ok()?;
     let is_final = received.transaction().body.valid_until > latest.plus_millis(COPIES_ARRIVE_MS);
@@ -362,7 +363,7 @@ fn valid_for_too_long(member: &[u8], latest: LogTime) -> Option<Decision> {
     })
 }
 
-/// A group is atomic, so one member that is valid for far too long also decides those whose own validity is acceptable.
+/// Propagates a `ValidityTooLong` rejection to the undecided transactions of the same group, because a group is atomic.
 fn share_validity_rejection(group: &mut [Option<Decision>]) {
     let is_final = |decision: &&Decision| matches!(decision, Decision::Rejected(Rejection::ValidityTooLong { .. }));
     let Some(rejection) = group.iter().flatten().find(is_final).cloned() else { return };
@@ -373,12 +374,12 @@ fn share_validity_rejection(group: &mut [Option<Decision>]) {
     }
 }
 
-/// The answer for a member that was not decided in time.
+/// Returns the decision for a transaction whose outcome is unknown.
 fn unknown(why: &str) -> Decision {
     Decision::Unknown(Problem::new(ProblemKind::OutcomeUnknown, why))
 }
 
-/// The answer for a member whose bundle was applied.
+/// Returns the decision for a transaction whose bundle was applied.
 fn sequenced(
     state: &LedgerState,
     member: &[u8],
@@ -410,11 +411,11 @@ fn sequenced(
     }
 }
 
-/// The answers for one bundle, member by member.
+/// The decisions for each transaction in one bundle.
 struct BundleDecisions {
     submissions: Vec<PendingSubmission>,
     members: Vec<Option<Decision>>,
-    /// The number of the bundle's batch, and when it was known.
+    /// The number of the bundle's batch, and when the gateway learned it.
     applied: Option<(u64, Instant)>,
 }
 
@@ -522,7 +523,7 @@ mod tests {
             }
         };
         let sent = permits.len();
-        // all of them end at once, and the waiting task needs only one notification
+        // All bundles complete at once, and the waiting task needs only one notification.
         permits.clear();
         let (_, _permit) = (&mut waiting).await;
         assert_eq!(in_flight.count.load(Ordering::Acquire), 1);

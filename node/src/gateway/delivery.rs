@@ -8,27 +8,27 @@ use ledger::BundleDigest;
 use sequencer::Status;
 use tokio::time::Instant;
 
-/// A bundle that expires undelivered passes its wait on to those that follow within this time, because clients with short
-/// deadlines retry.
+/// A bundle that starts within this time after another expired undelivered inherits its waiting time, because clients
+/// with short deadlines retry.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
-/// The deliveries of one node. Clones share them.
+/// Tracks a node's bundle deliveries to the leader. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct Deliveries(Arc<Mutex<DeliveryState>>);
 
 #[derive(Debug, Default)]
 struct DeliveryState {
     begun: u64,
-    /// Since when each undelivered bundle has waited, and its size.
+    /// The time since which each undelivered bundle has been waiting, and its size in bytes.
     undelivered: BTreeMap<u64, (Instant, usize)>,
     /// The beginning and the end of the last bundle's wait, if it ended without a delivery.
     expired: Option<(Instant, Instant)>,
-    /// On the leader: each slow bundle, with the term and the end of the log after its proposal.
+    /// On the leader, each bundle that is slow to commit, with the term and the last log index after its proposal.
     pending: Vec<(BundleDigest, u64, u64)>,
 }
 
 impl Deliveries {
-    /// Counts a bundle as undelivered until the result is dropped.
+    /// Counts a bundle as undelivered until the returned guard is dropped.
     pub(super) fn begin(&self, bytes: usize) -> Delivery<'_> {
         let mut state = self.state();
         let retried = state.expired.filter(|(_, ended)| ended.elapsed() < RETRY_WINDOW);
@@ -38,7 +38,7 @@ impl Deliveries {
         Delivery { deliveries: self, number, has_expired: false }
     }
 
-    /// The longest wait of an undelivered bundle, and the size of all of them.
+    /// Returns the longest waiting time among the undelivered bundles, and their total size.
     pub(crate) fn undelivered(&self) -> (Duration, usize) {
         let add = |(longest, all): (Duration, usize), (since, bytes): &(Instant, usize)| {
             (longest.max(since.elapsed()), all + bytes)
@@ -73,7 +73,7 @@ pub(super) struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
-    /// Ends the wait without a delivery.
+    /// Records that the bundle reached its deadline without being delivered.
     pub(super) fn expire(mut self) {
         self.has_expired = true;
     }

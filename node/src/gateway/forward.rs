@@ -1,4 +1,4 @@
-//! Brings requests to the leader: proposes them on this node, or forwards them to the leading one.
+//! Delivers requests to the leader, by proposing them locally or forwarding them to the node that leads.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -30,10 +30,10 @@ use crate::network::slowest_transfer;
 const VERSION: u8 = 1;
 /// How long the leader waits for the result of a request other than a bundle.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a change of the members waits for the entries before it.
+/// How long a membership change waits for earlier entries to be applied.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A request for the leader to order something.
+/// A request for the leader to append an entry to the log.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ForwardRequest {
     /// A certified bundle.
@@ -51,15 +51,15 @@ pub enum ForwardRequest {
 /// The leader's response.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ForwardAnswer {
-    /// The entry is in the order; true if it changed something.
+    /// The entry was committed. Holds `true` if it changed the state.
     Ordered(bool),
     /// The called node is not the leader. Holds the leader's address, if known.
     NotLeader(Option<String>),
     /// The leader is overloaded; retry after this many milliseconds.
     Overloaded(u64),
-    /// The entry may be in the order, now or later.
+    /// The entry may have been committed, or may be committed later.
     Unknown(String),
-    /// The entry can never be ordered.
+    /// The leader refused to append the entry.
     Refused(String),
     /// The leader has the bundle at or before this index, and has not applied it yet. A gateway of release 0.4.0 cannot read
     /// this response, and repeats its request.
@@ -77,7 +77,7 @@ fn encode<T: BorshSerialize>(message: &T, content_bytes: usize) -> Bytes {
 }
 
 impl ForwardRequest {
-    /// The encoding in which nodes send it to each other.
+    /// Encodes the request for sending to another node.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let content_bytes = match self {
@@ -96,7 +96,7 @@ fn decode<T: BorshDeserialize>(bytes: &[u8]) -> io::Result<T> {
     }
 }
 
-/// The leader's side: stamps the request with log time and proposes it.
+/// Handles a forwarded request on the leader: stamps it with log time and proposes it.
 pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallError> {
     let dependencies = &gateway.0.dependencies;
     let request: ForwardRequest = decode(body).map_err(|fault| CallError::Refused {
@@ -104,7 +104,7 @@ pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallE
         message: format!("the forwarded request cannot be read: {fault}"),
         retry_after: None,
     })?;
-    // provers attest all the time, and are in no hurry
+    // Attestations are frequent and not latency-sensitive.
     if !matches!(request, ForwardRequest::Attest(_)) {
         dependencies.sequencer.follower_waits();
     }
@@ -191,7 +191,8 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     }
 }
 
-/// Gateways enforce the hold, but one from an older release can join if the backup predates protocol 11.
+/// Whether the restore hold blocks a signer in the bundle. Gateways enforce the hold, but a node from an older release
+/// can join if the backup predates protocol 11.
 fn has_held_signer(state: &LedgerState, certified: &CertifiedBundle) -> bool {
     let Some(hold) = state.restore_hold() else { return false };
     let Ok(bytes) = bundle::unpack(&certified.bundle, state.limits()) else { return false };
@@ -201,15 +202,15 @@ fn has_held_signer(state: &LedgerState, certified: &CertifiedBundle) -> bool {
     members.any(|received| received.transaction().body.signers.iter().any(|party| hold.blocks(party)))
 }
 
-/// Whether a change appoints the first governors without naming exactly the members, all as voters.
+/// Whether a change appoints the first governors with a voter list that is not exactly the current membership.
 pub(crate) fn misstates_members(signed: &SignedChange, members: &Members) -> bool {
     let before = &signed.change.before;
     !before.has_governors()
         && (members.changing || !members.learners.is_empty() || !members.voters.keys().eq(before.voters.keys()))
 }
 
-/// On the leader: waits until all that was proposed so far is applied, and keeps further signed changes out of the order. Another
-/// leader is not bound by that, so it holds only in the term of the returned entry.
+/// On the leader, waits until all earlier proposals are applied, and blocks further signed changes while the guard is
+/// held. Another leader is not bound by the lock, so the guarantee holds only in the term of the returned entry.
 pub(crate) async fn hold_settings(
     dependencies: &GatewayDependencies,
 ) -> Result<(MutexGuard<'_, ()>, EntryId), MemberFault> {
@@ -257,8 +258,8 @@ async fn call(
     }
 }
 
-/// Brings a bundle into the log. The caller drops this future once this replica has applied the bundle; otherwise it ends at
-/// the deadline.
+/// Forwards a bundle to the leader, with retries. The caller drops this future when this replica has applied the
+/// bundle. Otherwise it completes at the deadline.
 pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, deadline: Instant) {
     let GatewayInner { dependencies, options, counters, .. } = &*gateway.0;
     let (bytes, request, mut delivery) = (bundle.bundle.len(), ForwardRequest::Bundle(bundle), None);
@@ -288,7 +289,8 @@ pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, de
 /// Waits until it is worth sending a bundle to the same leader again.
 async fn until_retry(gateway: &Gateway, answer: Option<ForwardAnswer>) {
     let (options, sequencer) = (&gateway.0.options, &gateway.0.dependencies.sequencer);
-    // A replica can pass the bundle's entry without a result, by installing a snapshot. A copy then gets that result.
+    // A replica that installs a snapshot can skip the bundle's entry and miss its result. Resending the bundle then
+    // obtains the result.
     let passes = async |index: Option<u64>| {
         drop(sequencer.watch_applied().wait_for(|applied| *applied >= index).await);
         sleep(options.forward_timeout).await;
@@ -296,14 +298,14 @@ async fn until_retry(gateway: &Gateway, answer: Option<ForwardAnswer>) {
     match answer {
         Some(ForwardAnswer::Pending(index)) => passes(Some(index)).await,
         Some(ForwardAnswer::Ordered(_)) => {
-            // by then, a heartbeat has reported the commit
+            // Wait long enough for a heartbeat to report the commit.
             sleep(options.forward_timeout / 2).await;
             passes(sequencer.status().cluster_committed).await;
         }
         Some(ForwardAnswer::Overloaded(millis)) => sleep(Duration::from_millis(millis)).await,
         Some(ForwardAnswer::Refused(why)) => {
             tracing::error!(%why, "the leader refused a bundle from this gateway");
-            // only a leader with other limits would order it
+            // Retry slowly, because only a leader with different limits would accept the bundle.
             sleep(options.forward_timeout).await;
         }
         Some(ForwardAnswer::NotLeader(_) | ForwardAnswer::Unknown(_)) | None => sleep(options.retry_pause).await,
@@ -323,18 +325,18 @@ async fn leader_changes(sequencer: &Sequencer) {
 /// Why a change of the configuration is not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigureFault {
-    /// The change is void: it alters nothing, or is not allowed.
+    /// The change has no effect, because it alters nothing or is not allowed.
     #[error("the change has no effect: it changes nothing, or it would leave fewer validators than a bundle needs")]
     Void,
-    /// No leader confirmed it in time. It may have been made, so check the configuration.
+    /// No leader confirmed the change in time. It may have been applied, so check the configuration.
     #[error("no leader confirmed the change in time; check the configuration before you retry")]
     Unconfirmed,
 }
 
-/// Orders a change of the replicated configuration.
+/// Commits a change to the replicated configuration.
 ///
 /// # Errors
-/// If the change is void, or unconfirmed by the deadline.
+/// Fails if the change has no effect, or is not confirmed by the deadline.
 pub(crate) async fn configure(
     dependencies: &GatewayDependencies,
     change: ConfigurationChange,
@@ -343,7 +345,7 @@ pub(crate) async fn configure(
     order_until(dependencies, ForwardRequest::Configure(change), deadline).await
 }
 
-/// Orders an attestation.
+/// Commits an attestation to the log.
 ///
 /// # Errors
 /// If the attestation is not stored, or unconfirmed by the deadline.
@@ -355,14 +357,14 @@ pub(crate) async fn attest(
     order_until(dependencies, ForwardRequest::Attest(attestation), deadline).await
 }
 
-/// Orders an entry that makes no batch.
+/// Commits a log entry that does not produce a batch.
 pub(crate) async fn order_update(
     dependencies: &GatewayDependencies,
     request: ForwardRequest,
     deadline: Instant,
 ) -> Result<(), ConfigureFault> {
     match order_until(dependencies, request, deadline).await {
-        // the entry never changes the ledger itself
+        // Such an entry never changes the ledger itself, so a result of no effect counts as success.
         Ok(()) | Err(ConfigureFault::Void) => Ok(()),
         Err(fault) => Err(fault),
     }

@@ -1,14 +1,15 @@
-//! How long a small bundle waits for more submissions. Each bundle costs the nodes two milliseconds of processor time, whatever
-//! it contains. When processors are nearly busy, fewer and larger bundles shorten the latency of all clients.
+//! Computes how long a small bundle waits for more submissions. Each bundle costs the nodes two milliseconds of CPU
+//! time, regardless of its content. When the CPUs are nearly saturated, fewer and larger bundles reduce latency for all
+//! clients.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The longest wait of a small bundle.
+/// The maximum time that a small bundle waits for more submissions.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(25);
-/// A small bundle may always wait this long for the one before it, which is enough on a local network.
+/// A small bundle may always wait this long for the previous bundle, which is enough on a local network.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// How long a small bundle waits for the clients that the one before it has answered.
+/// How long a small bundle waits for the previous bundle's clients to submit again.
 pub(super) const LINGER: Duration = Duration::from_millis(1);
 const _: () = assert!(
     LINGER.as_micros() <= PAUSE_MIN.as_micros() && PAUSE_MIN.as_micros() <= PAUSE_MAX.as_micros(),
@@ -16,11 +17,12 @@ const _: () = assert!(
 );
 /// Divisor of the moving average: one bundle counts for an eighth.
 const WEIGHT: u64 = 8;
-/// The recorded minimum rises by this fraction with each bundle, because the network or the disk may have changed.
+/// The recorded minimum latency rises by one part in this number with each bundle, because the network or the disk may
+/// have changed.
 const MINIMUM_DECAY: u64 = 16_384;
 
-/// The moving average and the minimum of the ordering time, from a bundle's certificates until this node applies it. Their ratio
-/// shows how busy the nodes are, because disks and distances add to both.
+/// Tracks the moving average and the minimum of the time from a bundle's certification until this node applies it. The
+/// ratio of the two indicates load, because disk and network latency add to both.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     average_micros: AtomicU64,
@@ -31,7 +33,7 @@ impl Pace {
     /// Records the ordering time of one bundle.
     pub(super) fn record(&self, latency: Duration) {
         let latency = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1);
-        // a race between two bundles may lose one of them, which does no harm
+        // Concurrent updates may lose a sample, which is harmless.
         let minimum = match self.minimum_micros.load(Ordering::Relaxed) {
             0 => latency,
             before => latency.min(before.saturating_add(before.div_ceil(MINIMUM_DECAY))),
@@ -44,14 +46,14 @@ impl Pace {
         self.average_micros.store(average, Ordering::Relaxed);
     }
 
-    /// Forgets the recorded times, so that a longer path to the quorum is not mistaken for load.
+    /// Clears the recorded latencies, so that a longer path to the quorum is not mistaken for load.
     pub(super) fn reset(&self) {
         self.minimum_micros.store(0, Ordering::Relaxed);
         self.average_micros.store(0, Ordering::Relaxed);
     }
 
-    /// How long after its start a bundle in flight may hold up a small one. This grows when nodes are busy, and not because
-    /// disks are slow or nodes far away.
+    /// Returns how long after its start an in-flight bundle may delay a small bundle. The delay grows with load, but
+    /// not with slow disks or distant nodes.
     pub(super) fn pause(&self) -> Duration {
         let average = self.average_micros.load(Ordering::Relaxed);
         let minimum = self.minimum_micros.load(Ordering::Relaxed).max(1);

@@ -1,4 +1,4 @@
-//! A bundle's part in the traces of its submissions.
+//! Records a bundle's spans in the traces of its submissions.
 //!
 //! ```text
 //! submit (client) ─► submission ─┬─ admission, queueing
@@ -8,10 +8,11 @@
 //!                                │          └─ attestation
 //!                                └─ response
 //! ```
-//! A bundle carries many submissions, but a span has one parent. So the bundle's span is a child of the first sampled submission.
-//! Links connect it with all sampled submissions, in both directions, so every trace leads to the bundle. Ordered entries carry
-//! no trace context, because it would have to be agreed on, stored and hashed for ever. The gateway that admitted the submissions
-//! sees their bundle certified, applied and attested, and records all of it.
+//! A bundle carries many submissions, but a span has one parent. The bundle's span is therefore a child of the first
+//! sampled submission, and is linked in both directions with every sampled submission, so that every trace leads to the
+//! bundle. Log entries carry no trace context, because it would have to be replicated, stored and hashed permanently.
+//! The gateway that admitted the submissions observes and records their bundle's certification, application and
+//! attestation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +70,8 @@ async fn attested(gateway: &Gateway, batch: u64) -> bool {
     true
 }
 
-/// The outcome of a submission as one word: the first that applies to any member.
+/// Summarises a submission's outcome: `unknown` if any transaction is unknown, `committed` if all committed, and
+/// otherwise `rejected`.
 pub(super) fn outcome(answers: &[Decision]) -> &'static str {
     let is_unknown = |answer: &Decision| matches!(answer, Decision::Unknown(_));
     let is_committed =

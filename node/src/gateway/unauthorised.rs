@@ -1,9 +1,10 @@
 //! The responses to submissions that the signing policies did not admit.
 //!
 //! Invariants:
-//! 1. A rejection is definite only if nobody but the sender can still make the transaction commit. After a rotation, a
-//!    counterparty can sign the same id again while the other signatures remain valid.
-//! 2. On a private ledger, the response to keys that were never the party's does not depend on whether the id is in the log.
+//! 1. A rejection is final only if no party other than the sender can still make the transaction commit. After a key
+//!    rotation, a counterparty can sign the same id again while the other signatures remain valid.
+//! 2. On a private ledger, the response to a transaction signed with keys that never belonged to the party does not
+//!    depend on whether its id is in the log.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use proto::convert::Decision;
 use proto::{Problem, ProblemKind};
 use state::{LedgerState, StateFault};
 
-/// A member of a refused submission.
+/// A transaction in a refused submission.
 struct RefusedMember<'a> {
     bytes: &'a [u8],
     received: ReceivedTransaction,
@@ -26,7 +27,7 @@ struct RefusedMember<'a> {
     refusal: &'a PolicyRefusal,
 }
 
-/// The responses to the refused members of an applied bundle, by member. May read the disk.
+/// Returns the decision for each refused transaction in an applied bundle, with its index. May read the disk.
 pub(super) fn decisions(
     state: &LedgerState,
     bundle: &[u8],
@@ -52,7 +53,8 @@ pub(super) fn decisions(
     Ok(decisions)
 }
 
-/// Whether one party has signed every member alone and with retired keys, and none of them is in the log.
+/// Whether the refusal is final: one party is the sole signer of every transaction, it used retired keys, and none of
+/// the transactions is in the log.
 fn is_final(state: &LedgerState, members: &[RefusedMember<'_>]) -> Result<bool, StateFault> {
     let Some(party) = members.iter().find_map(RefusedMember::retired_signer) else { return Ok(false) };
     for member in members {
@@ -100,7 +102,7 @@ impl RefusedMember<'_> {
         Ok(false)
     }
 
-    /// The recorded outcome of the id, if it has one and the sender may know it.
+    /// Returns the transaction's recorded outcome if the sender may see it, and otherwise an unknown outcome.
     fn outcome_or_unknown(&self, state: &LedgerState) -> Result<Decision, StateFault> {
         let recorded = state.transaction(&self.received.id())?.filter(|(batch, position)| {
             !state.is_private()

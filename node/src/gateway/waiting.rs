@@ -10,20 +10,22 @@ use tokio::time::Instant;
 
 use crate::machine::Observer;
 
-/// Messages to the owner of a bundle: it is passed over at most once per set of certificates, and applied once.
+/// The capacity of a bundle's result channel. A bundle is skipped at most once per set of certificates, and applied
+/// once.
 const MESSAGES_MAX: usize = 8;
 
-/// An ordered bundle that this replica has processed.
+/// A sequenced bundle that this replica has processed.
 #[derive(Debug)]
 pub(super) struct AppliedBundle {
     pub(super) entry: AppliedEntry,
-    /// When this replica started to apply it.
+    /// When this replica started applying the bundle.
     pub(super) began: Instant,
-    /// When this replica had applied it.
+    /// When this replica finished applying the bundle.
     pub(super) ended: Instant,
 }
 
-/// Bundles of this gateway that are in flight. Equal submissions at the same time make equal bundles, which share one result.
+/// The registry of this gateway's in-flight bundles. Identical concurrent submissions produce identical bundles, which
+/// share one result.
 #[derive(Debug, Default)]
 pub struct Waiting {
     bundles: Mutex<HashMap<BundleDigest, Vec<mpsc::Sender<Arc<AppliedBundle>>>>>,

@@ -1,9 +1,9 @@
 //! How much work a gateway keeps in flight. Admission and bundling both take their limits from here.
 //!
-//! Within one region, a few bundles keep the processors busy. Across sites, the network also has to hold a full bundle for every few
-//! milliseconds of its delay, or requests would wait for each other's round trips. The window also grows with the
-//! number of validators that are busy at once. Idle validators add nothing, so the window stays small while the nodes are the
-//! bottleneck. The gateway's queue limits still bound the memory.
+//! Within one region, a few bundles keep the CPUs busy. Across sites, the network also has to hold a full bundle for
+//! every few milliseconds of its delay, or requests would wait for each other's round trips. The window also grows with
+//! the number of validators that are busy at once. Idle validators add nothing, so the window stays small while the
+//! nodes are the bottleneck. The gateway's queue limits still bound the memory.
 
 use std::time::Duration;
 
@@ -13,17 +13,20 @@ use super::GatewayOptions;
 use super::pace::PAUSE_MIN;
 use crate::round_trips::NEARBY;
 
-/// Admission counts pieces: one per transaction or per this many bytes, which cost about the same.
+/// Admission is measured in pieces. A piece is one transaction or this many bytes, which cost about the same.
 pub(crate) const PIECE_BYTES: usize = 4 * 1_024;
-/// Pieces in the bulk lane within one region. With few validators, that is two bundles in flight (each up to 256 transactions or
-/// 1 MiB) and one that is being filled. With four times as many pieces, clients waited longer, and throughput did not rise.
+/// The capacity of the bulk lane within one region, in pieces. With few validators, this allows two bundles in flight
+/// (each up to 256 transactions or 1 MiB) and one being filled. Four times the capacity increased latency without
+/// raising throughput.
 pub(crate) const PIECES_MAX: u32 = 3 * 256;
-/// Pieces in the light lane within one region.
+/// The capacity of the light lane within one region, in pieces.
 pub(crate) const LIGHT_PIECES_MAX: u32 = 128;
-/// The network's delay is divided among at most this many bundles, which leaves permits for those that are being processed.
+/// The maximum number of bundles spread over the network delay, which leaves permits for the bundles that are being
+/// processed.
 const SPACED_BUNDLES_MAX: u32 = 40;
 
-/// What the network's delay and busy validators add to the base limits. The default adds nothing.
+/// The extra in-flight capacity that network delay and busy validators add to the base limits. The default adds
+/// nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Window {
     /// The time between two bundles that are not full. Without it, a burst would use all permits and then wait for a round trip.
@@ -49,7 +52,8 @@ impl Window {
         }
     }
 
-    /// Adds two full bundles for each busy validator after the first: one that it checks, and one that is being ordered or waits for it.
+    /// Adds capacity for two full bundles per busy validator after the first: one being validated, and one being
+    /// sequenced or waiting.
     pub(super) fn with_busy_validators(self, busy: usize, options: &GatewayOptions) -> Self {
         let further = busy.saturating_sub(1);
         let room = queue_room(options).saturating_sub(self.extra_bulk_pieces + self.extra_light_pieces);

@@ -1,4 +1,4 @@
-//! Refuses clients' calls that name another ledger than this node's, or another incarnation of it.
+//! Refuses client calls that are addressed to a different ledger, or to a different incarnation of this ledger.
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
@@ -23,7 +23,7 @@ struct RefusedCalls {
     logged_at: Mutex<Option<Instant>>,
 }
 
-/// Admits calls that name this node's ledger, or none.
+/// An interceptor that admits only calls that name this node's ledger or no ledger.
 #[derive(Debug, Clone)]
 pub(super) struct OwnLedgerOnly(pub(super) Api);
 

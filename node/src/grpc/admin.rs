@@ -1,4 +1,4 @@
-//! The service `Admin`. Changes that only the leader can make are forwarded to it, once.
+//! The `Admin` gRPC service. Changes that only the leader can make are forwarded to the leader at most once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,7 +67,8 @@ impl AdminService {
         }
     }
 
-    /// Refuses a request that another node has meant for somebody else. Those of operators have no envelope.
+    /// Refuses a request that another node addressed to a different node. Requests from operators have no envelope and
+    /// are not checked.
     fn require_addressed<T>(&self, request: &Request<T>) -> Result<(), Problem> {
         let Some(sealed) = request.metadata().get_bin(ENVELOPE_KEY) else { return Ok(()) };
         let admitted = self.api.replica()?.peers().admit_sealed(sealed.to_bytes().unwrap_or_default());
@@ -83,7 +84,7 @@ fn invalid_field(fault: ConversionFault) -> Status {
     Problem::from(fault).into()
 }
 
-/// The number and address of a new member.
+/// Parses the node id and address of a new member.
 fn member(wire: Option<&wire::Member>) -> Result<(u64, Address), Status> {
     let member = wire.ok_or_else(|| Problem::bad_request("member", "missing"))?;
     let member = Member::try_from(member).map_err(invalid_field)?;

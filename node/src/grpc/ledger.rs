@@ -1,4 +1,4 @@
-//! The service `Ledger`.
+//! The `Ledger` gRPC service.
 
 use ::ledger::identifier::canonical_bytes;
 use ::ledger::{Hash, Sequence};
@@ -49,7 +49,7 @@ impl LedgerService {
         Self { api }
     }
 
-    /// Who has sent a request with these passes.
+    /// Authenticates the sender of a request from its connection and read credentials.
     fn reader<'a, T>(
         &'a self,
         request: &Request<T>,

@@ -1,4 +1,4 @@
-//! The service `Proofs`.
+//! The `Proofs` gRPC service.
 
 use bytes::Bytes;
 use futures::StreamExt;

@@ -1,4 +1,4 @@
-//! Checks a message against the elements that the standard has, and their treatments.
+//! Checks that every element of an ISO 20022 message is in the schema, and that its treatment allows it.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +9,22 @@ use crate::mapping::TableReading;
 
 const GROUPS: &str = include_str!("shape.txt");
 
-/// The elements of the standard that a file has had so far, by their schemas and paths.
+/// The ISO 20022 elements seen in a file so far, indexed by schema and path.
 #[derive(Debug, Default)]
 pub(super) struct MetElements(BTreeMap<&'static str, BTreeMap<String, KnownElement>>);
 
-/// An element or attribute of the standard, at one place.
+/// An element or attribute that the schema defines at a particular path.
 #[derive(Debug, Clone, Copy)]
 struct KnownElement {
     treatment: ElementTreatment,
     may_repeat: bool,
-    /// What may stand in it, as its group says.
+    /// The children that the element may contain, as listed for its group in `shape.txt`.
     members: &'static str,
 }
 
 impl MetElements {
-    /// Fails at the first element of an instruction or a cancellation that is not understood.
+    /// Validates the elements of an instruction or a cancellation, and fails at the first unknown or unsupported
+    /// element.
     pub(super) fn judge(&mut self, message: &str, elements: &[IsoElement]) -> Result<(), LineFault> {
         let (schema, root, treatments) = match message {
             INSTRUCTION => ("sese.023.001.11", "instruction", treatments::OF_INSTRUCTION),
@@ -31,7 +32,7 @@ impl MetElements {
             _ => return Ok(()),
         };
         let met = self.0.entry(schema).or_default();
-        // the groups around the current element, each with the children that it has had
+        // The enclosing groups of the current element, each with the children seen so far.
         let mut open: Vec<(&str, Vec<&str>)> = vec![(members_of(root), Vec::new())];
         for element in elements {
             let fault = |why: &str| LineFault::new(&element.path, why);
@@ -55,7 +56,7 @@ impl MetElements {
         Ok(())
     }
 
-    /// The elements with a value that were read, and those that were passed over.
+    /// Lists the elements that contain a value, divided into those that were read and those that were ignored.
     pub(super) fn reading(&self) -> TableReading {
         let mut reading = TableReading { is_of_elements: true, ..TableReading::default() };
         for (path, known) in self.0.values().flatten().filter(|(_, known)| known.has_text()) {

@@ -1,4 +1,5 @@
-//! Statements of holdings (semt.002.001.11) and of transactions (semt.017.001.12). Every asset, cash too, is a financial instrument.
+//! Writes ISO 20022 statements of holdings (semt.002.001.11) and of transactions (semt.017.001.12). Every asset,
+//! including cash, is reported as a financial instrument.
 
 use super::advice::{
     AMOUNT_DECIMALS_MAX, DETAILS_CHARACTERS_MAX, DIGITS_MAX, ID_CHARACTERS_MAX, has_digits, is_isin, leaf, nested,
@@ -10,10 +11,10 @@ use crate::statement::{WrittenAccount, WrittenHead, WrittenMovement, WrittenStat
 const NAME_CHARACTERS_MAX: usize = 70;
 const DESCRIPTION_CHARACTERS_MAX: usize = 140;
 
-/// The digits of the schemas' units of digital tokens.
+/// The maximum number of digits that the schemas allow in a digital token quantity (`DgtlTknUnit`).
 const TOKEN_DIGITS_MAX: usize = 30;
 
-/// A number that ISO 20022 has no room for.
+/// The error for a number that has more digits than ISO 20022 allows.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0} has more than the {TOKEN_DIGITS_MAX} digits that ISO 20022 allows, and nothing is rounded: request JSON \
@@ -22,10 +23,10 @@ const TOKEN_DIGITS_MAX: usize = 30;
 pub struct TooManyDigits(String);
 
 impl WrittenStatement {
-    /// The closing balances as semt.002.
+    /// Writes the closing balances as a semt.002 message.
     ///
     /// # Errors
-    /// If a number is too long.
+    /// Fails if a number has more digits than ISO 20022 allows.
     pub fn holdings_report(&self) -> Result<String, TooManyDigits> {
         let (mut balances, mut head) = (String::new(), Some(self.supplement()));
         for account in &self.accounts {
@@ -44,10 +45,11 @@ impl WrittenStatement {
         Ok(self.document("002.001.11", "SctiesBalCtdyRpt", &period, &balances))
     }
 
-    /// The movements as semt.017. It has those that change a total, so no locks, and only the assets that have such a movement.
+    /// Writes the movements as a semt.017 message. Only movements that change a total are included, which excludes
+    /// locks. Assets without such a movement are omitted.
     ///
     /// # Errors
-    /// If a number is too long.
+    /// Fails if a number has more digits than ISO 20022 allows.
     pub fn postings_report(&self) -> Result<String, TooManyDigits> {
         let (mut instruments, mut head) = (String::new(), Some(self.supplement()));
         for account in &self.accounts {
@@ -85,7 +87,8 @@ impl WrittenStatement {
         Ok(self.document("017.001.12", "SctiesTxPstngRpt", &period, &instruments))
     }
 
-    /// The standard has no place for remarks, nor for a head in a statement without items. So these are comments.
+    /// Wraps `items` in a semt document. The remarks and the signed head are written as XML comments, because the
+    /// standard has no element for remarks, nor for a head in a statement without items.
     fn document(&self, version: &str, root: &str, period: &str, items: &str) -> String {
         let WrittenHead { batch, time, hash, canonical } = &self.head;
         let head = format!("It holds for the head of batch {batch} at {time}: hash {hash} signed {canonical}");
@@ -115,7 +118,7 @@ impl WrittenStatement {
         )
     }
 
-    /// The head, for the first item.
+    /// Returns the signed head as a supplementary data element, which is attached to the first item.
     fn supplement(&self) -> String {
         let WrittenHead { batch, hash, canonical, .. } = &self.head;
         let head = format!("<Batch>{batch}</Batch><Hash>{hash}</Hash><Canonical>{canonical}</Canonical>");
@@ -135,7 +138,7 @@ fn instrument(account: &WrittenAccount) -> String {
 
 fn posting(account: &WrittenAccount, moved: &WrittenMovement) -> Result<String, TooManyDigits> {
     let (movement, cash) = if moved.change.total.starts_with('-') { ("DELI", "CRDT") } else { ("RECE", "DBIT") };
-    // the cash has a posting of its own as well
+    // The cash leg is also reported in a separate posting.
     let payment = moved.against.as_ref().filter(|(symbol, amount)| {
         currency::is_currency_code(symbol)
             && !currency::is_currency_code(&account.symbol)
@@ -145,7 +148,8 @@ fn posting(account: &WrittenAccount, moved: &WrittenMovement) -> Result<String, 
         nested("PstngAmt", &format!("<Amt Ccy=\"{currency}\">{amount}</Amt><CdtDbt>{cash}</CdtDbt>"))
     };
     let code = [("swap", "TRAD"), ("issue", "ISSU")].into_iter().find(|(kind, _)| *kind == moved.kind);
-    // the id of a transaction is too long for any element that is meant for one, and so may a reference be
+    // A transaction id is too long for the standard's id elements, and a reference may be too, so they go in the
+    // details.
     let named = [
         ("transaction", &moved.transaction),
         ("reference", &moved.reference),
@@ -168,7 +172,7 @@ fn posting(account: &WrittenAccount, moved: &WrittenMovement) -> Result<String, 
             DETAILS_CHARACTERS_MAX,
         ),
     ];
-    // `NONREF` is the standard's word for a missing reference
+    // `NONREF` is the standard's placeholder for a missing reference.
     let reference = if moved.reference.is_empty() { "NONREF" } else { &moved.reference };
     let place = (!moved.transaction.is_empty()).then(|| nested("AcctSvcrTxId", &moved.sequence.to_string()));
     Ok(leaf("AcctOwnrTxId", reference, ID_CHARACTERS_MAX)
@@ -180,12 +184,12 @@ fn is_zero(number: &str) -> bool {
     number.bytes().all(|digit| matches!(digit, b'0' | b'.'))
 }
 
-/// A balance with its side.
+/// Writes a balance as a short/long indicator followed by an unsigned quantity.
 fn signed(path: &str, number: &str) -> Result<String, TooManyDigits> {
     Ok(nested("ShrtLngInd", if number.starts_with('-') { "SHOR" } else { "LONG" }) + &quantity(path, number)?)
 }
 
-/// A number without its sign, in the usual element if it fits there.
+/// Writes the absolute value of a number as a `Unit` element, or as `DgtlTknUnit` if it has too many digits.
 fn quantity(path: &str, number: &str) -> Result<String, TooManyDigits> {
     let size = number.trim_start_matches('-');
     let size = if size.contains('.') && size.len() > DIGITS_MAX {

@@ -1,16 +1,17 @@
-//! What is done with each element of a settlement instruction or a cancellation, and why.
+//! Defines whether each element of a settlement instruction or a cancellation is read, ignored or refused, and why.
 
 use ElementTreatment::{Harmless, HarmlessIf, Read, Refused};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ElementTreatment {
-    /// It is read as this.
+    /// The element is read with the given meaning.
     Read(&'static str),
-    /// It cannot change what moves, between whom, or when, for this reason.
+    /// The element is ignored because it cannot affect the assets, parties or time of settlement. Holds the reason.
     Harmless(&'static str),
-    /// These values ask for nothing else than is done anyway. Any other refuses the message, for this reason.
+    /// The element is ignored if it has one of the listed values, which request only the default behaviour. Any other
+    /// value causes the message to be refused with the given reason.
     HarmlessIf(&'static str, &'static str),
-    /// It refuses the message, for this reason.
+    /// A message that contains the element is refused with the given reason.
     Refused(&'static str),
 }
 
@@ -23,7 +24,8 @@ const FINANCING: &str = "belongs to a repo or a loan, whose closing leg would no
 const SUB_BALANCE: &str = "specifies a sub-balance, but this ledger settles only from the available balance";
 const PROPRIETARY: &str = "is a proprietary code with an unknown meaning: use a standard code, or remove it";
 
-/// Paths, in which `*` stands for the start of a name, or all of it. The first that is an element's path, or that of an element around it, decides.
+/// A table of path patterns and their treatments. `*` matches the start of an element name, or the whole name. The
+/// first pattern that matches an element or one of its ancestors applies.
 pub(super) type Treatments = &'static [(&'static str, ElementTreatment)];
 
 pub(super) const OF_INSTRUCTION: Treatments = &[
@@ -39,7 +41,7 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
         "SttlmTpAndAddtlParams TradDtls/TradId TradDtls/CollTxId *SttlmPties/*/PrcgId",
         Harmless("a reference in another system"),
     ),
-    // links
+    // Linked instructions.
     ("NbCounts/TtlNb/TtlOfLkdInstrs", Read("number of linked instructions")),
     (
         "Lnkgs/PrcgPos/Cd",
@@ -47,7 +49,7 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
     ),
     ("Lnkgs/PrcgPos Lnkgs/LkdQty", Refused(LINKED)),
     ("NbCounts Lnkgs", Harmless("a link for information")),
-    // the trade
+    // Trade details.
     ("TradDtls/SttlmDt/Dt", Read("settlement date")),
     (
         "TradDtls/SttlmDt/DtCd",
@@ -62,7 +64,7 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
     ("TradDtls/MtchgSts TradDtls/AffirmSts", Harmless("both sides must instruct regardless")),
     ("TradDtls/SttlmInstrPrcgAddtlDtls", Harmless("a remark")),
     ("TradDtls", Harmless("describes how the trade was made")),
-    // the security
+    // The security and its quantity.
     ("FinInstrmId/ISIN FinInstrmId/OthrId/Id", Read("security")),
     ("FinInstrmId/OthrId/Sfx", Refused("may identify a different security: write the whole symbol in Id")),
     ("FinInstrmId FinInstrmAttrbts", Harmless("describes the security")),
@@ -99,7 +101,7 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
         "StgSttlmInstrDtls",
         Refused("relies on standing settlement instructions, which are not supported: specify the parties"),
     ),
-    // how it settles
+    // Settlement parameters.
     ("SttlmParams/HldInd/Ind", Read("hold")),
     ("SttlmParams/HldInd/Rsn", Harmless("the reason does not affect the hold")),
     ("SttlmParams/Prty", Harmless("instructions settle as soon as they can")),
@@ -149,7 +151,7 @@ pub(super) const OF_INSTRUCTION: Treatments = &[
     ),
     ("SttlmParams/CshClrSys SttlmParams/SctiesRTGS", Harmless("both legs settle gross, and together")),
     ("SttlmParams", Harmless("is for registers, taxes or reports")),
-    // cash
+    // Cash amounts.
     ("SttlmAmt/Amt", Read("amount")),
     ("SttlmAmt/CdtDbtInd", Read("direction of the cash")),
     ("SttlmAmt/ValDt", Read("settlement date")),
@@ -199,7 +201,7 @@ pub(super) const OF_CANCELLATION: Treatments = &[
     ("SplmtryData", Refused("is an extension with an unknown meaning: remove it")),
 ];
 
-/// The treatment of the element at a path.
+/// Returns the treatment of the element at `path`.
 pub(super) fn of(all: Treatments, path: &str) -> ElementTreatment {
     let is_around = |pattern: &str| {
         let mut names = path.split('/');

@@ -1,4 +1,4 @@
-//! The amounts of a row, and their assets.
+//! Reads the amounts in a table row and determines their assets.
 
 use super::columns::TableColumn::{self, Added, Amount, Currency, Deducted, Factor, Price, Quantity, Security};
 use super::columns::{ColumnHeading, ValueForm};
@@ -29,7 +29,7 @@ impl<'a> RowReader<'a> {
         Ok(WrittenAmount { number, asset })
     }
 
-    /// The amount, or else the quantity times the price.
+    /// Returns the row's cash amount including charges. Without an amount cell, uses the quantity times the price.
     pub(super) fn cash(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
         let cash = match self.cell(Amount).is_none() && self.layout.has(Price) {
             true => self.cost(quantity)?,
@@ -38,7 +38,7 @@ impl<'a> RowReader<'a> {
         self.with_charges(cash)
     }
 
-    /// With what a mapping adds and deducts.
+    /// Adjusts `cash` by the columns that are mapped as added or deducted amounts.
     pub(super) fn with_charges(&mut self, mut cash: WrittenAmount) -> Result<WrittenAmount, LineFault> {
         let layout = self.layout;
         for heading in layout.all(Added).chain(layout.all(Deducted)) {
@@ -67,7 +67,7 @@ impl<'a> RowReader<'a> {
                 _ => return Err(value.fault("reduces the amount to zero or less")),
             };
             let sum = sum.ok_or_else(|| value.fault(TOO_LONG))?.to_string();
-            // the point says that these are no minor units
+            // The decimal point shows that the amount is not in minor units.
             let lacks_point = (cash.number.contains('.') || charge.contains('.')) && !sum.contains('.');
             cash.number = if lacks_point { sum + ".0" } else { sum };
         }
@@ -99,7 +99,7 @@ impl<'a> RowReader<'a> {
         })
     }
 
-    /// The number of a cell, and its unit.
+    /// Parses a cell into a number and an optional unit.
     fn number(
         &mut self,
         heading: &ColumnHeading,
@@ -108,7 +108,7 @@ impl<'a> RowReader<'a> {
         if let Some(damage) = number::damage(value.text) {
             return Err(value.fault(damage));
         }
-        // the Swiss write 5.- for 5.00
+        // In Switzerland, 5.- means 5.00.
         let with_zeros = [".--", ",--", ".-", ".–", ",-", ",–"]
             .iter()
             .find_map(|end| Some(format!("{}{}00", value.text.strip_suffix(end)?, &end[..1])));
@@ -135,7 +135,8 @@ impl<'a> RowReader<'a> {
         Ok((number, unit))
     }
 
-    /// The asset of a number. Its cell, its heading and other columns may name it, and have to agree.
+    /// Determines the asset of an amount. The cell, its heading and other columns may each name the asset, and must
+    /// agree.
     fn asset(
         &self,
         heading: &ColumnHeading,
@@ -163,7 +164,7 @@ impl<'a> RowReader<'a> {
         let all = all.chain(others.filter_map(|other| self.row.value(other.index))).map(currency::of_sign);
         let in_whole_units = |name| match currency::of_hundredths(name) {
             Some(whole) if heading.form == ValueForm::Hundredths => Ok(whole),
-            // an asset may be called GBX
+            // GBX usually means pence, but may also be the name of a known asset.
             Some(_) if name != name.to_ascii_uppercase() || self.identity(name).is_none() => {
                 Err(self.in_hundredths(heading, value, name))
             }
@@ -184,7 +185,8 @@ impl<'a> RowReader<'a> {
         }
     }
 
-    /// The first name of the security that is known, or else the first. No two may stand for different assets.
+    /// Returns the first known name in the row's security columns, or else the first name. Fails if two names identify
+    /// different assets.
     pub(super) fn security(&self) -> Result<Option<(&'a ColumnHeading, LocatedValue<'a>)>, LineFault> {
         let all = self.layout.all(Security).filter_map(|heading| Some((heading, self.located(heading)?)));
         let all: Vec<_> = all.collect();

@@ -1,4 +1,5 @@
-//! Asks about a column if one of its values could change what a row does. Rows that are cancelled or held are passed over.
+//! Raises a question about a column if one of its values could change the effect of a row. Cancelled and held rows are
+//! skipped.
 
 use super::columns::TableColumn::{Price, Security, SettlementDate, TradeDate};
 use super::doubts::{DIFFERS, LATER, OTHER_NUMBER};
@@ -14,27 +15,29 @@ use crate::decimal::Decimal;
 use crate::fault::quoted;
 use crate::line::LineDue;
 
-/// More are asked once these are answered.
+/// The maximum number of questions raised at a time. Any others are raised after these are resolved.
 const QUESTIONS_MAX: usize = 100;
-/// A column of whole numbers that stays this close to the cash in every row is no column of codes. In per cent.
+/// A column of integers that is within this percentage of the cash amount in every row is treated as amounts, not
+/// codes.
 const FOLLOWS_PERCENT: u128 = 25;
 const PRICE_FORMS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
 
 impl TableLayout {
-    /// Whether [`ColumnAudit`] has anything to look at.
+    /// Whether the table has any column that [`ColumnAudit`] needs to check.
     pub(super) fn needs_audit(&self) -> bool {
         !self.unread.is_empty() || self.has(Price) || self.has(TradeDate) || self.all(Security).count() > 1
     }
 }
 
-/// Takes all lines, and keeps the first question about each column.
+/// Checks every line of a table, and records the first question about each column.
 pub(super) struct ColumnAudit<'a> {
     layout: &'a TableLayout,
     bond_columns: Vec<usize>,
-    /// The question about the first bare price. It is asked if another row shows a percentage.
+    /// The question about the first price without a unit. It is raised only if another row's price is a percentage.
     bare_price: Option<(usize, FileQuestion)>,
     shows_percentage: bool,
-    /// The unknown columns whose numbers have followed the cash so far, each with its question once one has differed from it.
+    /// The unknown columns whose numbers have been close to the cash amount in every row so far. A column gets a
+    /// question as soon as one of its numbers differs from the cash amount.
     followers: Vec<(usize, Option<FileQuestion>)>,
     questions: Vec<(usize, FileQuestion)>,
 }
@@ -147,7 +150,8 @@ impl<'a> ColumnAudit<'a> {
 }
 
 impl TableLayout {
-    /// Any column but the price may be ignored. That is the last answer, unless it is among the meanings.
+    /// Builds a question about column `index` that offers `meanings` as choices. Except for a price, `ignore` is added
+    /// as the last choice if it is not already listed.
     pub(super) fn question(&self, row: &TableRow, index: usize, why: &str, meanings: &[&str]) -> FileQuestion {
         let value = row.value(index).unwrap_or_default();
         let ignore = (meanings != PRICE_FORMS && !meanings.contains(&"ignore")).then_some("ignore");

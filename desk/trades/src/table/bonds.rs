@@ -1,4 +1,5 @@
-//! Whether a price without a sign may be in per cent or in hundredths, which would make its row a hundred times too dear.
+//! Detects prices without a unit that may be in per cent or in hundredths. Reading such a price as a unit price would
+//! make the amount 100 times too large.
 
 use super::columns::TableColumn::{self, Price, Security};
 use super::columns::{ColumnHeading, ValueForm};
@@ -19,14 +20,14 @@ const BONDS: WordList = WordList(
     "bond bonds fixedincome govt treasury treasuries gilt gilts *anleihe renten obligation* obbligazion* bono bonos \
      debenture* pfandbrief* bund btp frn mtn tbill tbond tnote",
 );
-/// They mean a bond only if they stand alone.
+/// Codes that indicate a bond only if they are the whole value of a cell.
 const BOND_CODES: WordList = WordList("corp corporate fi gov government sovereign muni municipal debt bill abs mbs");
 const HUNDREDTHS: WordList = WordList("pct prct percent* per100 prozent* pence cents gbx");
 /// By how much accrued interest and charges may change an amount, in per cent.
 const ACCRUED_PERCENT: u128 = 10;
 
 impl TableLayout {
-    /// The columns that only bonds fill, even if a mapping reads or ignores them.
+    /// Returns the columns whose headings apply only to bonds, including columns that a mapping reads or ignores.
     pub(super) fn bond_columns(&self) -> Vec<usize> {
         let is_of_bonds = |name: &str| BOND_HEADINGS.is_in(name) && !key_of(name).contains("dividend");
         (0..self.header.len()).filter(|index| is_of_bonds(&self.header[*index])).collect()
@@ -34,17 +35,19 @@ impl TableLayout {
 }
 
 impl RowFacts<'_> {
-    /// The price, if the cash is the quantity times it, and nothing says in what it is.
+    /// Returns the price column if the cash amount is computed from the price and the row does not specify the price's
+    /// scale.
     pub(super) fn bare_price(&self) -> Option<&ColumnHeading> {
         let price = self.layout.all(Price).next().filter(|price| price.form == ValueForm::Usual)?;
         let has_sign = price.name.contains('%') || self.row.value(price.index)?.contains('%');
         (self.figures.as_ref()?.is_computed && !has_sign).then_some(price)
     }
 
-    /// Whether the rest of the row says that the security is a bond, or that its price is not one in whole units.
+    /// Whether the rest of the row suggests that the security is a bond, or that the price is not in whole currency
+    /// units.
     pub(super) fn may_be_percentage(&self, bond_columns: &[usize]) -> bool {
         let value = |index: usize| self.row.value(index).filter(|value| !is_dash(value));
-        // such an ISIN is that of an international debt security
+        // An ISIN that starts with XS identifies an international debt security.
         let is_eurobond = |name: &str| name.len() == 12 && name.starts_with("XS");
         let mut names = self.layout.all(Security).filter_map(|heading| value(heading.index));
         bond_columns.iter().any(|index| value(*index).is_some())
@@ -65,7 +68,8 @@ impl RowFacts<'_> {
                 || self.is_hundredth_of_cash(column))
     }
 
-    /// A small whole number may be equal to it by chance.
+    /// Whether the column's number is about a hundredth of the cash amount. Small integers are excluded, because they
+    /// may match by chance.
     fn is_hundredth_of_cash(&self, column: &UnreadColumn) -> bool {
         let hundredth = self.figures.as_ref().and_then(|row| row.cash.shifted(-2));
         let Some((figure, hundredth)) = self.figure(column.index).zip(hundredth) else { return false };
@@ -78,7 +82,7 @@ impl RowFacts<'_> {
     }
 }
 
-/// Such as `Bund 2.5% 2031` or `T 4.25 02/15/31`.
+/// Whether a security's name contains a coupon rate and a maturity, as in `Bund 2.5% 2031` or `T 4.25 02/15/31`.
 fn has_coupon(name: &str) -> bool {
     let is_rate = |word: &str| word.contains('%') || word.split_once(['.', ',']).is_some_and(|(it, _)| it.len() == 1);
     let is_maturity = |word: &str| {

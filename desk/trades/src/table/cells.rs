@@ -1,4 +1,4 @@
-//! Gives the cells of a sheet the text that they have in its CSV, as far as that does not depend on the country.
+//! Converts a sheet's cells to the text that a CSV export would contain, where that text does not depend on the locale.
 
 use std::io::{Read, Seek};
 
@@ -16,7 +16,8 @@ impl TableLayout {
         Ok(TableRows::new(TextReader::new(source, form)?, self.delimiter, form))
     }
 
-    /// A number that serves as a name becomes text, with the zeros and letters of its format. A row that is skipped is empty.
+    /// Reads the next row. A number that is used as an identifier becomes text, including the zeros and letters that
+    /// its format adds. A skipped hidden row is returned empty.
     pub(crate) fn next_row<R: Read>(&self, rows: &mut TableRows<R>) -> Result<Option<TableRow>, UnreadableFile> {
         let Some(mut row) = rows.next_row()? else { return Ok(None) };
         if row.is_hidden && row.line > self.header_line && self.mapping.hidden_rows == Some(HiddenRows::Skip) {
@@ -27,7 +28,8 @@ impl TableLayout {
         for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.kinds).enumerate() {
             let column = self.read_at(index).map(|heading| heading.column);
             let has_numbers = column.is_some_and(|column| column.has_numbers());
-            // a reference stays the stored text, under which it may have settled before
+            // Only numeric columns use the displayed text. A reference uses the stored text, under which it may already
+            // have settled.
             if let Some(CellKind::FormattedText { shown }) = kind
                 && has_numbers
                 && row.line > self.header_line
@@ -36,7 +38,8 @@ impl TableLayout {
             }
             let Some(CellKind::Number { shown, label, local_currency }) = kind else { continue };
             if has_numbers {
-                // without an answer, the survey still has to see it
+                // If `number_cells` is not set, leave the displayed value in the cell kind so that the survey can ask
+                // about it.
                 if let Some((NumberCells::Shown, Some(shown))) = self.mapping.number_cells.map(|it| (it, shown.take()))
                 {
                     *cell = shown;

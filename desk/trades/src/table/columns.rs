@@ -1,11 +1,11 @@
-//! The known columns, their usual names, and the meanings that a mapping can give to any other.
+//! The known kinds of column, their standard headings, and the meanings that a mapping can assign to other columns.
 
 use std::str::FromStr;
 
 use super::words::{WordList, key_of};
 use crate::currency;
 
-/// What a column holds.
+/// The kind of data in a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TableColumn {
     Reference,
@@ -25,52 +25,53 @@ pub(crate) enum TableColumn {
     Price,
     Currency,
     SettlementDate,
-    /// Shows the order of day and month.
+    /// The trade date, which helps to infer whether dates have the day or the month first.
     TradeDate,
     ExpiresIn,
     CounterpartyReference,
     Terms,
-    /// This one and the next three only keep a row from settling.
+    /// `Status`, `Hold`, `Cancelled` and `DebitCredit` can only prevent a row from settling.
     Status,
     Hold,
     Cancelled,
     DebitCredit,
-    /// This one and the next two change the cash. Only a mapping names them.
+    /// `Added`, `Deducted` and `Factor` adjust the cash amount. Only a mapping can assign these meanings.
     Added,
     Deducted,
     Factor,
-    /// This one and the next count for lines that are kept, and only then are they known by their headings.
+    /// `Priority` and `LastDay` apply to queued lines. Their headings are recognised only in queued files.
     Priority,
     LastDay,
 }
 
-/// How the values of a column are to be taken.
+/// How the values of a column are interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ValueForm {
     Usual,
-    /// An amount with all charges.
+    /// An amount that includes all charges.
     Net,
     Thousands,
-    /// What the party whose row it is bears: it pays more, or gets less.
+    /// A charge borne by the row's party, which pays more when buying and receives less when selling.
     Charge,
     Percent,
-    /// Such as pence.
+    /// A price in hundredths of the currency, such as pence.
     Hundredths,
     PerUnit,
-    /// A reference that only looks as if a spreadsheet had changed it.
+    /// A reference that is accepted even though it looks as if a spreadsheet altered it.
     AsWritten,
 }
 
-/// What a mapping says that a column is. Its names are [`Self::names`].
+/// The meaning that a mapping assigns to a column. [`Self::names`] lists the valid meanings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ColumnMeaning {
     name: &'static str,
-    /// `None` ignores the column.
+    /// How the column is read, or `None` if it is ignored.
     pub(super) read_as: Option<(TableColumn, ValueForm)>,
 }
 
-/// Each column with the name of its meaning, and its headings as [`key_of`] writes them. If a header has several of one column, the
-/// earliest here counts. So a heading of references is only ever added at the end.
+/// Each kind of column with the name of its meaning and its headings, normalised by [`normalised_key`]. If a header has
+/// several headings of one kind, the heading listed first takes precedence. New reference headings must therefore be
+/// added at the end.
 const COLUMNS: [(TableColumn, &str, &str); 30] = [
     (
         TableColumn::Reference,
@@ -175,7 +176,7 @@ const COLUMNS: [(TableColumn, &str, &str); 30] = [
     (TableColumn::Priority, "priority", ""),
     (TableColumn::LastDay, "last_day", ""),
 ];
-/// Further headings of a file that is kept, each with its meaning.
+/// Additional headings that are recognised in a queued file, each with its meaning.
 pub(super) const KEPT_HEADINGS: [(&str, &str); 4] = [
     ("priority", "priority"),
     ("settlementpriority", "priority"),
@@ -199,7 +200,8 @@ impl TableColumn {
         COLUMNS.iter().find(|(column, ..)| *column == self).map_or("", |(_, name, _)| name)
     }
 
-    /// Whether all columns of this kind are read. Of others, one is, and the rest have to agree with it.
+    /// Whether every column of this kind is read. For other kinds, only one column is read and any duplicates must
+    /// agree with it.
     pub(super) const fn may_repeat(self) -> bool {
         use TableColumn::{Added, Cancelled, Currency, Deducted, Factor, Hold, Security, Status};
         matches!(self, Security | Currency | Status | Hold | Cancelled | Added | Deducted | Factor)
@@ -223,7 +225,7 @@ impl ColumnMeaning {
         Self::all().map(Self::name)
     }
 
-    /// As a mapping writes it.
+    /// Returns the name that a mapping uses for this meaning.
     #[must_use]
     pub const fn name(self) -> &'static str {
         self.name
@@ -241,15 +243,16 @@ impl FromStr for ColumnMeaning {
     }
 }
 
-/// A header's cell that is understood.
+/// A recognised column heading.
 #[derive(Debug, Clone)]
 pub(crate) struct ColumnHeading {
     pub(crate) column: TableColumn,
     pub(crate) form: ValueForm,
-    /// The lower, the more exactly the name says what the column holds. 0 if a mapping says it.
+    /// The heading's precedence among columns of the same kind. Lower is more specific, and 0 means assigned by a
+    /// mapping.
     pub(crate) rank: usize,
     pub(crate) index: usize,
-    /// As it is written.
+    /// The heading as written in the file.
     pub(crate) name: String,
     /// The currency in `Amount (USD)`, or the sign in `Price %`.
     pub(crate) unit: Option<String>,
@@ -286,12 +289,12 @@ impl ColumnHeading {
         form.map_or_else(|| self.column.name(), |(name, ..)| name)
     }
 
-    /// Whether it counts the face value of a bond, whose price is usually a percentage.
+    /// Whether the column contains the face value of a bond, whose price is usually a percentage.
     pub(crate) fn is_face_value(&self) -> bool {
         WordList("nominal* face* nennwert* par").is_in(&self.name)
     }
 
-    /// Whether its values name one security in the whole world, as a ticker does not.
+    /// Whether the column contains globally unique security identifiers, such as ISINs, as opposed to tickers.
     pub(super) fn is_identifier(&self) -> bool {
         WordList("*isin cusip sedol wkn").has(&key_of(&self.name))
     }
@@ -301,7 +304,7 @@ fn sign_in(name: &str) -> Option<&str> {
     name.matches(|sign| matches!(sign, '%' | '‰') || currency::is_sign(sign)).next()
 }
 
-/// The currency at the end of a heading, and what stands before it.
+/// Splits a heading that ends with a currency code into the preceding text and the code.
 fn code_in(name: &str) -> Option<(&str, &str)> {
     let (before, code) = name.trim_end_matches([')', ']']).rsplit_once([' ', '(', '[', '_'])?;
     let is_code = code.len() == 3 && code.bytes().all(|letter| letter.is_ascii_uppercase());

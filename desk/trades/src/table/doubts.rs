@@ -1,5 +1,6 @@
-//! Whether a value in a column that is not read could change its row. It is harmless if it says what the row says anyway, or has no
-//! bearing on it. A row that fails settles nothing, so it is compared with nothing.
+//! Decides whether a value in an unmapped column could change the meaning of its row. The value is harmless if it
+//! agrees with the mapped columns or is irrelevant to them. An invalid row settles nothing, so its values are not
+//! compared.
 
 use super::columns::TableColumn::{
     self, Action, Added, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
@@ -21,10 +22,10 @@ use crate::decimal::Decimal;
 use crate::line::WrittenAmount;
 use crate::{currency, number};
 
-/// The headings of amounts whose zero says that nothing is left to settle.
+/// Headings of amount columns in which zero means that nothing is left to settle.
 const LEFT_TO_SETTLE: WordList = WordList("open remaining unsettled outstanding pending due payable net total settl*");
 const SETTLING: WordList = WordList("settl* sett payment cash *abrechnung reglement liquidacion");
-/// The headings of currencies that are not that of the amount.
+/// Headings of currency columns that apply to something other than the settlement amount.
 const OF_OTHER_NUMBERS: WordList = WordList("price fee commission base report* *kurs prix precio");
 const ONE: Decimal = Decimal::whole(1);
 
@@ -59,7 +60,7 @@ const OTHER_PRICE: Doubt = ("is not the price that would settle", &["price"]);
 const OTHER_DIRECTION: Doubt = ("may mean the opposite direction", &["debit_credit", "side"]);
 const CHARGE: Doubt =
     ("may not be part of the amount that would settle", &["charge", "added_amount", "deducted_amount"]);
-/// The buyer pays it to the seller.
+/// The ambiguity for accrued interest. Unlike a charge, interest is always paid by the buyer to the seller.
 const INTEREST: Doubt = (CHARGE.0, &["added_amount", "deducted_amount"]);
 const SCALE: Doubt = ("may change what the numbers of the row mean", &[]);
 const FACTOR: Doubt = (SCALE.0, &["price_factor"]);
@@ -133,7 +134,8 @@ impl RowFacts<'_> {
                 is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_doubt(index, value))
             }),
             ColumnTopic::BondTerm => None,
-            // a book is a trader's, unless it is named as an account is
+            // A `book` column usually names a trading book. Treat it as the owner only if the value looks like an
+            // account name.
             ColumnTopic::Unknown if key_of(heading) == "book" && OWNERS.is_in(value) => self.owner_doubt(value),
             ColumnTopic::Unknown if column.has_far_dates && self.is_later(value).is_some() => None,
             ColumnTopic::Unknown => self.by_value(index, value).or_else(|| {
@@ -147,7 +149,7 @@ impl RowFacts<'_> {
         }
     }
 
-    /// For a column whose heading says nothing.
+    /// Checks a value by its content alone, for a column whose heading gives no hint.
     fn by_value(&self, index: usize, value: &str) -> Option<Doubt> {
         if value.starts_with('#') && number::damage(value).is_some() {
             Some(UNKNOWN)
@@ -166,7 +168,8 @@ impl RowFacts<'_> {
         }
     }
 
-    /// Whether a cell says that an amount, which no price confirms, counts cents or the like.
+    /// Whether a cell indicates that the amount is in minor units such as cents, in a row without a price to confirm
+    /// the amount.
     fn counts_minor_units(&self, heading: &str, value: &str) -> bool {
         let is_decimals = || WordList("decimal* exponent").is_in(heading) && !number::is_zero(value);
         self.figures.as_ref().is_some_and(|row| row.price.is_none())
@@ -178,14 +181,14 @@ impl RowFacts<'_> {
         unless(self.direction(index, value) != Some(!pays), OTHER_DIRECTION)
     }
 
-    /// Whether a value says that the party whose row it is pays the cash.
+    /// Whether a value indicates that the row's party pays the cash. Returns `None` if it indicates no direction.
     fn direction(&self, index: usize, value: &str) -> Option<bool> {
         let (key, words) = (key_of(value), words_of(value));
         let is_of_securities =
             self.layout.shape() == RowShape::Trades && !WordList("cash pay*").is_in(&self.layout.header[index]);
         let is_side = |word: &&String| word.len() > 2 && *word != "dvp";
         match key.as_str() {
-            // DVP names the method more often than the direction
+            // DVP usually names the settlement method, not the direction.
             "h" | "dvp" => None,
             "deli" | "deliver" if is_of_securities => Some(false),
             "rece" | "receive" if is_of_securities => Some(true),
@@ -210,7 +213,7 @@ impl RowFacts<'_> {
         }
     }
 
-    /// For a column of numbers. What is no number there is judged like any other value.
+    /// Checks a value in a numeric column. A non-numeric value is checked like a value in an unknown column.
     fn number_doubt(
         &self,
         index: usize,
@@ -234,7 +237,7 @@ impl RowFacts<'_> {
         }
         let is_gross = |row: &RowFigures<'_>, it: &Figure<'_>| it.readings.iter().any(|number| row.is_gross(*number));
         match ColumnHeading::of(index, name) {
-            // a notional may be the quantity
+            // A notional amount may be equal to the quantity.
             _ if column.topic == ColumnTopic::Gross => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
                 is_gross(row, it) || (!row.is_computed && row.quantity.is_some_and(|quantity| it.is(quantity)))
             }),
@@ -247,7 +250,8 @@ impl RowFacts<'_> {
         }
     }
 
-    /// A whole number without a unit is taken for a code, and a percentage for a rate.
+    /// Checks whether a number in an unknown column may be an amount. An integer without a unit is assumed to be a
+    /// code, and a percentage to be a rate.
     fn figure_doubt(&self, figure: &Figure<'_>) -> Option<Doubt> {
         let is_asset = |unit: &str| {
             currency::is_currency(unit)
@@ -290,7 +294,7 @@ impl RowFacts<'_> {
 
     fn currency_doubt(&self, heading: &str, value: &str) -> Option<Doubt> {
         let Some((figures, cash)) = self.figures.as_ref().zip(self.cash) else {
-            // it may be the column for want of which the row fails
+            // The row may be invalid only because this column is not mapped as its currency.
             let has_other = self.amounts.is_empty() && (self.layout.has(Currency) || self.layout.has(Deliver));
             let is_of_row = self.amounts.iter().any(|amount| currency::agrees(value, &amount.asset));
             return unless(has_other || is_of_row || is_dash(value), OTHER_CURRENCY);
@@ -308,16 +312,16 @@ impl RowFacts<'_> {
         )
     }
 
-    /// For a known heading that does not count.
+    /// Whether a value in a recognised but unused column agrees with the columns that are read.
     fn agrees(&self, known: TableColumn, heading: &str, value: &str) -> bool {
         let [own, other] = [0, 1].map(|index| self.parties.get(index).is_some_and(|it| self.is_same_party(it, value)));
         let counted = self.layout.all(known).next().and_then(|heading| self.row.value(heading.index));
         let names_both = self.layout.names_both_sides();
-        // a name may be spelled out beside its code
+        // A party's full name may appear next to its code.
         let is_spelled_out = || self.party(value).is_none() && key_of(heading).ends_with("name");
         match known {
             _ if self.parties.is_empty() || is_dash(value) || counted == Some(value) => true,
-            // a file's own row numbers and tickets stand beside its references
+            // Files often have row ids and ticket numbers in addition to their references.
             Reference => matches!(&*key_of(heading), "id" | "ticket"),
             TradeDate => self.is_later(value) != Some(true),
             Party | Counterparty if names_both => own || other,
@@ -336,7 +340,8 @@ impl RowFacts<'_> {
         }
     }
 
-    /// Whether a side is right for a row that also names the buyer and the seller, as far as it is known whose side it is.
+    /// Whether a buy or sell side is consistent with the row's buyer and seller. Returns `true` if it is unknown which
+    /// party the side refers to.
     fn fits_side(&self, buys: bool) -> bool {
         let [seller, buyer] = self.parties[..] else { return true };
         let (own, other) = if buys { (buyer, seller) } else { (seller, buyer) };
@@ -349,7 +354,8 @@ impl RowFacts<'_> {
         Figure::of(self.row, index, self.conventions)
     }
 
-    /// BOND may be a symbol, but Bond is a kind of security.
+    /// Whether a value is a currency or asset symbol. Case matters: `BOND` may be a symbol, but `Bond` is a kind of
+    /// security.
     pub(super) fn is_symbol(&self, value: &str) -> bool {
         currency::is_well_known(value) || (!value.contains(char::is_lowercase) && self.asset(value).is_some())
     }

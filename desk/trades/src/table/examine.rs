@@ -1,4 +1,4 @@
-//! The review of a table: which mapping and which sheet, the header, and then all rows.
+//! Reviews a table: chooses the mapping and the sheet, finds the header, and then checks every row.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
@@ -21,17 +21,17 @@ use crate::review::{FileQuestions, FileReview, ReviewFault};
 use crate::text::TextForm;
 use crate::workbook::{MergedCells, UnpackedSheet};
 
-/// How many answers a question about a missing column offers.
+/// The maximum number of choices that a question about a missing column offers.
 const READINGS_MAX: usize = 60;
-/// An answer is not offered if it would have to ignore more columns than this.
+/// A choice is not offered if it would require ignoring more than this number of columns.
 const REPLACED_COLUMNS_MAX: usize = 16;
-/// With so many known headings, a sheet may be one of trades although it lacks a column.
+/// A sheet with at least this many known headings may contain trades even if a required column is missing.
 const LIKELY_HEADINGS: usize = 3;
 
-/// The answers that hold for a file, and the name of the saved mapping among them.
+/// The mapping settings in effect for a file, and the name of the saved mapping that contributed to them.
 struct ChosenMapping {
     answers: FileMapping,
-    /// Those that are not from the saved mapping.
+    /// The settings supplied with this file, as opposed to those from the saved mapping.
     given: FileMapping,
     name: Option<String>,
 }
@@ -59,7 +59,7 @@ pub(crate) fn examine_workbook(
     examine_table(source, TextForm::of_sheet(&sheet.bytes), options, mapping, reading, &sheet.merged)
 }
 
-/// The one that is asked for, or else the one that was saved for this very header.
+/// Selects the requested mapping, or else the mapping that was saved for exactly this header.
 fn choose_mapping(
     source: &mut (impl Read + Seek),
     forms: &[TextForm],
@@ -89,7 +89,7 @@ fn choose_mapping(
     })
 }
 
-/// Without the results of an earlier answer, and without empty headings.
+/// Returns the normalised headings, excluding empty headings and the result columns of an earlier response file.
 pub(crate) fn header_keys(header: &[String]) -> Vec<String> {
     let results = result_columns(header);
     let keys = header.iter().enumerate().filter(|(index, _)| !results.contains(index)).map(|(_, cell)| key_of(cell));
@@ -189,7 +189,8 @@ fn examine_table(
     if lines == 0 {
         return Err(UnreadableFile::Content("the file has no row below its header".to_owned()).into());
     }
-    // in a pass of its own, because the last row may show how the numbers and dates of the first one are read
+    // The audit needs a second scan, because the last row may determine how the first row's numbers and dates are
+    // parsed.
     let mut audit = ColumnAudit::new(&layout);
     let mut rows = layout.rows(&mut source, &form)?;
     while let Some(row) = if layout.needs_audit() { layout.next_row(&mut rows)? } else { None } {
@@ -210,7 +211,7 @@ fn examine_table(
 }
 
 fn ends_with_line_end(source: &mut (impl Read + Seek)) -> Result<bool, UnreadableFile> {
-    // as long as a unit of UTF-16
+    // Two bytes are enough for one UTF-16 code unit.
     let mut end = [0; 2];
     source.seek(SeekFrom::End(-2))?;
     source.read_exact(&mut end)?;
@@ -222,7 +223,8 @@ fn asked(question: FileQuestion, reading: Option<&TableReading>) -> ReviewFault 
 }
 
 impl ChosenMapping {
-    /// A column that is only ignored may be missing, unless the file has none of the mapping's.
+    /// Checks that the mapping fits the table. A column that the mapping ignores may be missing, unless all of the
+    /// mapping's columns are missing.
     fn check_fit(&self, layout: &TableLayout) -> Result<(), ReviewFault> {
         let keys: BTreeSet<String> = layout.header.iter().map(|cell| key_of(cell)).chain(layout.keys.clone()).collect();
         let is_there = |heading: &str| keys.contains(&key_of(heading));
@@ -238,7 +240,7 @@ impl ChosenMapping {
                 missing.join(", ")
             )));
         }
-        // what a mapping says is never passed over
+        // A meaning that the mapping assigns is never silently ignored.
         let mapped: BTreeSet<String> = columns.keys().map(|heading| key_of(heading)).collect();
         let unused = layout.unread.iter().find(|column| mapped.contains(&layout.keys[column.index]));
         match unused.map(|column| quoted(&layout.title(column.index))) {
@@ -257,7 +259,7 @@ impl ChosenMapping {
 }
 
 impl TableLayout {
-    /// A column that is not known may be the one that is missing.
+    /// Fails if a required column is missing. The resulting question offers the unrecognised columns as candidates.
     fn check_complete(&self, reading: &TableReading) -> Result<(), ReviewFault> {
         let Some((missing, meanings)) = self.missing_column() else { return Ok(()) };
         let subject = format!("line {}: the header has no column {missing}", self.header_line);
@@ -286,7 +288,8 @@ impl TableLayout {
         })
     }
 
-    /// The answer that reads a column with this meaning, in place of the one that has it now. `None` if these rows have no use for it.
+    /// Returns the `columns` value that assigns `meaning` to column `index` in place of its current column, with a
+    /// description. Returns `None` if this kind of row does not use the meaning.
     pub(super) fn reading_as(&self, index: usize, meaning: &str) -> Option<(String, String)> {
         let (column, _) = meaning.parse::<ColumnMeaning>().ok()?.read_as?;
         let (mut answer, mut words) =

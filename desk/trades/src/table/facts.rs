@@ -1,4 +1,4 @@
-//! What a row says by the columns that are read. The others are compared with it.
+//! The facts derived from a row's mapped columns, against which the unmapped columns are compared.
 
 use super::figures::RowFigures;
 use super::layout::{RowShape, TableLayout};
@@ -12,7 +12,8 @@ pub(super) struct RowFacts<'a> {
     pub(super) row: &'a TableRow,
     pub(super) conventions: &'a Conventions,
     pub(super) due: LineDue,
-    /// Whose row it is, and the other one. If it names a buyer and a seller, the first is the seller. Empty if it fails.
+    /// The row's party followed by its counterparty. If the row names a buyer and a seller, the seller is first. Empty
+    /// if the row is invalid.
     pub(super) parties: Vec<&'a str>,
     pub(super) amounts: Vec<&'a WrittenAmount>,
     /// Whether the first party pays the cash.
@@ -50,7 +51,7 @@ impl<'a> RowFacts<'a> {
         Self { layout, row, conventions, due: line.due, parties, amounts, pays, cash, figures }
     }
 
-    /// Whether a date may be later than the day on which the row settles. `None` if it is no date.
+    /// Whether `value` may be a date after the row's settlement day. Returns `None` if it is not a date.
     pub(super) fn is_later(&self, value: &str) -> Option<bool> {
         let day = if let LineDue::On(day) = self.due { day } else { self.conventions.today };
         let days = self.conventions.possible_days(value);

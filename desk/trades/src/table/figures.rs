@@ -1,4 +1,4 @@
-//! Whether the numbers of a row agree with the cash that it settles.
+//! Checks that the numbers in a row are consistent with the cash amount to be settled.
 
 use super::columns::TableColumn::{Added, Amount, Currency, Deducted, Factor, Price};
 use super::columns::ValueForm;
@@ -10,15 +10,17 @@ use crate::decimal::Decimal;
 use crate::line::WrittenAmount;
 use crate::{currency, number};
 
-/// Each may be added, deducted or no part of the amount, so only so many are tried.
+/// The maximum number of charges considered per row. Each may be added, deducted or omitted, so the combinations grow
+/// exponentially.
 const CHARGES_MAX: usize = 6;
-/// By how much a net amount may differ from the gross one for charges that the file does not show, in per cent.
+/// The percentage by which a net amount may differ from the gross amount because of charges that the file does not
+/// list.
 const UNSHOWN_CHARGES_PERCENT: u128 = 3;
 
-/// A cell that is a number.
+/// A cell parsed as a number.
 #[derive(Debug, Clone)]
 pub(super) struct Figure<'a> {
-    /// Without its sign. Two if the decimal mark is open.
+    /// The possible absolute values. There are two if the decimal mark is ambiguous.
     pub(super) readings: Vec<Decimal>,
     pub(super) is_negative: bool,
     pub(super) has_decimals: bool,
@@ -48,19 +50,19 @@ impl<'a> Figure<'a> {
     }
 }
 
-/// The numbers of a row that is understood.
+/// The numeric values of a valid row.
 #[derive(Debug)]
 pub(super) struct RowFigures<'a> {
     pub(super) cash: Decimal,
     pub(super) quantity: Option<Decimal>,
     pub(super) price: Option<Figure<'a>>,
-    /// Whether the cash is the quantity times the price.
+    /// Whether the cash amount was computed as the quantity times the price.
     pub(super) is_computed: bool,
-    /// Whether its heading says that it includes all charges.
+    /// Whether the heading of the amount column indicates that it includes all charges.
     pub(super) is_net: bool,
-    /// Whether the row has another currency beside that of the cash, so that its numbers cannot be compared.
+    /// Whether the row has a second currency besides the settlement currency, so that its numbers cannot be compared.
     pub(super) is_converted: bool,
-    /// What the amount may be before charges, each with the error that rounding explains.
+    /// The possible gross amounts computed from the price, each with its rounding tolerance.
     by_price: Vec<(Decimal, Decimal)>,
     stated_gross: Vec<Decimal>,
     charges: Vec<Decimal>,
@@ -92,7 +94,7 @@ impl<'a> RowFigures<'a> {
         let factors = numbers(ColumnTopic::Scale).chain(mapped(&[Factor])).chain([Decimal::whole(1)]);
         let mut by_price = Vec::new();
         for units in factors.filter_map(|factor| quantity?.times(factor)) {
-            // per unit, or in per cent or hundredths
+            // The price may be per unit, or in per cent or hundredths.
             for units in [Some(units), units.shifted(-2)].into_iter().flatten() {
                 let gross = |price: &Decimal| Some((units.times(*price)?, units.times(price.rounding_error(2)?)?));
                 by_price.extend(price.iter().flat_map(|price| &price.readings).filter_map(gross));
@@ -127,7 +129,7 @@ impl<'a> RowFigures<'a> {
             || self.by_price.iter().any(|(gross, error)| self.follows_from(*gross, *error))
     }
 
-    /// Whether its amount shows that its price is in per cent or in hundredths.
+    /// Whether the row's amount shows that the price is in per cent or in hundredths.
     pub(super) fn shows_percentage(&self) -> bool {
         let fifty_times = self.cash.times(Decimal::whole(50));
         let is_far_above = |price| self.quantity.and_then(|it| it.times(price)) > fifty_times;
@@ -146,7 +148,7 @@ impl<'a> RowFigures<'a> {
         number == self.cash || self.is_converted || (!self.is_computed && self.follows_from(number, Decimal::ZERO))
     }
 
-    /// Whether the cash has the row's charges in it.
+    /// Whether the cash amount includes the row's charges.
     pub(super) fn includes_charges(&self) -> bool {
         let mut gross = self.by_price.iter().copied().chain(self.stated_gross.iter().map(|it| (*it, Decimal::ZERO)));
         let with_all = |(gross, error): (Decimal, Decimal)| self.is_sum(gross, error, false) && gross != self.cash;
@@ -158,14 +160,14 @@ impl<'a> RowFigures<'a> {
         self.is_sum(gross, unshown.filter(|_| self.is_net).map_or(error, |unshown| unshown.max(error)), true)
     }
 
-    /// Whether the cash is the gross amount with each charge added or deducted, or perhaps left out.
+    /// Whether the cash amount equals `gross` with each charge added, deducted or, if allowed, omitted.
     fn is_sum(&self, gross: Decimal, error: Decimal, may_leave_out: bool) -> bool {
         let mut sums = vec![gross];
         for charge in &self.charges {
             let next = |sum: &Decimal| [sum.plus(*charge), sum.distance(*charge), may_leave_out.then_some(*sum)];
             sums = sums.iter().flat_map(next).flatten().collect();
         }
-        // the cash may be rounded or cut off, to cents or to whole units
+        // The cash amount may be rounded or truncated to cents or to whole units.
         let unit = self.cash.rounding_error(0).and_then(|half| half.plus(half)).filter(|_| error > Decimal::ZERO);
         let error = unit.and_then(|unit| unit.min(Decimal::whole(1)).plus(error)).unwrap_or(error);
         sums.iter().any(|sum| sum.distance(self.cash).is_some_and(|distance| distance <= error))

@@ -1,10 +1,10 @@
-//! The time and the zone after a date.
+//! Parses the time and time zone that follow a date in a cell.
 
 use crate::conventions::Conventions;
 use crate::date::CalendarDay;
 use crate::line::LineDue;
 
-/// Abbreviations with one meaning, and their minutes east of UTC.
+/// Unambiguous time zone abbreviations, with their offsets in minutes east of UTC.
 const ZONES: [(&str, i64); 19] = [
     ("Z", 0),
     ("UTC", 0),
@@ -29,7 +29,7 @@ const ZONES: [(&str, i64); 19] = [
 const MILLIS_PER_DAY: i64 = 86_400_000;
 const UNKNOWN: &str = "has a time or zone that is not understood: write it as 2027-04-03T16:00:00+02:00";
 
-/// When a cell with this day is due. A time with a zone is an instant, and one without is only its day.
+/// Determines when a row is due from its settlement date cell. A time counts only if it has a time zone.
 pub(super) fn due(text: &str, day: CalendarDay, conventions: &Conventions) -> Result<LineDue, &'static str> {
     let today = conventions.today;
     let on = |day| if day > today { LineDue::On(day) } else { LineDue::Now };
@@ -37,13 +37,13 @@ pub(super) fn due(text: &str, day: CalendarDay, conventions: &Conventions) -> Re
         Ok(None) => Ok(on(day)),
         Ok(Some(instant)) if conventions.day_at(instant) == today => Ok(LineDue::At(instant)),
         Ok(Some(instant)) => Ok(on(conventions.day_at(instant))),
-        // no zone is a day away from UTC
+        // No time zone is a whole day away from UTC, so an invalid time does not matter for a more distant date.
         Err(_) if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(on(day)),
         Err(why) => Err(why),
     }
 }
 
-/// The instant of a cell with this day, in milliseconds since 1970, if it has a time with a zone.
+/// Returns the cell's time on `day` in milliseconds since the Unix epoch, or `None` unless it has a time and a zone.
 pub(super) fn of(text: &str, day: CalendarDay) -> Result<Option<u64>, &'static str> {
     let Some((before, after)) = text.split_once(':') else { return Ok(None) };
     let rest = after.trim_start_matches(|it: char| it.is_ascii_digit() || matches!(it, ':' | '.' | ','));

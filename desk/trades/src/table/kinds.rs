@@ -1,4 +1,4 @@
-//! Tells lines from titles, totals and further headers.
+//! Distinguishes data rows from titles, totals and additional headers.
 
 use super::columns::ColumnHeading;
 use super::columns::TableColumn::{
@@ -8,18 +8,19 @@ use super::layout::{DELIMITERS, TableLayout};
 use super::rows::TableRow;
 use super::words::{WordList, key_of};
 
-/// The first words of a row of sums.
+/// Words that begin the label of a totals row.
 const TOTALS: WordList = WordList(
     "total totals subtotal grand sum summe gesamt gesamtsumme zwischensumme somme soustotal totaux suma totales",
 );
 
 impl TableLayout {
-    /// Whether a row asks for something. In doubt it does, and then fails with a reason.
+    /// Whether a row is a data row. An unclear row counts as data, so that it fails with a reason instead of being
+    /// skipped.
     pub(crate) fn is_line(&self, row: &TableRow) -> bool {
         let mut filled = row.values();
         let Some(first) = filled.next().filter(|_| row.line > self.header_line) else { return false };
         let is_total = |value: &str| self.is_sum(value);
-        // a row with another delimiter is one cell, too
+        // A row that uses a different delimiter also appears as a single cell, but is not a remark.
         let is_remark = filled.next().is_none()
             && (first.starts_with('#') || first.contains(' '))
             && first.bytes().filter(|byte| DELIMITERS.contains(byte)).count() < 2;
@@ -33,7 +34,7 @@ impl TableLayout {
         !(self.repeats_header(row) || is_remark || is_sum)
     }
 
-    /// Whether a text begins as the label of a sum does, and is no name of the address book.
+    /// Whether `text` begins like the label of a total and is not a name in the address book.
     pub(super) fn is_sum(&self, text: &str) -> bool {
         text.split_whitespace().next().is_some_and(|word| TOTALS.has(&key_of(word)))
             && self.names.as_ref().is_none_or(|names| names.party(text).is_none())
@@ -57,7 +58,7 @@ impl TableLayout {
             return false;
         }
         let known = row.values().filter(|value| ColumnHeading::of(0, value).is_some()).count();
-        // or its delimiter is another one
+        // A header that uses a different delimiter appears as a single cell.
         let in_one_cell = |value: &str| {
             let parts = value.split(|it| u8::try_from(it).is_ok_and(|byte| DELIMITERS.contains(&byte)));
             parts.filter(|part| ColumnHeading::of(0, part).is_some()).count() >= 3
@@ -69,7 +70,7 @@ impl TableLayout {
     }
 }
 
-/// Whether a reference is that of a subtotal, such as `Total bob`, in a row that is otherwise complete.
+/// Whether the reference in an otherwise complete row is a subtotal label, such as `Total bob`.
 pub(super) fn names_a_sum(reference: &str) -> bool {
     let mut words = reference.split_whitespace();
     !reference.contains(|it: char| it.is_ascii_digit())

@@ -1,4 +1,4 @@
-//! Finds what may be a later settlement date where none is read: in other columns, in remarks and in titles.
+//! Detects possible future settlement dates in unmapped columns, remarks and titles.
 
 use super::columns::TableColumn::SettlementDate;
 use super::facts::RowFacts;
@@ -7,15 +7,15 @@ use super::words::{WordList, words_of};
 use crate::date;
 use crate::number::is_digits;
 
-/// The most words of a date, as in `15 de enero de 2027`.
+/// The maximum number of words in a date, as in `15 de enero de 2027`.
 const DATE_WORDS_MAX: usize = 5;
-/// A bare number is taken for a date if that is at most so many days ahead.
+/// A plain number is treated as a date only if that date is at most this many days ahead.
 const NEAR_DAYS: i64 = 60;
-/// A date without a year is taken for a later one if that is at most so many days ahead.
+/// A date without a year is treated as a future date if it is at most this many days ahead.
 const HALF_YEAR_DAYS: i64 = 183;
 const DAYS: WordList = WordList("d day days bd tag tage tagen jour jours dia dias giorni week weeks");
 
-/// Each run of words in a text, the short ones first.
+/// Returns every sequence of up to `words_max` consecutive words in `text`, shortest first.
 pub(super) fn phrases(text: &str, words_max: usize) -> Vec<String> {
     let is_gap = |it: char| it.is_whitespace() || matches!(it, ':' | '=' | ';' | '(' | ')' | '[' | ']' | '"');
     let words: Vec<&str> = text.split(is_gap).filter(|word| !word.is_empty()).collect();
@@ -31,7 +31,7 @@ pub(super) fn date_phrases(text: &str) -> Vec<String> {
     }
     let without_times: Vec<&str> = text.split_whitespace().filter(|word| !date::is_time(word)).collect();
     let mut all = phrases(&without_times.join(" "), DATE_WORDS_MAX);
-    // numbers that only stand side by side are no date
+    // Numbers that are separated only by spaces are not a date.
     let is_joined = |phrase: &str| {
         phrase.contains(char::is_alphabetic) || phrase.split(' ').rev().skip(1).all(|it| it.ends_with('.'))
     };
@@ -39,7 +39,7 @@ pub(super) fn date_phrases(text: &str) -> Vec<String> {
     all
 }
 
-/// Such as `T+2` or `30 days`.
+/// Whether a value is a settlement period, such as `T+2` or `30 days`.
 pub(super) fn is_period(value: &str) -> bool {
     let cycle = value.strip_prefix(['T', 't', 'J', 'D']).and_then(|rest| rest.trim_start().strip_prefix('+'));
     let unit = value.trim_start_matches(|it: char| it.is_ascii_digit());
@@ -53,7 +53,8 @@ impl RowFacts<'_> {
         self.layout.value(self.row, SettlementDate).is_some()
     }
 
-    /// Whatever else its heading says, unless that is about the life of a security.
+    /// Whether a value may be a later settlement date. The heading matters only if it refers to a security's dates,
+    /// such as its maturity.
     pub(super) fn may_be_later(&self, column: &UnreadColumn, value: &str) -> bool {
         if column.has_far_dates || !value.contains(|it: char| it.is_ascii_digit()) {
             return false;
@@ -71,7 +72,7 @@ impl RowFacts<'_> {
         (is_unknown && (self.is_short(value) || self.is_near_number(value))) || is_in_text()
     }
 
-    /// A period, or a later day without its year, in a row that has no date.
+    /// Whether the row has no settlement date and `value` is a period, or a future date without a year.
     fn is_short(&self, value: &str) -> bool {
         let today = self.conventions.today;
         let in_year = |year: i32| date::readings(&format!("{value} {year}"), today).ok()?[0];
@@ -82,7 +83,7 @@ impl RowFacts<'_> {
                 || (has_month && days.any(|day| day > today && day.days_from(today) <= HALF_YEAR_DAYS)))
     }
 
-    /// `270120`, or a spreadsheet's count of days.
+    /// Whether `value` is a date in the near future, written as `270120` or as a spreadsheet's serial number.
     fn is_near_number(&self, value: &str) -> bool {
         let today = self.conventions.today;
         let day = match value.len() {

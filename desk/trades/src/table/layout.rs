@@ -1,4 +1,4 @@
-//! Finds a table's delimiter and header, and what each of its columns is.
+//! Detects a table's delimiter and header, and the meaning of each column.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
@@ -18,13 +18,13 @@ use crate::mapping::{FileMapping, KnownNames};
 use crate::text::{TextForm, TextReader};
 
 pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
-/// The header is looked for in this many rows.
+/// The number of rows at the start of a table that are searched for the header.
 const TITLE_ROWS_MAX: usize = 100;
-/// How much of a heading is listed, in characters.
+/// The maximum number of characters of a heading that reports and messages show.
 const HEADING_CHARACTERS_MAX: usize = 60;
 const ADDRESS: WordList = WordList("city zip* postcode postalcode street address*");
 
-/// What the rows of a table are.
+/// The kind of record in each row of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RowShape {
     Instructions,
@@ -32,32 +32,33 @@ pub(crate) enum RowShape {
     Payments,
 }
 
-/// A table can have thousands of columns, so code that runs for each column must not scan or clone the lists in here.
+/// A table's delimiter, header and column meanings. A table can have thousands of columns, so code that runs for each
+/// column must not scan or clone these lists.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TableLayout {
     pub(crate) delimiter: u8,
     pub(super) header_line: u64,
     pub(super) header: Vec<String>,
-    /// By which a mapping names each column.
+    /// The key by which a mapping refers to each column.
     pub(super) keys: Vec<String>,
-    /// For each kind of column, the one that counts.
+    /// The heading that takes precedence for each kind of column.
     pub(super) headings: BTreeMap<TableColumn, ColumnHeading>,
-    /// All that are read, those that count first.
+    /// All columns that are read, in order of precedence.
     pub(super) read: Vec<ColumnHeading>,
-    /// The positions in `read` for each kind of column.
+    /// The indices into `read_columns` for each kind of column.
     read_by_kind: BTreeMap<TableColumn, Vec<usize>>,
-    /// The position in `read` for each column index.
+    /// The index into `read_columns` for each column index.
     read_by_index: BTreeMap<usize, usize>,
-    /// In the order of the header.
+    /// The columns that are neither read nor explicitly ignored, in header order.
     pub(super) unread: Vec<UnreadColumn>,
-    /// The column of references without the mapping, if that is another one.
+    /// The column that would be the reference without the mapping, if the mapping selects a different column.
     pub(super) usual_reference: Option<usize>,
     pub(super) is_legacy: bool,
     pub(super) mapping: FileMapping,
     pub(super) names: Option<Arc<dyn KnownNames>>,
 }
 
-/// Gives each of the rows that may be the header to `visit`, with each delimiter, until it returns something.
+/// Calls `visit` with each candidate header row, for each possible delimiter, until it returns `Some`.
 pub(super) fn find_in_first_rows<T>(
     source: &mut (impl Read + Seek),
     form: &TextForm,
@@ -69,7 +70,7 @@ pub(super) fn find_in_first_rows<T>(
             match rows.next_row().map(|row| row.map(|row| visit(delimiter, row))) {
                 Ok(Some(Some(found))) => return Ok(Some(found)),
                 Ok(Some(None)) => {}
-                // quotation marks may pair up with another delimiter
+                // The quotation marks may be balanced when parsed with a different delimiter.
                 Ok(None) | Err(UnreadableFile::Content(_)) => break,
                 Err(fault @ UnreadableFile::Io(_)) => return Err(fault),
             }
@@ -93,7 +94,8 @@ pub(super) fn check_first_rows(source: &mut (impl Read + Seek), form: &TextForm)
 }
 
 impl TableLayout {
-    /// The header is the first row with all the columns of a shape. Without one, it is the row with the most known names, if it has two.
+    /// Finds the header, which is the first row with all the columns that a row shape requires. Falls back to the row
+    /// with the most known headings, if it has at least two.
     pub(super) fn find(
         source: &mut (impl Read + Seek),
         form: &TextForm,
@@ -142,7 +144,8 @@ impl TableLayout {
         }
     }
 
-    /// Sorts out the columns that are not read. A header that lacks a column has no shape yet, and keeps all that it knows.
+    /// Separates the unmapped columns from the columns that are read. If a required column is missing, the row shape is
+    /// unknown, so every recognised column counts as read.
     fn with_unread(mut self, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
         let counts = |it: &ColumnHeading| self.headings.get(&it.column).is_some_and(|first| first.index == it.index);
         let is_whole = self.missing_column().is_none();
@@ -194,7 +197,7 @@ impl TableLayout {
         changed.shape() == self.shape() && changed.uses(column)
     }
 
-    /// A heading for people, also if it is empty or repeated.
+    /// Returns a column's name for use in messages. Includes the column number if the heading is empty or repeated.
     pub(super) fn title(&self, index: usize) -> String {
         let written = value_of(&self.header[index]).chars().take(HEADING_CHARACTERS_MAX);
         let written: String = written.map(|it| if it.is_control() { ' ' } else { it }).collect();
@@ -205,7 +208,8 @@ impl TableLayout {
         }
     }
 
-    /// The answer to `columns` that gives a column this meaning. It needs no quoting in an address or a shell.
+    /// Returns the `columns` option entry that assigns `meaning` to a column. The entry needs no quoting in a URL or a
+    /// shell.
     pub(super) fn naming(&self, index: usize, meaning: &str) -> String {
         match self.is_numbered(index) {
             true => format!("column_{}:{meaning}", index + 1),
@@ -217,7 +221,8 @@ impl TableLayout {
         self.keys[index] != key_of(&self.header[index])
     }
 
-    /// Any sign of a trade makes it one, so that a misspelled column never turns a sale into a gift.
+    /// Infers the kind of row from the columns. Any trade column makes the rows trades, so that a misspelt heading
+    /// never turns a sale into a free delivery.
     pub(super) fn shape(&self) -> RowShape {
         let has = |column| self.has(column);
         let moves_one_asset = match (has(Quantity), has(Amount)) {
@@ -242,12 +247,12 @@ impl TableLayout {
         self.shape() == RowShape::Trades && self.has(Buyer) && self.has(Seller)
     }
 
-    /// The column that says buy or sell.
+    /// Returns the column that specifies buy or sell.
     pub(super) fn side_column(&self) -> TableColumn {
         if self.has(Side) { Side } else { Action }
     }
 
-    /// Whether rows of this shape read such a column.
+    /// Whether this table's row shape uses the given kind of column.
     pub(super) fn uses(&self, column: TableColumn) -> bool {
         match (self.shape(), column) {
             (_, Reference | Action | SettlementDate | TradeDate | Status | Hold | Cancelled | Priority | LastDay) => {
@@ -267,7 +272,8 @@ impl TableLayout {
         }
     }
 
-    /// The first column that the shape needs and the header does not have: in words, and the meanings that would do.
+    /// Returns a description of the first required column that is missing, and the meanings that would satisfy the
+    /// requirement.
     pub(super) fn missing_column(&self) -> Option<(&'static str, &'static [&'static str])> {
         let has = |column| self.has(column);
         let has_sides = (has(Buyer) && has(Seller)) || (has(Counterparty) && (has(Side) || has(Action)));
@@ -313,7 +319,8 @@ impl TableLayout {
     }
 }
 
-/// A heading that is empty or repeated has its number as its key. No other has, so that a mapping never hits another column by chance.
+/// Returns the mapping key of each column. Only empty or repeated headings are keyed by column number, so that a
+/// mapping never matches the wrong column by chance.
 fn keys_of(header: &[String]) -> Vec<String> {
     let keys: Vec<String> = header.iter().map(|cell| key_of(cell)).collect();
     let mut counts = BTreeMap::<&str, usize>::new();
@@ -335,7 +342,7 @@ fn delimiters(source: &mut (impl Read + Seek), form: &TextForm) -> Result<Vec<u8
     Ok(stated.map_or(DELIMITERS.to_vec(), |stated| vec![stated]))
 }
 
-/// The delimiter in Excel's first line `sep=;`.
+/// Returns the delimiter that an Excel-style first line such as `sep=;` declares.
 fn stated_delimiter(source: &mut (impl Read + Seek), form: &TextForm) -> Result<Option<u8>, UnreadableFile> {
     let mut start = Vec::new();
     TextReader::new(source, form)?.take(8).read_to_end(&mut start)?;

@@ -1,4 +1,4 @@
-//! What a row asks for.
+//! Interprets a table row as an instruction, trade or payment.
 
 use super::columns::ColumnHeading;
 use super::columns::TableColumn::{
@@ -26,7 +26,7 @@ impl TableLayout {
         let order = reader.interpret().and_then(|order| reader.read_kept(&mut kept).map(|()| order));
         let due = if order.is_ok() { reader.due() } else { Ok(LineDue::Now) };
         let (due, order) = match reader.status() {
-            // its cells may be shifted, so that it would withdraw another trade
+            // The cells may be misaligned, in which case the row could withdraw the wrong trade.
             Some(_) if reader.check_cells().is_err() => (LineDue::Held, order),
             Some((RowStatus::Cancelled, value)) => (
                 LineDue::Cancelled,
@@ -41,7 +41,7 @@ impl TableLayout {
                 );
                 (LineDue::Held, Err(value.fault(&why)))
             }
-            // what is on hold often has no date yet
+            // A row that is on hold often has no settlement date yet.
             Some((RowStatus::Held, _)) => (LineDue::Held, order),
             Some((RowStatus::Agreed, _)) | None => {
                 due.map_or_else(|fault| (LineDue::Now, Err(fault)), |due| (due, order))
@@ -59,7 +59,8 @@ impl TableLayout {
         }
     }
 
-    /// A file used to be read without a mapping, and as Windows-1252 if its encodings were mixed. Its cells were trimmed after that.
+    /// Returns the references that earlier releases would have derived from the row. They used no mapping, decoded a
+    /// file with mixed encodings as Windows-1252, and trimmed the cells afterwards.
     fn earlier_references(&self, row: &TableRow, reference: Option<&str>) -> Vec<String> {
         let own = self.headings.get(&Reference).map(|heading| heading.index);
         let cells = self.usual_reference.into_iter().chain(own).filter_map(|index| row.cells.get(index));
@@ -122,7 +123,8 @@ impl<'a> RowReader<'a> {
                 priority.ok_or_else(|| value.fault("is not a number from 1 to 9: correct it, or ignore the column"))?,
             );
         }
-        // otherwise the date of a row that is on hold is not read, and that of any other is judged as it falls due
+        // In a file that is not queued, the date of a held row is not read, and `due` validates the date of any other
+        // row.
         let Some(value) = self.cell(SettlementDate).filter(|_| is_kept || self.status().is_none()) else {
             return Ok(());
         };
@@ -138,7 +140,7 @@ impl<'a> RowReader<'a> {
         self.conventions.is_kept && is_amendment(word)
     }
 
-    /// For whom a row speaks that names its own party and a counterparty.
+    /// Returns which sides are instructed by a row that names its own party and a counterparty.
     const fn own_scope(&self) -> TradeScope {
         if self.conventions.is_kept { TradeScope::OwnSide } else { TradeScope::BothSides }
     }
@@ -157,7 +159,7 @@ impl<'a> RowReader<'a> {
         Ok(())
     }
 
-    /// Refuses a row whose cells are shifted against the header.
+    /// Refuses a row whose cells are misaligned with the header.
     fn check_cells(&self) -> Result<(), LineFault> {
         let (cells, width) = (&self.row.cells, self.layout.header.len());
         // empty cells at the end are padding, unless a comma in a number may have pushed them there
@@ -182,7 +184,8 @@ impl<'a> RowReader<'a> {
         Ok(())
     }
 
-    /// The gravest of what its statuses, flags and action say, unless they all let it settle.
+    /// Returns the most severe status in the row's status, flag and action columns, or `None` if they all allow
+    /// settlement.
     fn status(&self) -> Option<(RowStatus, LocatedValue<'a>)> {
         let of_flag = |value, set| {
             flag(value).map_or(RowStatus::of(value), |is_set| if is_set { set } else { RowStatus::Agreed })
@@ -196,14 +199,14 @@ impl<'a> RowReader<'a> {
                 _ if self.amends(value.text) => RowStatus::Agreed,
                 _ => RowStatus::of(value.text),
             };
-            // an action is checked where it is needed
+            // An ordinary action is validated where it is used.
             let is_action = heading.column == Action && status == RowStatus::Other && !self.is_only_status(value.text);
             (status != RowStatus::Agreed && !is_action).then_some((status, value))
         };
         self.layout.read.iter().filter_map(of_heading).max_by_key(|(status, _)| *status)
     }
 
-    /// Whether an action says nothing of what is to be done, so that it can only be a status such as Amend.
+    /// Whether the value of the action column is a status, such as `Amend`, and not an operation.
     fn is_only_status(&self, action: &str) -> bool {
         let layout = self.layout;
         let is_new = ["trade", "add", "insert", "create"].iter().any(|word| action.eq_ignore_ascii_case(word));
@@ -211,7 +214,8 @@ impl<'a> RowReader<'a> {
         is_objection(action) || (has_sides && !is_new && is_buy(action).is_none())
     }
 
-    /// Values show the file's conventions even if they are not needed, or if their row fails. A sheet's numbers show nothing.
+    /// Infers the file's number and date conventions from the row, even from unused values or an invalid row. Typed
+    /// workbook cells give no evidence.
     fn learn(&mut self) {
         for heading in &self.layout.read {
             let Some(value) = self.row.value(heading.index).filter(|_| self.row.kind(heading.index).is_none()) else {
@@ -334,7 +338,7 @@ impl<'a> RowReader<'a> {
         found.copied().ok_or_else(|| value.fault(&format!("is not one of {}", allowed.join(", "))))
     }
 
-    /// The party in the first of these columns that the table has. Without any, it is the one whose file it is.
+    /// Returns the party in the first of `columns` that the table has, or the file's owner if it has none of them.
     fn party(&mut self, columns: &[TableColumn]) -> Result<String, LineFault> {
         match columns.iter().find(|column| self.layout.has(**column)) {
             Some(column) => Ok(self.required(*column)?.text.to_owned()),

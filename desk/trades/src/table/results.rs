@@ -1,4 +1,4 @@
-//! Writes a row again, with its result.
+//! Writes a row of the response file: the original cells followed by the result columns.
 
 use std::ops::Range;
 
@@ -11,7 +11,8 @@ use crate::outcome::LineOutcome;
 const RESULT_COLUMNS: [&str; 4] = ["result", "result_code", "result_detail", "result_transaction"];
 
 impl TableLayout {
-    /// The row without its line end. An earlier answer gets new results in place of its old ones.
+    /// Formats a row with its outcome, without a line ending. If the input is itself a response file, the new results
+    /// replace the old results.
     pub(crate) fn answer(&self, row: TableRow, outcome: Option<&LineOutcome>, decimal_mark: char) -> String {
         let numbers: Vec<usize> = (0..row.kinds.len()).filter(|index| row.is_number(*index)).collect();
         let TableRow { line, mut cells, .. } = row;
@@ -34,7 +35,7 @@ impl TableLayout {
         if let Some(results) = results {
             let width = self.header.len();
             cells.resize(cells.len().max(width), String::new());
-            // surplus cells stay beyond the header, so that the row fails again
+            // Surplus cells stay beyond the last heading, so that the row also fails if it is resubmitted.
             let range = self.earlier_results();
             cells.splice(range, results);
         }
@@ -51,7 +52,7 @@ impl TableLayout {
     }
 }
 
-/// Where a header has the results of an earlier answer. Without them, the empty range at its end.
+/// Returns the range of result columns from an earlier response, or an empty range at the end of the header.
 pub(super) fn result_columns(header: &[String]) -> Range<usize> {
     let are_results =
         |names: &[String]| names.iter().zip(RESULT_COLUMNS).all(|(name, result)| key_of(name) == key_of(result));
@@ -59,14 +60,14 @@ pub(super) fn result_columns(header: &[String]) -> Range<usize> {
     start.map_or(header.len()..header.len(), |start| start..start + RESULT_COLUMNS.len())
 }
 
-/// A sheet's number as text that means the same when the answer is sent again: `1.234` becomes `1.2340`.
+/// Formats a sheet's number so that it is unambiguous if the response file is resubmitted: `1.234` becomes `1.2340`.
 fn with_one_reading(cell: &str, decimal_mark: char) -> String {
     let (digits, unit) = cell.split_at(cell.find(' ').unwrap_or(cell.len()));
     let has_two = digits.contains('.') && number::with_mark(digits, ',').is_some();
     format!("{}{}{unit}", digits.replace('.', &decimal_mark.to_string()), if has_two { "0" } else { "" })
 }
 
-/// Text that no spreadsheet takes for a formula, not even one that splits the row at another delimiter.
+/// Escapes text so that no spreadsheet interprets it as a formula, even if it splits the row at a different delimiter.
 pub(crate) fn escape_formulas(text: &str) -> String {
     let (mut written, mut may_begin_cell) = (String::with_capacity(text.len()), true);
     for character in text.chars() {

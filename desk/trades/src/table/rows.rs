@@ -8,29 +8,29 @@ use crate::fault::UnreadableFile;
 use crate::text::{TextForm, TextReader};
 use crate::workbook::{CellKind, HIDDEN_ROW, take_kind};
 
-/// The longest row, in bytes. A quotation mark that is never closed ends here, and not with the memory.
+/// The maximum size of a row, in bytes. Prevents an unclosed quotation mark from exhausting memory.
 const ROW_BYTES_MAX: usize = 64 * 1024;
-/// A sheet of Excel has 16,384 columns, and it may save the empty ones.
+/// The maximum number of cells in a row. An Excel sheet has 16,384 columns, and Excel may export the empty columns too.
 const CELLS_MAX: usize = 16_400;
 
 #[derive(Debug)]
 pub(crate) struct TableRow {
-    /// The line on which it begins.
+    /// The line number at which the row begins.
     pub(crate) line: u64,
-    /// None for an empty line.
+    /// The text of each cell. An empty line has no cells.
     pub(crate) cells: Vec<String>,
-    /// One for each cell of a sheet. Empty for CSV.
+    /// The type of each cell, for a workbook row. Empty for CSV.
     pub(crate) kinds: Vec<Option<CellKind>>,
     pub(crate) is_hidden: bool,
 }
 
 impl TableRow {
-    /// `None` if the cell is empty.
+    /// Returns the trimmed value of a cell, or `None` if the cell is empty.
     pub(crate) fn value(&self, index: usize) -> Option<&str> {
         Some(value_of(self.cells.get(index)?)).filter(|value| !value.is_empty())
     }
 
-    /// Those that are not empty.
+    /// Returns the values of the non-empty cells.
     pub(crate) fn values(&self) -> impl Iterator<Item = &str> {
         (0..self.cells.len()).filter_map(|index| self.value(index))
     }
@@ -39,7 +39,7 @@ impl TableRow {
         self.kinds.get(index)?.as_ref()
     }
 
-    /// Whether a sheet has stored the cell as a number, which has only one reading.
+    /// Whether the workbook stored the cell as a number, which makes its value unambiguous.
     pub(crate) fn is_number(&self, index: usize) -> bool {
         matches!(self.kind(index), Some(CellKind::Number { .. }))
     }
@@ -51,7 +51,7 @@ pub(crate) struct TableRows<R> {
     parser: Reader,
     bytes: Vec<u8>,
     ends: Vec<usize>,
-    /// How many rows of a sheet were read. `None` for CSV, which counts lines as an editor does.
+    /// The number of sheet rows read so far. `None` for CSV, where rows are identified by their line in the text.
     sheet_rows: Option<u64>,
     /// Whether reading has failed because of the column limit.
     pub(super) has_too_many_columns: bool,
@@ -86,7 +86,7 @@ impl<R: Read> TableRows<R> {
     fn next_cells(&mut self, line: u64) -> Result<Option<Vec<String>>, UnreadableFile> {
         match self.text.fill_buf()?.first() {
             None => return Ok(None),
-            // the parser would skip it, and the answer keeps it
+            // The parser would skip an empty line, but the response file must preserve it.
             Some(b'\n') => {
                 self.text.consume(1);
                 return Ok(Some(Vec::new()));
@@ -125,7 +125,8 @@ impl<R: Read> TableRows<R> {
     }
 }
 
-/// A cell's value: without the space around it, and without the `="…"` that keeps a spreadsheet from changing it.
+/// Returns a cell's value without surrounding whitespace, and without the `="…"` wrapper that stops a spreadsheet from
+/// converting it.
 pub(crate) fn value_of(cell: &str) -> &str {
     let cell = cell.trim_matches(|character: char| {
         character.is_whitespace() || matches!(character, '\u{feff}' | '\u{200b}' | '\u{1a}')

@@ -1,4 +1,4 @@
-//! The words that say whether a row is to be settled, and in which direction.
+//! Recognises the words that indicate whether a row is to be settled, and in which direction.
 
 use super::words::{WordList, key_of, words_of};
 
@@ -9,24 +9,25 @@ const AGREED: WordList = WordList(
 );
 const HELD: WordList = WordList("hold onhold held gesperrt angehalten suspendu bloque retenido bloqueado");
 const CANCELLED: WordList = WordList("cancel* canc cxl* void* delete* storn* annul* anulad* reverse reversed reversal");
-/// They may ask for a cancellation, or deny one.
+/// Words that make a cancellation uncertain, because it may only have been requested or may have been denied.
 const UNCERTAIN: WordList = WordList("*reject *pending *request *fail *not");
-/// Besides those, what a column that is not read may say against a row.
+/// Words in an unmapped column, besides those for holds and cancellations, that suggest that the row should not settle.
 const DOUBTFUL: WordList = WordList(
     "amend* correction corrected korrektur replace* modif* duplicate duplikat dup copy settled paid rejected failed draft \
      test suspended blocked stopped unconfirmed unapproved unmatched disputed expired inactive withdrawn busted rebook* \
      repo loan pledge fop free refund return returned bezahlt abgewickelt abgelehnt rejete liquidado rechazado \
      rev prea dfp rfp franco partial* uat sandbox",
 );
-/// They stop a row wherever they stand in a remark.
+/// Words that block settlement of a row wherever they appear in a remark.
 const STOPPING_WORDS: WordList = WordList(
     "cancel* canc cxl* void voided deleted storn* *annul anulad* reversed reversal revoked rescinded withdrawn bust busted \
      duplicate hold onhold held suspended gesperrt suspendu sospes* отмен* *取消",
 );
-/// Unless one of these stands before them, or one of those right after.
+/// A blocking word has no effect if one of these words precedes it, or if a word in `HARMLESS_NEXT_WORDS` directly
+/// follows it.
 const CONDITIONS: WordList = WordList("if unless excluding excl without except wenn falls ohne sauf");
 const HARMLESS_SEQUELS: WordList = WordList("fee fees charge charges policy insurance");
-/// How a remark begins that is no plain one.
+/// Phrases that mark a remark as blocking settlement.
 const STOPPING_REMARKS: WordList = WordList(
     "cancelled* canceled* voided* reversed* reversalof* duplicateof* onhold* holduntil* storniert* annule* anulad* \
      *donotsettle *donotpay *dontsettle *dontpay *donotprocess *donotrelease *alreadysettled *alreadypaid *nichtausfuhren \
@@ -41,12 +42,12 @@ const CREDITS: WordList = WordList(
     "c cr credit crdt in incoming inbound receipt receive received h haben gutschrift eingang haber abono rec recv rcv receivable collection",
 );
 
-/// From the mildest to the gravest.
+/// The status that a row declares, ordered from least to most severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RowStatus {
     Agreed,
     Held,
-    /// Any other word. It may mean that the row is not to be settled.
+    /// An unrecognised status, which may mean that the row is not to be settled.
     Other,
     Cancelled,
 }
@@ -70,7 +71,7 @@ pub(super) fn is_amendment(value: &str) -> bool {
         .has(&key_of(value))
 }
 
-/// Such as `Fully filled` or `Ready to settle`, but not `Settlement done`.
+/// Whether a phrase allows settlement, as `Fully filled` and `Ready to settle` do but `Settlement done` does not.
 fn is_agreed_phrase(value: &str) -> bool {
     let mut words = words_of(value);
     let awaits = words.pop_if(|last| WordList("settle settlement pay payment").has(last)).is_some();
@@ -82,12 +83,12 @@ fn is_agreed_phrase(value: &str) -> bool {
         && words.iter().all(|word| is_agreed(word) || WordList("to for and fully trade matched").has(word))
 }
 
-/// What people write for an empty cell.
+/// Whether a value consists only of dashes or dots, which are common placeholders for an empty cell.
 pub(super) fn is_dash(value: &str) -> bool {
     value.chars().all(|character| matches!(character, '-' | '–' | '—' | '.'))
 }
 
-/// `None` if it is neither yes nor no.
+/// Parses a yes/no value. Returns `None` if it is neither.
 pub(super) fn flag(value: &str) -> Option<bool> {
     either(&key_of(value), YES, NO).or(is_dash(value).then_some(false))
 }
@@ -96,12 +97,12 @@ pub(super) fn is_buy(value: &str) -> Option<bool> {
     either(&key_of(value), BUYS, SELLS)
 }
 
-/// Whether cash leaves the party whose row it is.
+/// Whether a value means that the row's party pays. Returns `None` if it means neither debit nor credit.
 pub(super) fn is_debit(value: &str) -> Option<bool> {
     either(&key_of(value), DEBITS, CREDITS)
 }
 
-/// The same in a column that is known to say it, where `P` and `R` are pay and receive.
+/// Like [`is_debit`], but for a column that is known to contain the direction, where `P` and `R` mean pay and receive.
 pub(super) fn is_marked_debit(value: &str) -> Option<bool> {
     is_debit(value).or_else(|| either(&key_of(value), WordList("p"), WordList("r")))
 }
@@ -110,7 +111,8 @@ fn either(key: &str, yes: WordList, no: WordList) -> Option<bool> {
     yes.has(key).then_some(true).or_else(|| no.has(key).then_some(false))
 }
 
-/// Whether the value of an unknown column speaks against its row. A longer text is a remark.
+/// Whether a value in an unknown column suggests that the row should not settle. Text of more than three words is
+/// checked as a remark.
 pub(super) fn is_objection(value: &str) -> bool {
     let words = words_of(value);
     let objects = |word: &String| HELD.has(word) || CANCELLED.has(word) || DOUBTFUL.has(word);
@@ -133,7 +135,7 @@ pub(crate) fn is_stopping_remark(value: &str) -> bool {
     }
 }
 
-/// Whether the kind of a transaction is that of a plain, new trade or payment. Any other may be anything.
+/// Whether a transaction type denotes an ordinary new trade or payment. The effect of any other type is unknown.
 pub(super) fn is_ordinary_kind(value: &str) -> bool {
     let ordinary = WordList(
         "trade trad outright regular normal standard spot cash secondary principal agency block allocation fill execution \

@@ -1,5 +1,5 @@
-//! What the rows of a table show when they are seen together: further tables, references that a spreadsheet has changed, and what
-//! a sheet hides.
+//! Checks across all rows of a table for additional tables, references that a spreadsheet has altered, and hidden
+//! content.
 
 use super::columns::TableColumn::{Amount, Price, Reference};
 use super::columns::{ColumnHeading, ValueForm};
@@ -11,25 +11,26 @@ use crate::fault::{UnreadableFile, quoted};
 use crate::number::{is_digits, is_zero};
 use crate::workbook::{CellKind, MergedCells};
 
-/// A spreadsheet keeps so many digits of a number.
+/// The number of significant digits that a spreadsheet preserves.
 const SHEET_DIGITS_MAX: usize = 15;
 
-/// Takes all rows in their order, and keeps the first question of each kind.
+/// Checks every row in order, and records the first question of each kind.
 pub(super) struct RowSurvey<'a> {
     layout: &'a TableLayout,
     today: CalendarDay,
     merged: &'a [MergedCells],
     follows_gap: bool,
-    /// Whether all lines so far have as many cells as the header. `None` before the first.
+    /// Whether every data row so far has as many cells as the header. `None` before the first data row.
     are_whole: Option<bool>,
-    /// The last row, if it is the first short one and ends with a number.
+    /// The line number of the latest row, if it is the first row with too few cells and ends with a number.
     short_line: Option<u64>,
-    /// The first reference with zeros from its 16th digit on, and its line, unless another one has other digits there.
+    /// The first numeric reference with more than 15 digits, and its line. It is reported as rounded if all such
+    /// references have only zeros after the 15th digit.
     rounded: Option<(String, u64)>,
     has_long_reference: bool,
-    /// The most digits of a reference that begins with a zero.
+    /// The length of the longest numeric reference with a leading zero.
     padded_digits: usize,
-    /// The shortest reference of digits that does not, and its line.
+    /// The shortest numeric reference without a leading zero, and its line.
     shortest: Option<(String, u64)>,
     questions: Vec<FileQuestion>,
 }
@@ -73,12 +74,13 @@ impl<'a> RowSurvey<'a> {
         Ok(())
     }
 
-    /// The last line, if the file may have been cut off in it.
+    /// Returns the line number of the last row, if that row may have been truncated.
     pub(super) const fn short_line(&self) -> Option<u64> {
         self.short_line
     }
 
-    /// Only the first row has the value of a merged cell, and nobody knows whether it counts for each row or for all together.
+    /// Refuses vertically merged cells. Only the first row has the value, which could apply to each row or to all of
+    /// them together.
     fn check_merged(&self, row: &TableRow) -> Result<(), UnreadableFile> {
         let covers = |it: &&MergedCells| {
             it.rows.start >= self.layout.header_line && (it.rows.start + 2..=it.rows.end).contains(&row.line)
@@ -151,7 +153,8 @@ impl<'a> RowSurvey<'a> {
         }
     }
 
-    /// As spreadsheets write dates: `02-Jan`, `Mar-01`, `02. Jan`, `1/2/2027`, `02.01.27` or `2027-01-02`.
+    /// Whether a reference looks like a spreadsheet date: `02-Jan`, `Mar-01`, `02. Jan`, `1/2/2027`, `02.01.27` or
+    /// `2027-01-02`.
     fn is_date(&self, reference: &str) -> bool {
         let is_month = |name: &str| {
             let is_capitalised = name.chars().skip(1).all(char::is_lowercase) && name.starts_with(char::is_uppercase);

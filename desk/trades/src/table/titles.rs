@@ -1,5 +1,5 @@
-//! What titles, headings of sections and footers say about the rows: that they are not to be settled, are due later, are somebody
-//! else's, or count other units.
+//! Checks titles, section headings and footers for signs that the rows are not to be settled, are due later, belong to
+//! another party, or use different units.
 
 use super::columns::TableColumn::{Amount, Currency, Party, Payer, Price, Quantity, SettlementDate};
 use super::columns::{ColumnHeading, ValueForm};
@@ -23,23 +23,23 @@ const OTHER_UNITS: WordList = WordList("lots bn billion* mn mm mln mrd lakh* cro
 const PERCENT: WordList = WordList("percent* pct prozent* par per100");
 const INCOMING: WordList = WordList("incoming inbound receipts receivable* collections received *eingang gutschrift*");
 const AUTHORS: WordList = WordList("by trader user author contact with broker custodian");
-/// The most words of a party's name that is looked for.
+/// The maximum number of words in a party name that a title is searched for.
 const NAME_WORDS_MAX: usize = 6;
 
-/// Takes all rows in their order, and keeps the first question of each kind.
+/// Checks every title and footer in order, and records the first question of each kind.
 pub(super) struct TitleSurvey<'a> {
     layout: &'a TableLayout,
-    /// The answers that come with this very file.
+    /// The mapping settings supplied with this file, as opposed to saved settings.
     given: &'a FileMapping,
-    /// It counts only once a line follows.
+    /// The question about a title that blocks settlement. It is raised only if a data row follows the title.
     waiting: Option<FileQuestion>,
     stopping: Option<FileQuestion>,
-    /// The first date that is later if the day comes first, and if the month does.
+    /// The first future date in a title and its question, for the day-first and for the month-first interpretation.
     later: [Option<(String, FileQuestion)>; 2],
     period: Option<FileQuestion>,
     other_party: Option<FileQuestion>,
     unit: Option<FileQuestion>,
-    /// It counts once a line has another one.
+    /// The currency named in a title, and the question to raise if a data row has a different currency.
     currency: Option<(String, FileQuestion)>,
     thousands: Option<(u64, String)>,
     totals: RunningTotals,
@@ -70,7 +70,7 @@ impl<'a> TitleSurvey<'a> {
         let is_title = row.line < self.layout.header_line || row.values().nth(1).is_none();
         let is_label = |first: &str| !is_line || first.contains(':') || OWNERS.is_in(first) || SETTLING.is_in(first);
         let layout = self.layout;
-        // such as `Account,carol`, although that is also a line, which fails
+        // Detect a label and a value such as `Account,carol`, even though it also counts as an invalid data row.
         let is_labelled = || {
             let first = row.values().next().unwrap_or_default();
             let is_name = is_title || !first.contains(|it: char| it.is_ascii_digit());
@@ -106,7 +106,7 @@ impl<'a> TitleSurvey<'a> {
         }
     }
 
-    /// The name of a sheet is a title, too.
+    /// Checks the sheet's name as if it were a title.
     pub(super) fn take_sheet_name(&mut self, name: &str) {
         if is_stopping_remark(name) || WordList("settled rejected failed draft").has(&key_of(name)) {
             self.waiting =
@@ -114,14 +114,15 @@ impl<'a> TitleSurvey<'a> {
         }
     }
 
-    /// `is_by_header` says that a saved mapping counts although nobody has asked for it.
+    /// Returns the questions about titles. `is_matched_by_header` is set if any saved mapping was selected
+    /// automatically instead of by name.
     pub(super) fn finish(self, conventions: &Conventions, is_by_header: bool) -> impl Iterator<Item = FileQuestion> {
         let scale = self.scale_question(is_by_header);
         let is_later = |(text, _): &(String, FileQuestion)| {
             conventions.possible_days(text).iter().any(|day| *day > conventions.today)
         };
         let later = self.later.into_iter().flatten().find(is_later).map(|(_, question)| question).or(self.period);
-        // one answer counts for all titles, so the question names all
+        // The `titles` option applies to all titles, so a single question lists them all.
         let all =
             [self.stopping, later.filter(|_| self.has_line_without_date), self.other_party, self.unit, self.wrong_sum];
         let titles = all.into_iter().flatten().reduce(|first, next| FileQuestion {
@@ -131,7 +132,8 @@ impl<'a> TitleSurvey<'a> {
         titles.into_iter().chain(scale)
     }
 
-    /// A saved answer was given for another file's titles, so it does not count for one that leaves little doubt.
+    /// Builds a question about a title, unless titles are ignored. A saved mapping was made for another file's titles,
+    /// so it cannot suppress the question if `is_strong_hint` is set.
     fn question(&self, line: u64, title: &str, why: &str, is_plain: bool) -> Option<FileQuestion> {
         let is_ignored = if is_plain { self.given.ignores_titles } else { self.layout.mapping.ignores_titles };
         let readings = [("ignore".to_owned(), "settle them anyway".to_owned())];
@@ -157,7 +159,7 @@ impl<'a> TitleSurvey<'a> {
         let (layout, words) = (self.layout, words_of(title));
         let is_code = |word: &str| currency::is_well_known(&word.to_uppercase());
         let has_currency = title.contains(currency::is_sign) || words.iter().any(|word| is_code(word));
-        // such as EUR m, kEUR or k€
+        // A currency with a multiplier, such as EUR m, kEUR or k€.
         let is_multiple = |word: &String| {
             let code = word.strip_prefix(['k', 'm']).or(word.strip_suffix(['k', 'm']));
             code.is_some_and(|code| is_code(code) || (code.is_empty() && has_currency))
@@ -196,7 +198,7 @@ impl<'a> TitleSurvey<'a> {
                 self.period.get_or_insert_with(|| question.clone());
             }
             let days = date::readings(&phrase, today).unwrap_or_default();
-            // the day on which it was printed
+            // Today's date is probably the date on which the report was printed.
             let is_today = days.contains(&Some(today)) && !is_plain;
             for (first, _) in self.later.iter_mut().zip(days).filter(|(_, day)| *day > Some(today) && !is_today) {
                 first.get_or_insert_with(|| (phrase.clone(), question.clone()));
@@ -232,7 +234,7 @@ impl<'a> TitleSurvey<'a> {
                 (heading, *line, format!("{} may change the numbers", quoted(title)))
             }
             None => {
-                // any other heading may say so itself
+                // A non-standard heading may itself indicate thousands, so only standard headings are questioned.
                 let is_usual = |it: &ColumnHeading| ColumnHeading::of(it.index, &it.name).is_some();
                 let heading = headings
                     .find(|it| is_by_header && it.form == ValueForm::Thousands && is_usual(it) && !is_given(it))?;

@@ -1,4 +1,5 @@
-//! Whether a row that is skipped as a sum of payments is one. If not, it may be a payment, or rows are missing.
+//! Verifies the totals rows of a payment file. A total that does not add up may be a real payment, or may indicate
+//! missing rows.
 
 use super::columns::TableColumn::{Amount, Currency};
 use super::layout::{RowShape, TableLayout};
@@ -6,15 +7,17 @@ use super::rows::TableRow;
 use crate::decimal::Decimal;
 use crate::number;
 
-/// With a decimal point, and with a decimal comma. `None` if an amount has no such reading.
+/// An amount parsed with a decimal point and with a decimal comma. An entry is `None` if that interpretation is
+/// invalid.
 type Readings = [Option<Decimal>; 2];
 const NOTHING: Readings = [Some(Decimal::ZERO); 2];
 
-/// Trades are not added up, because their totals may be gross or net. Nor are several currencies.
+/// The running sums of a payment file in a single currency. Trades are not summed, because their totals may be gross or
+/// net.
 pub(super) struct RunningTotals {
     all: Readings,
     since_last_sum: Readings,
-    /// That of the first line, once there is one.
+    /// The currency of the first data row.
     currency: Option<String>,
     is_mixed: bool,
 }
@@ -24,7 +27,8 @@ impl RunningTotals {
         Self { all: NOTHING, since_last_sum: NOTHING, currency: None, is_mixed: false }
     }
 
-    /// Returns whether the row is no line, and has an amount that is not the sum of those above.
+    /// Adds a data row to the sums. For any other row, returns whether it has an amount that differs from the sum of
+    /// the rows above.
     pub(super) fn is_wrong_sum(&mut self, layout: &TableLayout, row: &TableRow, is_line: bool) -> bool {
         let amount = layout.value(row, Amount).filter(|_| !self.is_mixed && layout.shape() == RowShape::Payments);
         let Some((digits, unit)) = amount.map(number::split_unit) else { return false };

@@ -1,4 +1,5 @@
-//! Finds rows that would settle once, as repeats, although a date or an id says that they are two.
+//! Finds rows that would be treated as duplicates and settle only once, although a date or an id shows that they are
+//! distinct.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -12,13 +13,14 @@ use crate::conventions::FileQuestion;
 use crate::fault::{UnreadableFile, quoted};
 use crate::line::{FileLine, LineDue};
 
-/// A row is remembered until another one takes its slot, so memory is fixed, and twins that are far apart may be missed.
+/// The size of the hash table of seen rows. A row is evicted when another takes its slot, so memory use is fixed but
+/// duplicates that are far apart may be missed.
 const SLOTS: usize = 16_384;
 const COMPARED_MAX: usize = 6;
 
 #[derive(Clone, Copy, Default)]
 struct SeenRow {
-    /// The hash of what it asks for.
+    /// The hash of the cells that define the row's order.
     order: u64,
     line: u64,
     /// The hash of each compared cell, or 0 if it is empty.
@@ -27,7 +29,7 @@ struct SeenRow {
 
 pub(super) struct TwinSurvey<'a> {
     layout: &'a TableLayout,
-    /// The dates that are read, and then the ids that are not.
+    /// The columns to compare: the mapped date columns, followed by the unmapped id columns.
     compared: Vec<usize>,
     seen: Vec<SeenRow>,
     question: Option<FileQuestion>,
@@ -42,7 +44,7 @@ impl<'a> TwinSurvey<'a> {
         };
         let dates = layout.all(SettlementDate).chain(layout.all(TradeDate)).map(|heading| heading.index);
         let ids = layout.unread.iter().filter(is_id).map(|column| column.index);
-        // a mapping may ignore a second reference, but that does not make two rows one
+        // A second reference column distinguishes rows even if the mapping ignores it.
         let usual = layout.header.iter().enumerate().filter_map(|(index, name)| ColumnHeading::of(index, name));
         let is_ignored = |index: &usize| layout.read_at(*index).is_none() && !layout.is_unread(*index);
         let ignored = usual.filter(|it| it.column == Reference && key_of(&it.name) != "id").map(|it| it.index);

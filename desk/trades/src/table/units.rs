@@ -1,4 +1,4 @@
-//! What the word or sign beside a number means.
+//! Interprets the unit or currency sign next to a number.
 
 use super::columns::{ColumnHeading, ValueForm};
 use super::meaning::RowReader;
@@ -6,13 +6,14 @@ use crate::conventions::LocatedValue;
 use crate::currency;
 use crate::fault::{LineFault, cell_name, quoted};
 
-/// Words that count securities one by one. Lots and contracts have a size, so they are not among them.
+/// Units that count individual securities. Lots and contracts are excluded because they contain several units.
 const COUNTING_WORDS: &str = "share shares share(s) sh shs shrs unit units pc pcs piece pieces bonds st stk stck stück aktien anteile \
     actions titres parts acciones títulos azioni pz ações stuks aandelen aktier szt ks db шт 株 股 주";
 const CENTS: &str = "¢ c ct cts cent cents";
 
 impl RowReader<'_> {
-    /// The asset that a cell's unit names. `None` if it only confirms `stated`, the asset of the row's other cells or its heading.
+    /// Returns the asset that a cell's unit names, or `None` if the unit only confirms `stated`, the asset from the
+    /// heading or the row's other cells.
     pub(super) fn asset_of_unit<'u>(
         &self,
         heading: &ColumnHeading,
@@ -21,7 +22,7 @@ impl RowReader<'_> {
         stated: Option<&str>,
     ) -> Result<Option<&'u str>, LineFault> {
         if stated.is_some_and(|asset| currency::agrees(unit, asset)) {
-            // an issuer or hundredths add to it
+            // The unit may add an issuer, or indicate hundredths.
             return Ok(Some(unit).filter(|_| currency::of_local_name(unit).is_empty()));
         }
         if self.identity(unit).is_some() || unit.contains('@') {
@@ -35,7 +36,7 @@ impl RowReader<'_> {
             _ if is_among(CENTS) && heading.form == ValueForm::Hundredths => Ok(None),
             _ if is_among(CENTS) => Err(self.in_hundredths(heading, value, unit)),
             _ if is_among(COUNTING_WORDS) && symbol.is_some_and(|it| !currency::is_well_known(it)) => Ok(None),
-            // in a text, it may be the mistyped symbol of an asset
+            // In a text cell, the unit may be a mistyped asset symbol.
             _ if !self.row.is_number(heading.index) => Ok(Some(unit)),
             [code] if word.len() > 1 || stated.is_some() => Ok(Some(code)),
             _ if currency::is_currency(unit) || (stated.is_none() && unit.len() > 2 && unit == unit.to_uppercase()) => {
@@ -67,7 +68,7 @@ impl RowReader<'_> {
         )
     }
 
-    /// A fault that names the cell, if the file is a workbook.
+    /// Builds a fault that includes the cell's address if the file is a workbook.
     pub(super) fn cell_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, why: &str) -> LineFault {
         match u64::try_from(heading.index).ok().filter(|_| !self.row.kinds.is_empty()) {
             Some(column) => value.fault(&format!("in cell {} {why}", cell_name(column, self.row.line))),

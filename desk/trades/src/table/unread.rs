@@ -1,4 +1,4 @@
-//! What the heading of a column that is not read says about it.
+//! Classifies unmapped columns by their headings.
 
 use super::columns::{ColumnHeading, TableColumn};
 use super::words::{WordList, key_of, words_of};
@@ -8,26 +8,26 @@ use super::words::{WordList, key_of, words_of};
 pub(super) struct UnreadColumn {
     pub(super) index: usize,
     pub(super) topic: ColumnTopic,
-    /// Whether its dates are those of a security or an order, such as a maturity.
+    /// Whether the column's dates belong to a security or an order, such as a maturity date.
     pub(super) has_far_dates: bool,
-    /// Whether its numbers are names.
+    /// Whether the column's numbers are identifiers instead of amounts.
     pub(super) has_codes: bool,
 }
 
-/// What a column seems to be about.
+/// The likely subject of a column, inferred from its heading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ColumnTopic {
-    /// It has a known heading, but another column counts, or rows of this shape have no use for it.
+    /// The heading is recognised, but another column takes precedence or the row shape does not use it.
     Known(TableColumn),
-    /// If it is set, the row may be cancelled, held, corrected or a copy.
+    /// A flag that may mark the row as cancelled, held, corrected or duplicated.
     Flag,
-    /// If it is denied, the row may not be meant to settle.
+    /// An approval flag. If it is false, the row may not be meant to settle.
     Approval,
     Status,
     Version,
     /// The kind of transaction.
     Kind,
-    /// The reference of an earlier row, which this one may correct.
+    /// The reference of an earlier row that this row may correct.
     Original,
     SettlementDate,
     Currency,
@@ -41,23 +41,23 @@ pub(super) enum ColumnTopic {
     Gross,
     Amount,
     Direction,
-    /// Whose row it may be.
+    /// The account or party that the row may belong to.
     Owner,
-    /// What only a bond has.
+    /// An attribute of a bond, such as its coupon or maturity.
     BondTerm,
     /// The name of a party or a security.
     Name,
     /// Free text.
     Remark,
-    /// A fact that has no bearing on a settlement.
+    /// Information that does not affect settlement.
     Harmless,
-    /// Only its values can tell.
+    /// The heading gives no hint, so the column is judged by its values.
     Unknown,
 }
 
 const DATES: WordList = WordList("date dt day time by on *datum tag fecha data");
 const PERIODS: WordList = WordList("days cycle period lag offset tage");
-/// Each of these is a settlement date if it is the whole heading.
+/// Words that denote a settlement date if they are the whole heading.
 const DUE: WordList = WordList("isd csd sd vd due settles fallig termin echeance scadenza vencimiento");
 pub(super) const SETTLING: WordList = WordList(
     "settl* sett stl value val pay* due deliver* effective release* *valuta fallig* *zahlung wertstellung reglement valeur \
@@ -79,7 +79,7 @@ pub(super) const OWNERS: WordList = WordList(
 pub(super) const OTHER_SIDE: WordList =
     WordList("counter* cpty contra* benefici* payee creditor their to kontrahent* gegen* empfanger* contrepartie");
 
-/// The first one that has a word of the heading counts.
+/// The keywords of each topic. The first topic that matches a word in the heading applies.
 const TOPICS: [(ColumnTopic, WordList); 22] = [
     (ColumnTopic::Remark, WordList("*comment remark* memo narrative *bemerkung *kommentar observacion*")),
     (
@@ -188,7 +188,7 @@ impl UnreadColumn {
         Self { index, topic, has_far_dates, has_codes: CODES.is_in(name) }
     }
 
-    /// The lower, the likelier it is that a column with this heading has that meaning.
+    /// Returns a sort key that is lower the more likely a column with this heading is to have `meaning`.
     pub(super) fn distance(&self, name: &str, meaning: &str) -> (bool, bool) {
         let meanings = [
             (ColumnTopic::Price, "price*"),
@@ -214,7 +214,8 @@ impl UnreadColumn {
     }
 }
 
-/// Such as `Type`, `Event Type` or `Trans Code`, but not `Order Type`.
+/// Whether a heading denotes the transaction type, as `Type`, `Event Type` and `Trans Code` do but `Order Type` does
+/// not.
 fn names_a_kind(name: &str) -> bool {
     let words = words_of(name);
     let is_code = words.len() == 2 && words[1] == "code" && words[0].starts_with("tran");

@@ -1,6 +1,7 @@
 //! Compares headings and values with lists of words, whatever their letter case, accents and punctuation.
 
-/// Words as [`key_of`] writes them, separated by spaces. `cancel*` stands for all that begin so, and `*betrag` for all that contain it.
+/// A space-separated list of words, normalised by [`normalised_key`]. `cancel*` matches words that start with `cancel`,
+/// and `*betrag` matches words that contain `betrag`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WordList(pub(super) &'static str);
 
@@ -13,13 +14,13 @@ impl WordList {
         })
     }
 
-    /// Whether it has the whole text, or one of its words.
+    /// Whether the list matches the whole of `text` or any word in it.
     pub(super) fn is_in(self, text: &str) -> bool {
         self.has(&key_of(text)) || words_of(text).iter().any(|word| self.has(word))
     }
 }
 
-/// Lower-case letters and digits only, without the commonest accents.
+/// Reduces `text` to lower-case letters and digits, and removes the most common accents.
 pub(crate) fn key_of(text: &str) -> String {
     let plain = |letter| match letter {
         'ä' | 'à' | 'â' | 'á' => 'a',
@@ -34,7 +35,7 @@ pub(crate) fn key_of(text: &str) -> String {
     text.chars().flat_map(char::to_lowercase).filter(|character| character.is_alphanumeric()).map(plain).collect()
 }
 
-/// The keys of its words, also of those in `camelCase`.
+/// Splits `text` into normalised words, including at `camelCase` boundaries.
 pub(super) fn words_of(text: &str) -> Vec<String> {
     let (mut spaced, mut was_lower) = (String::with_capacity(text.len()), false);
     for character in text.chars() {

@@ -1,4 +1,4 @@
-//! The zip archive of an xlsx or ods, and the XML in it, both within limits.
+//! Reads the zip archive of an xlsx or ods file and the XML inside it, and enforces size limits on both.
 
 use std::cell::Cell;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -14,13 +14,13 @@ use super::sheets::ROW_BYTES_MAX;
 use super::{MIB, damaged, encrypted, too_large};
 use crate::fault::UnreadableFile;
 
-/// How much may be read to list the archive's files. It bounds the list's memory.
+/// The maximum number of bytes read to list the archive's files, which bounds the memory used by the list.
 const DIRECTORY_BYTES_MAX: u64 = 2 * MIB;
 /// The largest tag or text, in bytes.
 const EVENT_BYTES_MAX: u64 = MIB / 4;
 const DEPTH_MAX: usize = 64;
 
-/// Names are without their prefixes.
+/// An event from the XML parser. Element names have no namespace prefix.
 pub(super) enum XmlItem<'a> {
     Open(&'a [u8], XmlAttributes<'a>),
     Text(&'a str),
@@ -53,7 +53,7 @@ impl XmlAttributes<'_> {
     }
 }
 
-/// Fails once it has read as much as `left` allows.
+/// A reader that fails when it exceeds the budget in `remaining_bytes`.
 struct MeteredReader<R> {
     source: R,
     left: Rc<Cell<u64>>,
@@ -96,7 +96,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
         self.zip.index_for_name(name).is_some()
     }
 
-    /// Gives the items of one file of the archive to `visit`, in their order.
+    /// Parses one XML file in the archive, and calls `visit` for each item in document order.
     pub(super) fn walk(
         &mut self,
         name: &str,
@@ -106,7 +106,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
             let is_encrypted = matches!(fault, ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED));
             if is_encrypted { encrypted() } else { damaged(format!("{name}: {fault}")) }
         })?;
-        // the library fails as soon as a file unpacks to more than this
+        // The declared size is safe to use, because the zip library fails as soon as a file unpacks to more.
         self.unpacked_bytes = self.unpacked_bytes.saturating_add(file.size());
         if self.unpacked_bytes > self.unpacked_bytes_max {
             return Err(too_large(format!("it unpacks to more than {} MiB", self.unpacked_bytes_max / MIB)));
@@ -147,7 +147,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
     }
 }
 
-/// Adds to the text of a cell.
+/// Appends to the text of a cell, and fails if the cell becomes too large.
 pub(super) fn append(text: &mut String, more: &str) -> Result<(), UnreadableFile> {
     text.push_str(more);
     if text.len() > ROW_BYTES_MAX { Err(too_large("a cell has more than 64 KiB")) } else { Ok(()) }

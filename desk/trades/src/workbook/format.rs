@@ -6,48 +6,49 @@ use std::cmp::Ordering;
 
 use crate::currency;
 
-/// Excel allows 255. A translated style has more quotation marks.
+/// The maximum length of a format code. Excel allows 255 characters, but a code translated from an ods style needs more
+/// for quoting.
 pub(super) const CODE_BYTES_MAX: usize = 1_024;
 const DASHES: [char; 4] = ['-', '–', '—', '='];
 
-/// The sections of a code, of which a value selects one.
+/// A parsed number format. It has up to four sections, and the cell's value selects the section to use.
 #[derive(Debug, Clone)]
 pub(super) struct NumberFormat(Vec<FormatSection>);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct FormatSection {
-    /// The results of comparing a value with the bound that select this section.
+    /// The condition that selects this section: the accepted comparison results and the bound to compare with.
     condition: Option<(Vec<Ordering>, f64)>,
     pub(super) is_date: bool,
     is_for_text: bool,
     pub(super) is_percentage: bool,
-    /// `None` shows all.
+    /// The number of decimal places displayed, or `None` to display all of them.
     pub(super) decimals: Option<u32>,
-    /// Each comma after the digits divides by a thousand.
+    /// How many times the displayed value is divided by 1,000: once for each comma after the digits.
     pub(super) thousands: u32,
-    /// The currency of the locale that the code gives for its currency sign.
+    /// The currency of the locale that the format code attaches to its currency sign.
     pub(super) local_currency: Option<&'static str>,
-    /// The digits before the point (`None`), with the text around and between them.
+    /// The placeholders for integer digits (`None`) and the literal characters around and between them.
     pattern: Vec<Option<char>>,
-    /// How many digits are shown at least.
+    /// The minimum number of integer digits displayed.
     zeros: usize,
     has_groups: bool,
     has_point: bool,
-    /// Whether it has an exponent or a fraction.
+    /// Whether the section displays an exponent or a fraction.
     is_notation: bool,
 }
 
-/// What a section displays beside the digits.
+/// The unit that a format section displays next to the digits.
 #[derive(Debug)]
 pub(super) struct FormatUnit {
-    /// One word or sign, or empty.
+    /// A single word or sign. Empty if there is no unit.
     pub(super) name: String,
     /// Whether dashes stand for zero decimals, as in `300.--`.
     pub(super) has_dashes: bool,
 }
 
 impl NumberFormat {
-    /// A format that Excel knows by its number.
+    /// Returns Excel's built-in format with the given id.
     pub(super) fn built_in(id: u32) -> Self {
         Self::parse(match id {
             1 | 59 => "0",
@@ -93,13 +94,13 @@ impl NumberFormat {
         self.0.iter().enumerate().find(applies).map_or(&self.0[0], |(_, section)| section)
     }
 
-    /// How a text is displayed, if the format adds anything to it.
+    /// Returns `text` as the format displays it, or `None` if the format adds nothing.
     pub(super) fn around_text(&self, text: &str) -> Option<String> {
         let section = self.0.last().filter(|it| it.is_for_text && !text.is_empty())?;
         section.pattern.iter().flatten().any(|it| !it.is_whitespace()).then(|| section.filled(text))
     }
 
-    /// Whether it accounts for all letters and currency signs of a displayed number.
+    /// Whether this format produces all the letters and currency signs in `displayed`.
     pub(super) fn explains(&self, value: f64, displayed: &str) -> bool {
         let section = self.section(value);
         let mut signs = displayed.chars().filter(|it| it.is_alphabetic() || currency::is_sign(*it));
@@ -108,7 +109,8 @@ impl NumberFormat {
 }
 
 impl FormatSection {
-    /// `None` if the text is more than one unit, or makes the digits read as another number.
+    /// Returns the section's unit, or `None` if its literal text is more than one unit or changes how the digits are
+    /// read.
     pub(super) fn unit(&self) -> Option<FormatUnit> {
         let first = self.pattern.iter().position(Option::is_none)?;
         let last = self.pattern.iter().rposition(Option::is_none)?;
@@ -138,19 +140,19 @@ impl FormatSection {
             .then_some(FormatUnit { name, has_dashes: after_dashes.is_some() })
     }
 
-    /// What a number is as a name. `None` if that depends on the country.
+    /// Formats a number for use as an identifier. Returns `None` if the result would depend on the locale.
     pub(super) fn label(&self, digits: &str) -> Option<String> {
         let is_local =
             self.has_point || self.is_percentage || self.is_notation || (self.has_groups && digits.len() > 3);
         (!is_local).then(|| if self.pattern.contains(&None) { self.filled(digits) } else { digits.to_owned() })
     }
 
-    /// The words that it displays instead of any digits, such as `cancelled`.
+    /// Returns the text that the section displays instead of the number, such as `cancelled`.
     pub(super) fn replacement(&self) -> Option<String> {
         self.pattern.iter().copied().collect::<Option<String>>().filter(|text| text.contains(char::is_alphabetic))
     }
 
-    /// Fills the places from the right. The first one takes all digits that are left.
+    /// Fills the digit placeholders from the right. The leftmost placeholder takes all remaining digits.
     pub(super) fn filled(&self, digits: &str) -> String {
         let mut digits: Vec<char> = format!("{digits:0>width$}", width = self.zeros).chars().collect();
         let (first, mut reversed) = (self.pattern.iter().position(Option::is_none), Vec::new());
@@ -164,7 +166,8 @@ impl FormatSection {
         reversed.into_iter().rev().collect()
     }
 
-    /// Whether all text between the digits separates groups: of three digits, or of two as in India.
+    /// Whether all literals between the digits are group separators, for groups of three digits or Indian groups of
+    /// two.
     fn has_only_separators(&self, digits: &[Option<char>]) -> bool {
         let mut places = 0;
         digits.iter().rev().all(|part| {
@@ -173,14 +176,14 @@ impl FormatSection {
             match part {
                 None => true,
                 Some(' ' | '\u{a0}') if self.is_notation => true,
-                // after a forced zero, it is a decimal mark
+                // After a mandatory zero, a point or comma is a decimal mark.
                 Some('.' | ',') => ends_group && self.zeros <= places,
                 Some(other) => ends_group && (other.is_whitespace() || matches!(other, '\'' | '’' | '`' | '´' | '٬')),
             }
         })
     }
 
-    /// A date has digits only for fractions of a second.
+    /// Whether the digit placeholders are valid in a date format, which uses them only for fractions of a second.
     fn has_only_date_places(&self) -> bool {
         self.zeros == 0 && self.pattern.iter().filter(|it| it.is_none()).count() <= usize::from(self.has_point)
     }
@@ -230,7 +233,8 @@ impl FormatSection {
         characters.as_str()
     }
 
-    /// Reads `[$€-407]`, `[>=100]` or `[h]`. Colours and numeral systems change no value.
+    /// Parses a bracketed token such as `[$€-407]`, `[>=100]` or `[h]`. Colours and numeral systems do not affect the
+    /// value and are ignored.
     fn take_bracket(&mut self, inner: &str) {
         let bound = inner.trim_start_matches(['<', '>', '=']);
         if let Some(currency) = inner.strip_prefix('$') {

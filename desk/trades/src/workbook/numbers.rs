@@ -1,4 +1,5 @@
-//! From a binary number and its format to exact decimals, dates and names. All kinds of workbook share it.
+//! Converts a floating-point cell value and its format to an exact decimal, a date or an identifier. Shared by all
+//! workbook formats.
 
 use chrono::{Days, NaiveDate};
 
@@ -6,18 +7,18 @@ use super::format::NumberFormat;
 use super::sheets::{CellKind, SheetCell};
 use crate::decimal::Decimal;
 
-/// A spreadsheet keeps 15 digits, so from here on a whole number may have lost some.
+/// Spreadsheets store 15 significant digits, so an integer of this size or larger may have lost precision.
 const EXACT_MAX: f64 = 1e15;
 const SECONDS_PER_DAY: u64 = 86_400;
 
-/// The day from which a workbook counts.
+/// The epoch of a workbook's date serial numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DateSystem {
     From1900,
     From1904,
 }
 
-/// `currency` is the one that the cell declares, if any.
+/// Converts a numeric value and its format to a cell. `currency` is the currency that the cell declares, if any.
 pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem, currency: Option<&str>) -> SheetCell {
     // the sections for zero and for negative values add only dashes and signs
     let section = format.section(value.abs().max(f64::MIN_POSITIVE));
@@ -38,10 +39,10 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
         None => (format!("[{}]", section.filled(&shown.with_decimals(decimals)).trim()), decimals),
     };
     let unit = currency.filter(|_| unit.is_empty()).unwrap_or(&unit);
-    // as in CSV, a point that is shown says that these are no minor units
+    // As in CSV, a displayed decimal point shows that the amount is not in minor units.
     let sign = if value < 0.0 { "-" } else { "" };
     let written = |number: Decimal| format!("{sign}{} {unit}", number.with_decimals(decimals)).trim_end().to_owned();
-    // a difference of two large numbers has its noise in earlier digits
+    // Subtracting two large numbers leaves floating-point error in more significant digits.
     let is_noise =
         shown.distance(stored).and_then(|it| it.shifted(9)).is_some_and(|it| it <= stored && it <= Decimal::whole(10));
     let kind = CellKind::Number {
@@ -52,16 +53,16 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
     SheetCell { text: written(if is_noise { shown } else { stored }), kind: Some(kind) }
 }
 
-/// The decimal number that was meant, without its sign. What binary arithmetic has added beyond the 15th digit is dropped.
+/// Recovers the intended absolute decimal value, discarding floating-point error beyond the 15th digit.
 pub(super) fn exact(value: f64, is_percentage: bool) -> Option<Decimal> {
     let value = Some(value.abs()).filter(|value| *value < EXACT_MAX)?;
     let with_digits = |digits: usize| format!("{value:.*e}", digits - 1).parse::<f64>().ok();
-    // noise is followed by no digit of its own, so two digits fewer give the same
+    // Treat the tail as floating-point error only if rounding to 13 and to 15 digits gives the same value.
     let meant = with_digits(15).filter(|rounded| Some(*rounded) == with_digits(13)).unwrap_or(value);
     Decimal::parse(&meant.to_string())?.shifted(if is_percentage { 2 } else { 0 })
 }
 
-/// As a spreadsheet writes it into CSV, where it is refused by name.
+/// Writes a value in scientific notation, as a CSV export would, so that it is refused with the same message.
 fn inexact(value: f64) -> SheetCell {
     let text = format!("{value:.14E}");
     SheetCell::text(if text.contains("E-") { text } else { text.replace('E', "E+") })
@@ -72,7 +73,7 @@ fn date_text(days: f64, system: DateSystem) -> Option<String> {
     let (days, time) = (seconds / SECONDS_PER_DAY, seconds % SECONDS_PER_DAY);
     let time = format!("{:02}:{:02}:{:02}", time / 3_600, time / 60 % 60, time % 60);
     let start = match system {
-        // Excel counts a 29 February 1900
+        // The epoch is a day earlier because Excel wrongly treats 1900 as a leap year.
         DateSystem::From1900 => NaiveDate::from_ymd_opt(1899, 12, 30),
         DateSystem::From1904 => NaiveDate::from_ymd_opt(1904, 1, 1),
     };

@@ -1,4 +1,4 @@
-//! OpenDocument spreadsheets. A cell has its value, and also the text that the sheet shows.
+//! Reads OpenDocument spreadsheets, in which a cell stores both its value and its displayed text.
 
 mod styles;
 
@@ -35,12 +35,12 @@ pub(super) fn unpack<R: Read + Seek>(
 #[derive(Default)]
 struct OdsContent {
     styles: OdsStyles,
-    /// The default cell style of the columns before each key, and of this row.
+    /// The default cell style of each range of columns, keyed by the exclusive end of the range.
     column_styles: BTreeMap<u64, Option<String>>,
     row_style: Option<String>,
     style: String,
     hiding_styles: BTreeSet<String>,
-    /// How many comments and drawings are open. Their text is not that of a cell.
+    /// The nesting depth of comments and drawings, whose text is not cell content.
     asides: usize,
     row: u64,
     rows: u64,

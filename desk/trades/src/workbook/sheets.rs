@@ -1,4 +1,5 @@
-//! The text that sheets are unpacked into: CSV in UTF-8, one row for each of the sheet's, with marks for what CSV cannot say.
+//! The intermediate format of unpacked sheets: UTF-8 CSV with one row per sheet row, and control characters that mark
+//! cell types and hidden rows.
 
 use std::io::Write;
 use std::ops::Range;
@@ -6,22 +7,24 @@ use std::ops::Range;
 use super::{MIB, damaged, too_large};
 use crate::fault::{UnreadableFile, quoted};
 
-/// Begins a number, and separates its forms.
+/// Marks the start of a numeric cell, and separates its representations.
 const NUMBER: char = '\u{1}';
 const DATE: char = '\u{2}';
 const FORMATTED_TEXT: char = '\u{4}';
-/// Begins a row that is hidden or filtered out.
+/// Marks the start of a row that is hidden or filtered out.
 pub(crate) const HIDDEN_ROW: char = '\u{3}';
 pub(super) const SHEETS_MAX: usize = 256;
-/// As in Excel.
+/// The maximum number of rows in a sheet, which matches Excel's limit.
 pub(super) const ROWS_MAX: u64 = 1_048_576;
-/// Columns up to the last one with a value.
+/// The maximum number of columns, counted up to the last column with a value.
 pub(super) const COLUMNS_MAX: u64 = 1_024;
-/// As in CSV.
+/// The maximum size of a row, which matches the limit for CSV files.
 pub(super) const ROW_BYTES_MAX: usize = 64 * 1024;
-/// How many merged cells are kept of a column, and of a sheet. One among the lines is enough to refuse it.
+/// The maximum number of merged ranges recorded per column and per sheet. A single range in the data rows is enough to
+/// refuse the sheet.
 const MERGED_MAX: (usize, usize) = (32, 1_024);
-/// Has the form of a spreadsheet's error, so that it is never taken for a value.
+/// The placeholder for a formula without a saved result. It looks like a spreadsheet error so that it is never read as
+/// a value.
 pub(super) const NO_VALUE: &str = "#FORMULA WITHOUT A SAVED VALUE!";
 
 #[derive(Debug, Clone)]
@@ -29,34 +32,34 @@ pub(crate) struct UnpackedSheet {
     pub(crate) name: String,
     pub(crate) is_hidden: bool,
     pub(crate) bytes: Range<u64>,
-    /// The first ones of each column that span several rows.
+    /// The merged ranges that span several rows. Only the first few in each column are recorded.
     pub(crate) merged: Vec<MergedCells>,
 }
 
-/// Rows and columns count from 0.
+/// A range of merged cells. Row and column indices start at 0.
 #[derive(Debug, Clone)]
 pub(crate) struct MergedCells {
     pub(crate) rows: Range<u64>,
-    /// The first one, which has the value.
+    /// The leftmost column of the range, which contains the value.
     pub(crate) column: u64,
 }
 
-/// What a cell of a workbook is, unless it is plain text.
+/// The type of a workbook cell that is not plain text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CellKind {
-    /// Its text has a decimal point, no groups, and perhaps a unit. If its format is not understood, the displayed text
-    /// takes the place of the unit, in square brackets.
+    /// A number, written with a decimal point, no group separators and an optional unit. If the cell's format is not
+    /// understood, the displayed text in square brackets replaces the unit.
     Number {
-        /// The same for the number that the sheet shows, if that is another one.
+        /// The displayed number in the same notation, if it differs from the stored number.
         shown: Option<String>,
-        /// What the cell is as a name, such as `T-0012`; `None` if that depends on the country.
+        /// The number formatted as an identifier, such as `T-0012`. `None` if that would depend on the locale.
         label: Option<String>,
         /// The currency that a sign such as `$` stands for in the format's locale.
         local_currency: Option<String>,
     },
-    /// A text to which its format adds more.
+    /// Text that the cell's format displays with additional characters.
     FormattedText { shown: String },
-    /// Its text is in ISO 8601.
+    /// A date, written in ISO 8601 format.
     Date,
 }
 
@@ -71,7 +74,7 @@ impl SheetCell {
         Self { text: text.into(), kind: None }
     }
 
-    /// Has a form that is never taken for a value.
+    /// Creates an error cell, whose text is never read as a value.
     pub(super) fn error(name: &str) -> Self {
         Self::text(if crate::number::damage(name).is_some() { name.to_owned() } else { format!("#ERROR {name}!") })
     }
@@ -80,7 +83,7 @@ impl SheetCell {
         Self::text(if is_true { "TRUE" } else { "FALSE" })
     }
 
-    /// From ISO 8601. Midnight is no time.
+    /// Creates a date cell from ISO 8601 text. A time of midnight is omitted.
     pub(super) fn date(text: &str) -> Self {
         Self { text: text.trim_end_matches("T00:00:00").to_owned(), kind: Some(CellKind::Date) }
     }
@@ -103,7 +106,7 @@ impl SheetCell {
     }
 }
 
-/// Takes the marks out of a cell of the unpacked text.
+/// Removes the type markers from an unpacked cell and returns the cell's type.
 pub(crate) fn take_kind(cell: &mut String) -> Option<CellKind> {
     if cell.starts_with(DATE) {
         cell.remove(0);
@@ -120,13 +123,13 @@ pub(crate) fn take_kind(cell: &mut String) -> Option<CellKind> {
     Some(CellKind::Number { shown, label, local_currency })
 }
 
-/// Takes sheets, rows and cells in their order. Rows and columns count from 0.
+/// Writes the unpacked text. Sheets, rows and cells must be supplied in order, and indices start at 0.
 pub(super) struct SheetWriter<'a> {
     output: &'a mut dyn Write,
     sheets: Vec<UnpackedSheet>,
     written_bytes: u64,
     bytes_max: u64,
-    /// How many rows of this sheet are written.
+    /// The number of rows written for the current sheet.
     rows: u64,
     row: String,
     /// How many cells `row` has.
@@ -181,7 +184,7 @@ impl<'a> SheetWriter<'a> {
         }
     }
 
-    /// Writes the cells since the last call as these rows. Without any, it costs nothing.
+    /// Writes the cells added since the last call once for each row in `rows`. Does nothing if there are no cells.
     pub(super) fn end_rows(&mut self, rows: Range<u64>, is_hidden: bool) -> Result<(), UnreadableFile> {
         if std::mem::take(&mut self.columns) == 0 {
             return Ok(());
@@ -205,7 +208,7 @@ impl<'a> SheetWriter<'a> {
         Ok(())
     }
 
-    /// The sheets that have any value.
+    /// Flushes the output and returns the non-empty sheets.
     pub(super) fn finish(mut self) -> Result<Vec<UnpackedSheet>, UnreadableFile> {
         self.output.flush()?;
         self.sheets.retain(|sheet| !sheet.bytes.is_empty());
@@ -217,7 +220,7 @@ impl<'a> SheetWriter<'a> {
     }
 }
 
-/// Refuses one more sheet than these.
+/// Fails if a workbook that already has `sheets` sheets cannot have another.
 pub(super) fn check_sheet_count(sheets: usize) -> Result<(), UnreadableFile> {
     if sheets < SHEETS_MAX { Ok(()) } else { Err(too_large(format!("it has more than {SHEETS_MAX} sheets"))) }
 }

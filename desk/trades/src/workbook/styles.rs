@@ -1,4 +1,4 @@
-//! The number formats of an xlsx or xls, by the style of a cell.
+//! Maps the cell styles of an xlsx or xls file to number formats.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::sheets::{CellKind, SheetCell};
 use super::{damaged, too_large};
 use crate::fault::UnreadableFile;
 
-/// Excel has at most 65,490 styles, and some 250 formats of numbers.
+/// Excel allows at most 65,490 cell styles and about 250 number formats.
 const STYLES_MAX: usize = 65_536;
 const FORMATS_MAX: usize = 4_096;
 

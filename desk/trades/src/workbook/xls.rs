@@ -11,12 +11,12 @@ use super::styles::CellStyles;
 use super::{MIB, damaged, encrypted, refused, too_large};
 use crate::fault::UnreadableFile;
 
-/// The largest file, in bytes. It is kept in memory.
+/// The maximum size of an xls file, in bytes. The whole file is held in memory.
 pub(super) const FILE_BYTES_MAX: u64 = 32 * MIB;
-/// The cells of one sheet are kept in memory, too, because they may come in any order.
+/// The maximum number of cells in a sheet. A sheet's cells are held in memory because they may be stored in any order.
 pub(super) const CELLS_MAX: usize = 2_000_000;
 const BIFF8: u16 = 0x0600;
-/// `""` in the code of a formula.
+/// The encoding of the empty string `""` in a compiled formula.
 const EMPTY_TEXT: [u8; 2] = [0x17, 0];
 
 const FORMULA: u16 = 0x0006;
@@ -85,7 +85,7 @@ fn cut_off() -> UnreadableFile {
 
 struct XlsRecords<'a>(&'a [u8]);
 
-/// What is left of a record, and all that follows it, where it may be continued.
+/// The unread part of a record, and the rest of the stream, in which the record may be continued.
 #[derive(Clone)]
 struct XlsRecord<'a> {
     data: &'a [u8],
@@ -130,7 +130,8 @@ impl XlsRecord<'_> {
         self.text_of(length)
     }
 
-    /// Each part of a text says anew whether its characters have one byte or two.
+    /// Reads a string of `length` characters. Each continuation record specifies again whether characters have one or
+    /// two bytes.
     fn text_of(&mut self, length: u16) -> Result<String, UnreadableFile> {
         let [mut flags] = self.bytes()?;
         let runs = if flags & 8 == 0 { 0 } else { usize::from(self.u16()?) };
@@ -146,7 +147,7 @@ impl XlsRecord<'_> {
         Ok(String::from_utf16_lossy(&units))
     }
 
-    /// 30 bits of a whole or a binary number, perhaps of hundredths.
+    /// Reads an RK number: a 30-bit integer or truncated float, optionally divided by 100.
     fn short_number(&mut self) -> Result<f64, UnreadableFile> {
         let bytes = self.bytes()?;
         let value = match bytes[0] & 2 {
@@ -157,18 +158,18 @@ impl XlsRecord<'_> {
     }
 }
 
-/// What all sheets share.
+/// The workbook-level data that all sheets share.
 #[derive(Default)]
 struct XlsBook {
     counts_from_1904: bool,
     styles: CellStyles,
     texts: Vec<Box<str>>,
-    /// Where each begins, its name, and whether it is hidden.
+    /// Each sheet's offset in the stream, its name, and whether it is hidden.
     sheets: Vec<(usize, String, bool)>,
 }
 
 impl XlsBook {
-    /// Returns whether more records follow.
+    /// Applies a workbook-level record, and returns whether more records follow.
     fn take(&mut self, (kind, mut record): (u16, XlsRecord<'_>)) -> Result<bool, UnreadableFile> {
         match kind {
             PASSWORD => return Err(encrypted()),
@@ -206,16 +207,17 @@ struct XlsSheet {
     /// The style and the value, by row and column.
     cells: BTreeMap<(u16, u16), (u16, XlsValue)>,
     hidden_rows: BTreeSet<u16>,
-    /// The first and the last row, and the first column.
+    /// The first row, last row and first column of each merged range.
     merged: Vec<[u16; 3]>,
     last_formula: (u16, u16),
-    /// Whether a formula has a result, or can be seen to give an empty one. Libraries that compute nothing save all as empty.
+    /// Whether any formula has a result or can visibly produce an empty string. Libraries that do not evaluate formulas
+    /// save every result as empty.
     is_computed: bool,
 }
 
 impl XlsSheet {
     fn read(records: &mut XlsRecords<'_>) -> Result<Self, UnreadableFile> {
-        // a chart in a sheet has a beginning, an end and numbers of its own
+        // An embedded chart has its own begin, end and number records, so track the nesting depth.
         let (mut sheet, mut depth) = (Self::default(), 0_usize);
         loop {
             match (records.next()?, depth) {
@@ -311,7 +313,7 @@ fn value(kind: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, UnreadableFil
         _ => match record.bytes::<8>()? {
             [result @ (1 | 2), _, value, .., 0xFF, 0xFF] => XlsValue::Text(flag([value, result - 1]).into()),
             [3, .., 0xFF, 0xFF] => XlsValue::EmptyResult,
-            // a text follows in a record of its own
+            // The formula's string result follows in a separate record.
             [.., 0xFF, 0xFF] => XlsValue::Text(NO_VALUE.into()),
             bytes => XlsValue::Number(f64::from_le_bytes(bytes)),
         },

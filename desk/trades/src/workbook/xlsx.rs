@@ -11,9 +11,10 @@ use super::styles::CellStyles;
 use super::{damaged, too_large};
 use crate::fault::{UnreadableFile, cell_name};
 
-/// The texts that cells share stay in memory. In bytes: a million of them may have some 50 each.
+/// The maximum size of the shared string table, which is held in memory. Allows a million strings of about 50 bytes
+/// each.
 pub(super) const SHARED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The longest name or path that is kept, in bytes.
+/// The maximum length of a stored name or path, in bytes.
 const NAME_BYTES_MAX: usize = 512;
 
 pub(super) fn unpack<R: Read + Seek>(
@@ -62,7 +63,7 @@ pub(super) fn unpack<R: Read + Seek>(
     Ok(())
 }
 
-/// Collects the text of `v` and `t`, but not that of phonetic hints.
+/// Collects the text of `v` and `t` elements, excluding phonetic hints.
 #[derive(Default)]
 struct CellText {
     text: String,
@@ -81,7 +82,7 @@ impl CellText {
         Ok(())
     }
 
-    /// The text so far, in which `_x000D_` stands for a character.
+    /// Takes the collected text and decodes escapes such as `_x000D_`.
     fn finish(&mut self) -> String {
         let text = std::mem::take(&mut self.text);
         let (mut plain, mut rest) = (String::new(), text.as_str());
@@ -152,7 +153,7 @@ struct XlsxPlace {
     style: usize,
     has_formula: bool,
     text: CellText,
-    /// The contents of `v` and of `is`. The cell's type says which one counts.
+    /// The content of the `v` element. The cell's type determines whether this or the inline string (`is`) is used.
     value: Option<String>,
     inline: Option<String>,
 }
@@ -161,7 +162,8 @@ struct XlsxSheet<'a> {
     strings: &'a SharedStrings,
     styles: &'a CellStyles,
     system: DateSystem,
-    /// Libraries that compute nothing save 0 for every formula, and ask for all to be computed on opening.
+    /// Whether saved formula results are real. Libraries that do not evaluate formulas save 0 for each, and request
+    /// recalculation on load.
     is_computed: bool,
     place: XlsxPlace,
 }
@@ -237,7 +239,7 @@ impl XlsxSheet<'_> {
     }
 }
 
-/// From a name such as `AB12`.
+/// Returns the zero-based column index of a cell address such as `AB12`.
 fn column_of(name: &str) -> Option<u64> {
     let letters = name.bytes().take_while(u8::is_ascii_alphabetic).take(8).map(|letter| letter.to_ascii_uppercase());
     letters.fold(0_u64, |column, letter| column * 26 + u64::from(letter - b'A') + 1).checked_sub(1)

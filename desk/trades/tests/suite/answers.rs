@@ -1,4 +1,4 @@
-//! The answer to a table.
+//! Tests the response file that is written for a table.
 
 use trades::LineStatus;
 

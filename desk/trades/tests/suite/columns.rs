@@ -1,4 +1,4 @@
-//! Columns that are not read: harmless ones are listed, and the others are questions that a mapping answers.
+//! Tests unmapped columns: harmless columns are only listed, and the others raise questions that a mapping resolves.
 
 use trades::{FileMapping, NamedMapping, ReadingOptions, ReviewFault};
 
@@ -11,13 +11,13 @@ pub(crate) const BOTH_SIDES: [&str; 2] = ["ref;buyer;seller;qty;isin;amount;ccy"
 pub(crate) const PAYMENT: [&str; 2] = ["ref;to;amount;ccy", "P;bob;1000.00;EUR"];
 const INSTRUCTION: [&str; 2] = ["action;ref;party;counterparty;deliver", "pay;P;alice;bob;1000.00 EUR"];
 
-/// A table with further columns, which are written as `Fee=1.50;Note=late`.
+/// Appends extra columns, written as `Fee=1.50;Note=late`, to a one-row table.
 pub(crate) fn with([header, row]: [&str; 2], more: &str) -> String {
     let (headings, values): (Vec<_>, Vec<_>) = more.split(';').map(|column| column.split_once('=').unwrap()).unzip();
     format!("{header};{}\n{row};{}\n", headings.join(";"), values.join(";"))
 }
 
-/// Collects all that are wrong, so that one run shows them.
+/// Asserts that every result contains its expected text, and reports all failures together.
 pub(crate) fn expect_all(cases: impl IntoIterator<Item = (String, String, &'static str)>) {
     let wrong = cases.into_iter().filter(|(_, found, expected)| !found.contains(expected));
     let wrong: Vec<String> =

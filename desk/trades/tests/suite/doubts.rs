@@ -1,11 +1,11 @@
-//! What other columns and other rows show about a row, whatever their headings are.
+//! Tests ambiguities that are detected from the values in other columns and rows, regardless of their headings.
 
 use crate::columns::{BOTH_SIDES, BY_AMOUNT, BY_NET_AMOUNT, BY_PRICE, PAYMENT, expect_all, with};
 use crate::reading::{MESSAGES, read, read_answered};
 
 const BOND: [&str; 2] = ["ref;side;cpty;qty;isin;price;ccy", "T;buy;bob;10000;X;103.05;EUR"];
 
-/// Each of the further columns, which bars separate, has to give the expected text.
+/// Adds each `|`-separated set of columns to `base` in turn, and asserts that the result contains `expected`.
 fn expect_each(base: [&str; 2], columns: &str, expected: &'static str) {
     expect_all(columns.split('|').map(|more| (more.to_owned(), read(with(base, more)).concat(), expected)));
 }

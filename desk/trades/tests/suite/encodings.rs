@@ -1,4 +1,5 @@
-//! A file is in one encoding, and a reference that an encoding has changed is no new one.
+//! Tests that a file must use a single encoding, and that a wrongly decoded reference is not treated as a new
+//! reference.
 
 use std::io::Cursor;
 
@@ -41,7 +42,7 @@ fn one_encoding_is_not_taken_for_two() {
     for file in [marked.repeat(2).into_bytes(), utf16(&marked.repeat(2))] {
         assert_eq!(read(file), ["Müller-1: alice pay bob 1 USD"; 2]);
     }
-    // a character lies across the end of each chunk
+    // A multi-byte character straddles each chunk boundary.
     assert_eq!(
         read([HEADER, "P,bob,1 USD,€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€\n".repeat(3_000).as_bytes()].concat()).len(),
         3_000

@@ -1,4 +1,5 @@
-//! Each sample means the same however it is saved, or the cause is named.
+//! Tests that each sample file is read identically in every layout and encoding, and that unreadable files are refused
+//! with a reason.
 
 use trades::LineStatus;
 
@@ -61,7 +62,7 @@ fn layouts(sample: &str) -> Vec<String> {
 #[test]
 fn every_sample_and_its_answer_mean_the_same_in_every_saved_form() {
     for (sample, expected) in SAMPLES {
-        // each layout in every fifth form, and together in all
+        // Each layout is tested in every fifth encoding variant, so the layouts together cover all variants.
         let forms = |(index, layout): (usize, String)| saved_forms(&layout).into_iter().skip(index % 5).step_by(5);
         for file in layouts(sample).into_iter().enumerate().flat_map(forms) {
             assert_eq!(read(&file), expected, "{}", String::from_utf8_lossy(&file));

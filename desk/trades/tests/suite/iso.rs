@@ -1,4 +1,4 @@
-//! Settlement instructions of ISO 20022, and their answers.
+//! Tests ISO 20022 settlement instructions and their responses.
 
 use trades::LineStatus;
 

@@ -1,4 +1,4 @@
-//! Files as people have them, read and answered in memory.
+//! In-memory tests that read realistic trade files and write their responses.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod reading;

@@ -1,4 +1,4 @@
-//! Memory does not depend on a file's length.
+//! Tests that memory use does not depend on a file's length.
 
 use std::io::{Cursor, sink};
 
@@ -8,7 +8,7 @@ use zip::CompressionMethod;
 use crate::reading::{MESSAGES, TRADES, options, outcome};
 use crate::workbooks::{oversized, xlsx, xlsx_rows};
 
-/// The most bytes that are allocated at once while a file is reviewed, read and answered.
+/// Returns the peak allocation, in bytes, while a file is reviewed and read and its response is written.
 fn bytes_max(file: &str) -> u64 {
     let settled = outcome(LineStatus::Settled, "done");
     let counted = allocation_counter::measure(|| {

@@ -1,4 +1,4 @@
-//! Reads a file into short texts that a table can state.
+//! Test support that reads a file and summarises each line as a short string for table-driven tests.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ impl KnownNames for TestNames {
     }
 }
 
-/// The review, and the bytes that it reads: those of the file, or of the unpacked workbook.
+/// Reviews a file. Also returns the bytes to read lines from, which are the unpacked text for a workbook.
 pub(crate) fn reviewed(file: &[u8], options: ReadingOptions) -> Result<(FileReview, Vec<u8>), ReviewFault> {
     if !trades::is_workbook(&mut Cursor::new(file))? {
         return Ok((trades::review(Cursor::new(file), options)?, file.to_vec()));
@@ -34,7 +34,7 @@ pub(crate) fn reviewed(file: &[u8], options: ReadingOptions) -> Result<(FileRevi
     Ok((workbook.review(Cursor::new(&text), options)?, text))
 }
 
-/// With answers such as `columns=Fee:ignore&sheet=March`.
+/// Reads a file with mapping settings such as `columns=Fee:ignore&sheet=March`.
 pub(crate) fn read_answered(file: impl AsRef<[u8]>, answers: &str) -> Vec<String> {
     let mut options = options();
     for (option, value) in answers.split('&').filter_map(|answer| answer.split_once('=')) {
@@ -43,13 +43,13 @@ pub(crate) fn read_answered(file: impl AsRef<[u8]>, answers: &str) -> Vec<String
     read_with(file, options)
 }
 
-/// Alice's file on 15 January 2027.
+/// Returns the options for a file that Alice uploads on 15 January 2027.
 pub(crate) fn options() -> ReadingOptions {
     let today = CalendarDay::at(1_800_000_000_000);
     ReadingOptions { names: Some(Arc::new(TestNames)), ..ReadingOptions::new(today, vec!["alice".to_owned()]) }
 }
 
-/// One text for each line, or one for the file's fault.
+/// Returns a summary of each line, or a single error message if the file is refused.
 pub(crate) fn read_with(file: impl AsRef<[u8]>, options: ReadingOptions) -> Vec<String> {
     match reviewed(file.as_ref(), options) {
         Ok((review, file)) => review.read(Cursor::new(&file)).unwrap().map(|line| described(line.unwrap())).collect(),
@@ -103,7 +103,7 @@ pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
     }
 }
 
-/// The answer if every line has this outcome.
+/// Writes the response file in which every line has `outcome`.
 pub(crate) fn answer(file: impl AsRef<[u8]>, outcome: &LineOutcome) -> Vec<u8> {
     let (review, file) = reviewed(file.as_ref(), options()).unwrap();
     let (mut writer, mut bytes) = (review.answer(Cursor::new(&file)).unwrap(), Vec::new());
@@ -112,7 +112,7 @@ pub(crate) fn answer(file: impl AsRef<[u8]>, outcome: &LineOutcome) -> Vec<u8> {
     bytes
 }
 
-/// The text in each encoding, with each line end.
+/// Returns `text` in every combination of encoding and line ending.
 pub(crate) fn saved_forms(text: &str) -> Vec<Vec<u8>> {
     let mut forms = Vec::new();
     for text in [text.to_owned(), text.replace('\n', "\r\n"), text.replace('\n', "\r"), text.trim_end().to_owned()] {

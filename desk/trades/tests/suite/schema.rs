@@ -1,4 +1,5 @@
-//! Every element of sese.023 and sese.020 is read, harmless or refused. The schemas are not part of the project: `shape.txt` is derived from them.
+//! Tests that every element of sese.023 and sese.020 is read, ignored or refused. The schemas are not in the
+//! repository, but `shape.txt` is derived from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
@@ -17,7 +18,8 @@ pub(crate) fn schema_path(name: &str) -> String {
     format!("{data}/iso20022/{name}.xsd")
 }
 
-/// For each group, its members as `Name*|` (repeated, in a choice), each with its own group.
+/// The members of each schema group, each with the name of its own group. A `*` suffix marks a repeatable member, and
+/// `|` marks a choice.
 type Groups = BTreeMap<String, Vec<(String, String)>>;
 
 fn derived_groups() -> Groups {
@@ -33,7 +35,7 @@ fn derived_groups() -> Groups {
     include_str!("../../src/iso/shape.txt").lines().filter_map(|line| line.split_once(" = ")).map(group).collect()
 }
 
-/// The paths of everything that has a value.
+/// Returns the paths of all elements and attributes below `group` that contain a value.
 fn paths(groups: &Groups, group: &str, around: &str) -> BTreeSet<String> {
     let members = groups.get(group).map(Vec::as_slice).unwrap_or_default();
     let below = members.iter().flat_map(|(name, group)| paths(groups, group, &format!("{around}/{name}")));
@@ -41,7 +43,7 @@ fn paths(groups: &Groups, group: &str, around: &str) -> BTreeSet<String> {
     below.chain(has_value.then(|| around[1..].to_owned())).collect()
 }
 
-/// A message that has only this path.
+/// Builds a message that contains only the element or attribute at `path`.
 fn message_with(root: &str, path: &str) -> String {
     let (elements, attribute) =
         path.split_once("/@").map_or((path, String::new()), |(it, name)| (it, format!(" {name}=\"1\"")));
@@ -72,7 +74,7 @@ fn every_element_is_read_harmless_or_refused_by_its_path() {
         for (damaged, why) in
             [(format!("{element}/New"), "is not in sese"), (format!("{element}/@new"), "is not in sese")]
         {
-            // unless the element around it has refused the message already
+            // The unknown child is reported, unless its parent element already caused a refusal.
             let result = read(message_with(root, &damaged)).concat();
             assert!(
                 result.contains(&format!("{damaged}: {why}")) || result.contains(&format!(" {element}: ")),

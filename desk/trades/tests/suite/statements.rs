@@ -10,7 +10,8 @@ fn balance(total: &str, free: &str, locked: &str) -> WrittenBalance {
     WrittenBalance { total: total.to_owned(), free: free.to_owned(), locked: locked.to_owned() }
 }
 
-/// Alice delivers `amount` of an asset against dollars, after it was locked. Others have written `text`.
+/// Builds a statement in which Alice locks `amount` of an asset and delivers it against dollars. `text` is the
+/// untrusted reference.
 fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
     let (time, less) = ("2027-01-04T10:00:00.000Z".to_owned(), format!("-{amount}"));
     let lock = WrittenMovement {

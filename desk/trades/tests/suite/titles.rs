@@ -1,4 +1,4 @@
-//! Titles that say something about the rows, and saved answers that a later file contradicts.
+//! Tests titles that affect the meaning of the rows, and saved mappings that a later file contradicts.
 
 use trades::{FileMapping, NamedMapping, ReadingOptions};
 

@@ -1,4 +1,4 @@
-//! Numbers and dates: read exactly, asked about, or refused by name.
+//! Tests that each number and date is read exactly, raises a question, or is refused with a reason.
 
 use trades::{DateOrder, DecimalMark, ReadingOptions};
 

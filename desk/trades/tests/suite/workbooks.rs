@@ -1,4 +1,5 @@
-//! Workbooks: their cells mean what they do in CSV, or are asked about. A damaged or oversized one is refused with its cause.
+//! Tests that workbook cells are read as in CSV or raise a question, and that corrupt or oversized workbooks are
+//! refused with a reason.
 
 use std::io::{Cursor, Write};
 
@@ -8,7 +9,7 @@ use zip::{CompressionMethod, ZipWriter};
 
 use crate::reading::{options, outcome, read, read_answered, reviewed};
 
-/// `make.py` beside them says what is in them.
+/// The workbook fixtures. `make.py` in the same directory defines their content.
 pub(crate) const WORKBOOKS: [(&str, &[u8]); 5] = [
     ("xlsx", include_bytes!("../workbooks/from-1900.xlsx")),
     ("xlsx 1904", include_bytes!("../workbooks/from-1904.xlsx")),
@@ -26,7 +27,7 @@ pub(crate) fn zipped(files: &[(&str, &str)], method: CompressionMethod) -> Vec<u
     zip.finish().unwrap().into_inner()
 }
 
-/// An xlsx of sheets with these attributes and rows, and with these shared texts.
+/// Builds an xlsx file from each sheet's attributes and rows, and the shared strings.
 pub(crate) fn xlsx(sheets: &[(&str, &str)], shared: &str, method: CompressionMethod) -> Vec<u8> {
     let (mut listed, mut links) =
         (String::new(), r#"<Relationship Id="s" Type="/sharedStrings" Target="s.xml"/>"#.to_owned());
@@ -42,7 +43,7 @@ pub(crate) fn xlsx(sheets: &[(&str, &str)], shared: &str, method: CompressionMet
     zipped(&files.iter().map(|(name, text)| (&**name, &**text)).collect::<Vec<_>>(), method)
 }
 
-/// Rows of texts. A cell that begins with `<` is taken as it is.
+/// Converts semicolon-separated rows to xlsx text cells. A cell that begins with `<` is inserted as raw XML.
 pub(crate) fn xlsx_rows(csv: &str) -> String {
     let cell = |text: &str| match text.starts_with('<') {
         true => text.to_owned(),
@@ -169,7 +170,7 @@ fn number_cells_do_not_decide_how_text_is_read_and_errors_are_named() {
     );
 }
 
-/// The answer if all lines have settled.
+/// Writes the response file in which every line has settled.
 pub(crate) fn answered(file: &[u8], answers: &[(&str, &str)]) -> Vec<u8> {
     let mut options: ReadingOptions = options();
     answers.iter().for_each(|(option, value)| options.answers.answer(option, value).unwrap());
@@ -226,7 +227,7 @@ fn a_workbook_that_is_cut_off_or_changed_anywhere_never_panics() {
     }
 }
 
-/// An xlsx of one sheet with this name, with more in its workbook and after its rows.
+/// Builds an xlsx file with one named sheet, and extra XML in the workbook element and after the rows.
 fn named_sheet(name: &str, in_workbook: &str, csv: &str, after_rows: &str) -> Vec<u8> {
     let book = format!(r#"<workbook><sheets><sheet name="{name}" r:id="1"/></sheets>{in_workbook}</workbook>"#);
     let links = r#"<Relationships><Relationship Id="1" Type="/worksheet" Target="1.xml"/></Relationships>"#;

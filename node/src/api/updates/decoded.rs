@@ -16,14 +16,14 @@ use super::index::{BatchIndex, PartyIndex, parties_of_refund};
 use crate::api::visible::audience;
 use crate::api::{Api, faults};
 
-/// Number of decoded batches that are kept: a second or two under load.
+/// The number of decoded batches that are cached, which covers a second or two under load.
 pub(super) const RECENT_BATCHES: u16 = 128;
 /// Approximate memory for the decoded batches, in bytes. The oldest are dropped first.
 const RECENT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Old batches read ahead for one watcher. Each may be as large as a bundle, but reading one at a time would wait for threads
-/// instead of the disk.
+/// The number of old batches read ahead for one subscriber. Each may be as large as a bundle, but without read-ahead
+/// the thread hand-offs would take longer than the disk.
 const READ_AHEAD: usize = 4;
-/// The changes of a bundle up to this size are derived faster than another thread starts.
+/// Changes are derived inline for bundles up to this size, because that is faster than moving to another thread.
 const INLINE_BYTES_MAX: usize = 2_048;
 /// Approximate size of an event in memory.
 const EVENT_BYTES: usize = 640;
@@ -34,11 +34,11 @@ pub(super) struct DecodedBatch {
     pub(super) update: BatchUpdate,
     pub(super) index: BatchIndex,
     pub(super) record: Arc<BatchRecord>,
-    /// Whether the ledger was private by the time at which it was decoded.
+    /// Whether the ledger was private when the batch was decoded.
     pub(super) is_private: bool,
-    /// For each outcome record. Only watchers of records need them.
+    /// The parties that may see each outcome record. Computed only if a subscriber requests records.
     pub(super) audiences: OnceCell<Vec<BTreeSet<Party>>>,
-    /// Derived when the first watcher needs them.
+    /// The change events and their index, computed when a subscriber first needs them.
     pub(super) changes: OnceCell<(Vec<ChangeEvent>, PartyIndex)>,
     bytes_without_changes: usize,
 }
@@ -75,7 +75,7 @@ impl DecodedBatch {
 
 type Cell = Arc<OnceCell<Arc<DecodedBatch>>>;
 
-/// The newest batches that any watcher has read.
+/// A cache of the newest batches that any subscriber has read.
 #[derive(Debug, Default)]
 pub(in crate::api) struct RecentUpdates {
     batches: Mutex<BTreeMap<u64, Cell>>,
@@ -125,8 +125,8 @@ impl Api {
         found.await.map_err(faults::state)
     }
 
-    /// Batches in order. Old ones are read ahead. The newest, which watchers share, are decoded one at a time: a decoding that
-    /// was started ahead would stall while its own watcher is slow, and block the others.
+    /// Streams decoded batches in order, reading old batches ahead. Recent batches are shared and are decoded one at a
+    /// time, because a read-ahead would stall whenever its subscriber is slow and block the other subscribers.
     pub(super) fn batches(
         &self,
         first: u64,

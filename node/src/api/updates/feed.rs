@@ -20,12 +20,12 @@ use crate::api::Api;
 
 /// Up to this many subscribers get a progress report for every batch.
 const PROMPT_SUBSCRIBERS_MAX: usize = 32;
-/// Each further subscriber adds this much to the time between progress reports,
+/// Each subscriber beyond `PROMPT_SUBSCRIBERS_MAX` adds this much to the interval between progress reports.
 const PROGRESS_DELAY_STEP: Duration = Duration::from_millis(3);
-/// up to this limit. Batches that concern a subscriber are never delayed.
+/// The maximum interval between progress reports. Batches that concern a subscriber are never delayed.
 const PROGRESS_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// The feed of a node, while it has subscribers.
+/// A weak handle to the node's feed, which exists only while there are subscribers.
 #[derive(Debug, Default)]
 pub(in crate::api) struct SharedFeed(Mutex<Weak<Feed>>);
 
@@ -66,7 +66,7 @@ impl Subscriber {
 }
 
 impl Subscribers {
-    /// Notifies all subscribers if the batches were not indexed as far as some subscriber needs.
+    /// Notifies the subscribers that `batches` concern, or all subscribers if a required index is missing.
     fn publish(&mut self, batches: &RangeInclusive<u64>, decoded: Option<&DecodedBatch>) {
         let Some(decoded) = decoded.filter(|it| self.with_changes == 0 || it.changes.initialized()) else {
             return self.by_id.values_mut().for_each(|subscriber| subscriber.add_pending(batches));
@@ -172,7 +172,7 @@ impl Api {
         Ok(feed)
     }
 
-    /// Ends with the replica, or at the first batch after the last subscriber has left.
+    /// Indexes new batches until the replica stops, or until the first batch after the last subscriber has left.
     async fn index_batches(self, feed: Weak<Feed>, mut heads: watch::Receiver<Head>, indexed: watch::Sender<Head>) {
         loop {
             let next = indexed.borrow().batch + 1;

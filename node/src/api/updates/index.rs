@@ -7,12 +7,12 @@ use state::BatchUpdate;
 
 use super::UpdateFilter;
 
-/// The positions in a list, sorted by party. `None` stands for the unknown counterparties of a refund.
+/// An index from parties to positions in a list. `None` stands for the unknown counterparties of a refund.
 #[derive(Debug)]
 pub(super) struct PartyIndex(Vec<(Option<Party>, usize)>);
 
 impl PartyIndex {
-    /// Takes the parties of each item.
+    /// Builds the index from the parties of each item.
     pub(super) fn of<P: IntoIterator<Item = Option<Party>>>(items: impl Iterator<Item = P>) -> Self {
         let mut entries: Vec<_> = items
             .enumerate()

@@ -11,7 +11,7 @@ use crate::workbook::format::{CODE_BYTES_MAX, NumberFormat};
 use crate::workbook::styles::check_style_count;
 use crate::workbook::too_large;
 
-/// These bound the memory of the styles, and the time to look one up.
+/// The following limits bound the memory used by styles and the time to look up a style.
 const NAME_BYTES_MAX: usize = 256;
 const PLACES_MAX: usize = 64;
 const PARENTS_MAX: usize = 16;
@@ -20,7 +20,7 @@ const PARENTS_MAX: usize = 16;
 pub(super) struct OdsStyles {
     /// The data style and the parent of each cell style.
     of_cells: BTreeMap<String, (Option<String>, Option<String>)>,
-    /// The code of each data style. One that refers to an unknown style is left out.
+    /// The format code of each data style. A style that refers to an unknown style is omitted.
     formats: BTreeMap<String, (String, NumberFormat)>,
     open: Option<DataStyle>,
 }
@@ -30,12 +30,12 @@ pub(super) struct OdsStyles {
 struct DataStyle {
     name: Option<String>,
     is_percentage: bool,
-    /// The sections with conditions, which come before its own.
+    /// The conditional sections, which precede the style's own section.
     conditional: String,
     code: String,
-    /// Where in `code` the next text goes, while an element with text is open.
+    /// The offset in `code` at which to insert the next text, while a text element is open.
     text_at: Option<usize>,
-    /// Where in `code` each place for a whole digit begins, from the right.
+    /// The offset in `code` of each integer digit placeholder, from right to left.
     places: Vec<usize>,
 }
 
@@ -73,7 +73,7 @@ impl OdsStyles {
         if self.open.as_ref().is_some_and(|style| style.conditional.len() + style.code.len() > 4 * CODE_BYTES_MAX) {
             return Err(too_large("a number format is too long"));
         }
-        // each section of a format is a style here
+        // In an ods, each of a format's up to four sections is a separate style.
         check_style_count(self.of_cells.len(), self.formats.len() / 4)
     }
 
@@ -112,7 +112,7 @@ impl DataStyle {
     }
 
     fn take_number(&mut self, number: &XmlAttributes<'_>) -> Result<(), UnreadableFile> {
-        /// More than a spreadsheet keeps, so that any embedded text is between two places.
+        /// More digits than a spreadsheet stores, so that embedded text always falls between two placeholders.
         const WHOLE_PLACES: usize = 20;
         let count =
             |name| number.number(name).map(|it| it.map(|it| usize::try_from(it).unwrap_or(PLACES_MAX).min(PLACES_MAX)));
@@ -131,7 +131,7 @@ impl DataStyle {
                 }
             }
         }
-        // a factor that is no power of 1,000 leaves digits, which are reported as unknown text
+        // A factor that is not a power of 1,000 leaves literal digits, which are reported as unknown text.
         let factor = number.get("display-factor").unwrap_or_default().replace("000", ",");
         self.code += &factor.strip_prefix('1').unwrap_or(&factor).replace('0', "\\0");
         Ok(())
